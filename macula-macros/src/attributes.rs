@@ -1,4 +1,4 @@
-//! The attributes of the user's trait and methods, also those inside `#[cfg_attr(..)]`.
+//! Attributes on the user's trait and methods, including those inside `#[cfg_attr(..)]`.
 
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{ToTokens as _, quote};
@@ -53,8 +53,9 @@ pub(crate) fn select(attrs: &[Attribute], name: &str) -> Vec<Attribute> {
     named(attrs, name).map(|attribute| attribute.to_attribute()).collect()
 }
 
-/// The lints that the user allows for these attributes' item. Generated code repeats the user's
-/// types and names, so it needs the same. It allows nothing else, which a `forbid` would reject.
+/// The lints that the user allows on the item. Generated code repeats the user's types and names,
+/// so it needs the same `allow`s. No other lints are allowed, because that would conflict with a
+/// `forbid`.
 pub(crate) fn allowed_lints<'a>(attrs: impl Iterator<Item = &'a [Attribute]>) -> TokenStream {
     let mut allowed: Vec<(String, Attribute)> = Vec::new();
     for attrs in attrs {
@@ -84,7 +85,7 @@ pub(crate) fn is_doc_hidden(attribute: &Attribute) -> bool {
     attribute.path().is_ident("doc") && attribute.parse_args().is_ok_and(is_hidden)
 }
 
-/// Takes each `api` out of the attributes, and keeps whatever shares a `cfg_attr` with it.
+/// Removes each `api` attribute, and keeps other attributes in the same `cfg_attr`.
 pub(crate) fn remove_api(attrs: &mut Vec<Attribute>, krate: Option<&Path>) -> Vec<Conditional> {
     let mut removed = Vec::new();
     for attr in std::mem::take(attrs) {
@@ -100,8 +101,8 @@ pub(crate) fn remove_api(attrs: &mut Vec<Attribute>, krate: Option<&Path>) -> Ve
     removed
 }
 
-/// Whether the path of an attribute is `api`, also with a path to nebula, which `crate =
-/// ".."` may have set.
+/// Whether an attribute path is `api`, optionally qualified with the path to nebula, which
+/// `crate = ".."` may override.
 fn is_api(path: &Path, krate: Option<&Path>) -> bool {
     let names = |path: &Path| -> Vec<Ident> {
         path.segments.iter().map(|segment| segment.ident.clone()).collect()

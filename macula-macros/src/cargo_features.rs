@@ -31,7 +31,7 @@ impl CargoFeatures {
         Self(Some(names.map(str::to_owned).into()))
     }
 
-    /// Why a name cannot be a role, if it cannot.
+    /// Returns why `name` is not a valid role, or `None` if it is valid.
     pub(crate) fn fault(&self, name: &str) -> Option<String> {
         if !is_feature(name) {
             return Some(format!(

@@ -1,5 +1,5 @@
-//! The rules of a service, one function each. A broken rule adds an error at the tokens to change,
-//! with a suggestion.
+//! Validation rules for a service, one function per rule. A violation adds an error at the
+//! offending tokens, with a suggested fix.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
@@ -17,9 +17,10 @@ use crate::syntax::{bare, is_context, parameters};
 use crate::{attributes, keyed, syntax};
 
 const MAX_ARGS: usize = 8;
-/// The most methods of a service that a node can advertise; the same as in `macula::directory`.
+/// The maximum number of methods per service that a node can advertise; the same as in
+/// `macula::directory`.
 const MAX_GLOBAL_METHODS: usize = 256;
-/// The methods of every client.
+/// Reserved names: the methods that every client has.
 pub(crate) const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
@@ -68,7 +69,7 @@ fn futures_are_send(item: &ItemTrait, errors: &mut CompileErrors) {
     }
 }
 
-/// Checks that there is a marked method, and not more than a `u16` index can number.
+/// Checks that there is at least one `#[api]` method, and that their indices fit in a `u16`.
 pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut CompileErrors) {
     if marked == 0 {
         errors.at(
@@ -81,8 +82,8 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Comp
     }
 }
 
-/// Warns if no node could advertise all methods. It is no error, because a local client needs no
-/// node. Methods that `#[cfg]` may remove are counted only when the node starts.
+/// Warns if there are too many methods for a node to advertise. Not an error, because a local
+/// client needs no node. Methods that `#[cfg]` may remove are counted only when the node starts.
 pub(crate) fn few_global_methods(methods: &[ApiMethod]) -> Option<TokenStream> {
     let method = methods.iter().filter(|method| method.cfgs.is_empty()).nth(MAX_GLOBAL_METHODS)?;
     let note = format!(
@@ -149,7 +150,7 @@ fn no_qualifiers(sig: &Signature, errors: &mut CompileErrors) {
     }
 }
 
-/// Reports a type or const parameter. Lifetimes and bounds on them or on `Self` do no harm.
+/// Reports a type or const parameter. Lifetimes, and bounds on them or on `Self`, are allowed.
 fn is_generic(sig: &Signature, errors: &mut CompileErrors) -> bool {
     let generic = sig.generics.params.iter().find_map(|param| match param {
         GenericParam::Lifetime(_) => None,
@@ -270,7 +271,7 @@ pub(crate) fn the_arguments(method: &Ident, args: &[Argument], errors: &mut Comp
 pub(crate) const IDLE_NEEDS_STREAM: &str =
     "`idle` is for methods that take or return a stream: write `timeout` for others";
 
-/// Checks that only a method with a stream has an idle timeout, as far as its spelling shows.
+/// Checks that only streaming methods have an idle timeout, as far as the syntax reveals.
 pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
     let has_no_stream = method.input().is_none() && method.reply.is_stream() == Some(false);
     if method.options.idle_ms.is_some() && has_no_stream {

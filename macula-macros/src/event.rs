@@ -12,7 +12,7 @@ use crate::syntax;
 use crate::syntax::kind_of;
 
 const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
-/// The maximum length of a name. It is less than for services, since nebula adds to it.
+/// The maximum length of an event name. Lower than for services, because nebula extends the name.
 const NAME_BYTES: usize = 100;
 
 /// The options of `#[event(..)]`.
@@ -78,9 +78,9 @@ fn implement(
     let version = args.version.unwrap_or(1);
     let keep_last = args.keep_last.then(|| quote!(.keep_last()));
     let idempotent = args.idempotent.then(|| quote!(.idempotent()));
-    // Also if the key is invalid: otherwise each use of it would cause another error. The bound is
-    // always true. It prevents a second error about a missing `Serialize`, since the compiler does
-    // not check bounds with `for<'a>` here.
+    // Generated even if the key is invalid, because each use of the key would otherwise cause
+    // another error. The trivially true bound prevents a second error about a missing `Serialize`,
+    // because the compiler does not check `for<'a>` bounds here.
     let keyed = args.key.is_some().then(|| {
         quote! {
             #[automatically_derived]
@@ -125,7 +125,7 @@ fn implement(
     })
 }
 
-/// The name on the wire: that of the option, or else that of the type.
+/// The wire name: the `name` option, or else the type's name.
 fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
     let name = syntax::on_wire(option, ident);
     let fault = fault_of_name(&name, NAME_BYTES).or_else(|| {

@@ -1,4 +1,4 @@
-//! Turns the pages of the manual into modules, for the documentation of nebula.
+//! Converts the pages of the manual into modules, for nebula's rustdoc.
 //!
 //! The pages link to each other as files. Rustdoc does not follow such links, so they are replaced
 //! by the paths of the modules.
@@ -17,7 +17,7 @@ const FIRST_PAGES: [&str; 3] =
 /// The module `guide`, with a module for each page.
 pub(crate) fn expand() -> TokenStream {
     let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
-    // A packed crate has a copy of the manual, which Cargo makes of the symbolic link `docs`.
+    // A packaged crate contains a copy of the manual, because Cargo follows the `docs` symlink.
     let root = if package.join(INDEX).is_file() { package } else { package.join("..") };
     modules(&root).unwrap_or_else(|error| {
         let message = format!("the manual in `docs` cannot be read: {error}");
@@ -29,7 +29,7 @@ fn modules(root: &Path) -> io::Result<TokenStream> {
     let documented = |page: &str| -> io::Result<TokenStream> {
         let file = root.join(page);
         let (text, file) = (for_rustdoc(page, &fs::read_to_string(&file)?), file.to_string_lossy());
-        // The constant makes Cargo build the documentation again when the page changes.
+        // The constant makes Cargo rebuild the documentation when the page changes.
         Ok(quote!(#![doc = #text] const _: &str = include_str!(#file);))
     };
     let mut pages = Vec::from(FIRST_PAGES.map(str::to_owned));
@@ -83,7 +83,7 @@ fn for_rustdoc(page: &str, text: &str) -> String {
     done
 }
 
-/// The path from the root of the repository for a path that is relative to a page.
+/// Resolves a path relative to `page` into a path from the repository root.
 fn resolve(page: &str, path: &str) -> String {
     let mut parts = Vec::from_iter(page.split('/'));
     parts.pop();

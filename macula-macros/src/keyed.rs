@@ -7,7 +7,7 @@ use syn::{FnArg, ItemTrait, ReceiverKind, Signature, TraitItem};
 use crate::model::{ApiMethod, CallSettings, ServiceArgs, ServiceTrait};
 use crate::recover::CompileErrors;
 
-/// Checks that no option and no name contradicts `keyed`, which is `word`.
+/// Checks that no option or name conflicts with `keyed`, whose token is `word`.
 pub(crate) fn check(
     word: &Ident,
     args: &ServiceArgs,
@@ -84,7 +84,7 @@ pub(crate) fn declares_on_leave(item: &ItemTrait) -> bool {
     own_on_leave(item).is_some()
 }
 
-/// The method that the trait gets.
+/// Generates the `on_leave` method that is added to the trait.
 pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
     let krate = &service.krate;
     if service.args.keyed.is_none() || declares_on_leave(&service.item) {
@@ -114,13 +114,15 @@ pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
     })
 }
 
-/// Whether `#[async_trait]` is below `#[service]`, or was above it and has left its lifetime.
+/// Whether `#[async_trait]` is below `#[service]`, or was above it and has already added its
+/// lifetime.
 fn uses_async_trait(service: &ServiceTrait) -> bool {
     let mut lifetimes = service.methods.iter().flat_map(|method| method.sig.generics.lifetimes());
     service.async_trait.is_some() || lifetimes.any(|param| param.lifetime.ident == "async_trait")
 }
 
-/// The methods of the client, with those of the service, in which `__K` says whether the client has a key.
+/// Generates the client's methods, including the service's `methods`, in which the type parameter
+/// `__K` tracks whether the client has a key.
 pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStream {
     let (krate, client, contract) = (&service.krate, &service.client, service.bound());
     let vis = service.visibility();

@@ -3,9 +3,11 @@
 //! them; the generated code only refers to `::nebula`.
 //!
 //! Limits: 8 arguments per method, 256 methods per `global` trait, 4 KiB per selector, 1 MiB per
-//! topology. The same input always gives the same output. `topology!` reads the file that it names,
-//! `on_nodes!` and `roles!` the `Cargo.toml` of the crate; the other macros read no files. The only
-//! environment variables that are read are those that Cargo sets for the crate.
+//! topology.
+//!
+//! Expansion is deterministic. `topology!` reads the file that it names, and `on_nodes!` and
+//! `roles!` read the crate's `Cargo.toml`; the other macros read no files. The macros read only
+//! environment variables that Cargo sets for the crate.
 
 // An annotated trait is processed in four steps: its options are parsed (`options`), the trait is
 // converted into plain data (`read`, `signature`, `model`), every rule is checked and all errors are collected
@@ -34,7 +36,7 @@ mod topology;
 
 use proc_macro::TokenStream;
 
-/// Turns a trait into a contract, which any node can serve and any node can call.
+/// Turns a trait into a service contract, which any node can serve or call.
 ///
 /// ```text
 /// /// Finds and keeps users.
@@ -54,76 +56,81 @@ use proc_macro::TokenStream;
 ///
 /// # Options
 ///
-/// - `global`: the service is advertised to the cluster; without it, it is reachable in its own
-///   process only.
-/// - `singleton`: the service runs on one node of the cluster at a time, which needs voters. Its
-///   calls have the options `timeout = "15s"` and `wait_for_provider`, unless you write others.
-/// - `keyed`: the service has one object for each key, whose methods may take `&mut self`. Its client
-///   gets the method `key(..)`, and the trait a method `on_leave`. Serve it with `Service::keyed`.
-/// - `name = "users"`: its name on the wire, instead of the trait's.
+/// - `global`: advertises the service to the cluster. Otherwise the service is reachable only in
+///   its own process.
+/// - `singleton`: the service runs on one node of the cluster at a time, which requires Raft
+///   voters. Its calls default to `timeout = "15s"` and `wait_for_provider`, unless you override
+///   them.
+/// - `keyed`: the service has one actor per key, whose methods may take `&mut self`. Adds `key(..)`
+///   to the client and `on_leave` to the trait. Serve it with `Service::keyed`.
+/// - `name = "users"`: the wire name; defaults to the trait's name.
 /// - `version = "1.2.0"`: the version of the contract. Tools show it, and a client can require a
 ///   range of versions.
-/// - `on = "&db !@backup"`: the default selector of its calls.
-/// - `policy = "round_robin"`: the default policy that chooses the first node of calls to one node;
-///   one of `local_first`, `round_robin`, `random`, `least_loaded`, `closest`.
-/// - `timeout = "2s"`: the default timeout of its calls, where a method sets none.
-/// - `max_concurrent = 64`: how many calls of all its methods run at once on a node. The limit of a
-///   method applies in addition.
-/// - `queue = 256`: how many of its calls are queued on a node; 0 refuses at once. A call that is
-///   unlikely to finish in time after waiting is refused, too.
-/// - `stragglers = "cancel" | "finish"`: whether calls that are still running after a decision are
-///   cancelled, for methods that do not set this themselves.
-/// - `wait_for_provider`, `no_wait`: while no node is known to serve the method, its calls wait
-///   until their deadline, or not at all; by default they wait as long as a provider is likely to
+/// - `on = "&db !@backup"`: the default selector for calls.
+/// - `policy = "round_robin"`: the default load-balancing policy, which chooses the first node that
+///   a unicast call tries; one of `local_first`, `round_robin`, `random`, `least_loaded`,
+///   `closest`.
+/// - `timeout = "2s"`: the default call timeout, for methods that do not set their own.
+/// - `max_concurrent = 64`: the maximum number of concurrent calls per node, across all methods. A
+///   method's own limit applies in addition.
+/// - `queue = 256`: the maximum number of queued calls per node; with 0, excess calls are rejected
+///   immediately. A call that is unlikely to meet its deadline after queueing is also rejected.
+/// - `stragglers = "cancel" | "finish"`: whether calls that are still running when a multicast call
+///   is decided are cancelled or run to completion, for methods that do not set their own.
+/// - `wait_for_provider`, `no_wait`: while no node is known to serve the method, calls wait until
+///   their deadline, or do not wait at all. By default they wait as long as a provider is likely to
 ///   appear.
-/// - `max_extensions = 3`: how often a handler may extend its call, for methods that do not set
-///   this themselves; 0 is never, at most 1000.
-/// - `transparent`: the client implements the trait too. Every `#[api]` method then returns a
-///   `Result` whose error has `From<CallError>`, as `anyhow::Error` and `io::Error` do.
-/// - `client = RemoteUsers`: the name of the client, instead of `UsersClient`.
+/// - `max_extensions = 3`: how many times a handler may extend its call's deadline, for methods
+///   that do not set their own; 0 disables extensions, and the maximum is 1000.
+/// - `transparent`: the client also implements the trait. Every `#[api]` method must then return a
+///   `Result` whose error implements `From<CallError>`, as `anyhow::Error` and `io::Error` do.
+/// - `client = RemoteUsers`: the name of the client type, instead of `UsersClient`.
 /// - `types = "Key = u64, Error = String"`: the concrete types for the trait's type parameters, and
 ///   for the associated types that its `#[api]` methods use.
-/// - `crate = "path"`: the path of nebula if it was renamed, instead of `::nebula`.
+/// - `crate = "path"`: the path to nebula if it was renamed, instead of `::nebula`.
 ///
 /// # Errors
 ///
-/// A broken rule is a compile error under the token to change; all of a trait's errors are
-/// reported together. The rules: no lifetime or const parameters, no open type parameters, and at
-/// least one `#[api]` method. A `global` service with more than 256 methods gets a warning, because no node can serve it.
+/// Violations are compile errors at the offending token, and all errors in a trait are reported
+/// together. The trait must have at least one `#[api]` method, no lifetime or const parameters, and
+/// no type parameters that `types` leaves unspecified. A `global` service with more than 256
+/// methods gets a warning, because no node can serve it.
 #[proc_macro_attribute]
 pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::service(args.into(), item.into()).into()
 }
 
-/// Marks a method of a `#[service]` trait that can be called through its client.
+/// Marks a method of a `#[service]` trait as callable through the client.
 ///
-/// Methods without it are private to the implementation.
+/// Methods without `#[api]` are private to the implementation.
 ///
 /// # Options
 ///
-/// - `idempotent`: running it twice does no harm, so it may be retried or hedged elsewhere.
-/// - `timeout = "2s"`: the default timeout of its calls, in `ms`, `s`, `m` or `h`; more than zero,
-///   at most 24 hours.
-/// - `idle = "30s"`: for a method that takes or returns a stream, the time after which a stream on
-///   which nothing moves ends with `CallError::Deadline`. The timeout does not apply while a stream
-///   runs.
-/// - `max_concurrent = 64`: how many of its calls run at once on a node.
-/// - `queue = 256`: how many of its calls are queued on a node; 0 refuses at once. A call that is
-///   unlikely to finish in time after waiting is refused, too.
-/// - `on = "&db"`: the default selector of its calls.
-/// - `policy = "round_robin"`: the policy of its calls to one node, as for `#[service]`.
-/// - `stragglers = "cancel" | "finish"`: whether calls that are still running after a decision are
-///   cancelled; by default those of an idempotent method are cancelled and all others finish.
-/// - `wait_for_provider`, `no_wait`: whether its calls wait while no node is known to serve it, as
-///   for `#[service]`.
-/// - `max_extensions = 3`: how often a handler may extend its call (`cx.extend(..)`); 0 is never,
-///   at most 1000, and the default is 10.
-/// - `spawn`: runs each call in its own task, for handlers that block their thread or compute for
-///   long; on a runtime with several threads, other calls continue in parallel.
-/// - `name = "store"`: its name on the wire, instead of the method's.
-/// - `version = 2`: the version of its behaviour. Peers with another version refuse the call as
-///   `Incompatible`. Increase it when the meaning of the method changes; types may change as the
-///   page "Changing a contract" of the guide describes.
+/// - `idempotent`: the method is safe to run twice, so calls may be retried or hedged on another
+///   node.
+/// - `timeout = "2s"`: the default call timeout, in `ms`, `s`, `m` or `h`; greater than zero and at
+///   most 24 hours.
+/// - `idle = "30s"`: the idle timeout of a method that takes or returns a stream. A stream that
+///   makes no progress for this long fails with `CallError::Deadline`. `timeout` does not apply
+///   while a stream is running.
+/// - `max_concurrent = 64`: the maximum number of concurrent calls of this method per node.
+/// - `queue = 256`: the maximum number of queued calls per node; with 0, excess calls are rejected
+///   immediately. A call that is unlikely to meet its deadline after queueing is also rejected.
+/// - `on = "&db"`: the default selector for calls.
+/// - `policy = "round_robin"`: the load-balancing policy for unicast calls, as for `#[service]`.
+/// - `stragglers = "cancel" | "finish"`: whether calls that are still running when a multicast call
+///   is decided are cancelled or run to completion. By default they are cancelled only if the
+///   method is idempotent.
+/// - `wait_for_provider`, `no_wait`: whether calls wait while no node is known to serve the method,
+///   as for `#[service]`.
+/// - `max_extensions = 3`: how many times a handler may extend its call's deadline
+///   (`cx.extend(..)`); 0 disables extensions, the maximum is 1000, and the default is 10.
+/// - `spawn`: runs each call in its own task, for blocking or CPU-bound handlers. On a
+///   multi-threaded runtime, other calls continue in parallel.
+/// - `name = "store"`: the wire name; defaults to the method's name.
+/// - `version = 2`: the version of the method's semantics. Peers with a different version reject
+///   the call as `Incompatible`. Increase it when the meaning of the method changes; types may
+///   evolve as described in the guide's page "Changing a contract".
 ///
 /// # Errors
 ///
@@ -135,7 +142,7 @@ pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
     recover::api_alone(item.into()).into()
 }
 
-/// Turns a struct or an enum into an event: a value that is published to all nodes that subscribe
+/// Turns a struct or an enum into a pub/sub event, which is delivered to all nodes that subscribe
 /// to its type.
 ///
 /// ```text
@@ -149,35 +156,35 @@ pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
 /// }
 /// ```
 ///
-/// The type stays as it is. The macro implements `nebula::pubsub::Event` for it, and `KeyedEvent`
-/// if it has a key.
+/// The type itself is unchanged. The macro implements `nebula::pubsub::Event` for it, and
+/// `KeyedEvent` if it has a key.
 ///
 /// # Options
 ///
-/// - `key = room`: the field that is the key of the event, by which subscribers can choose; for a
-///   tuple struct its number, `key = 0`. Without it, the events have no key.
-/// - `keep_last`: a new subscriber is first given the last event of each key, or the last event if
+/// - `key = room`: the field that is the event's key, on which subscribers can filter. For a tuple
+///   struct, use the index, as in `key = 0`. By default events have no key.
+/// - `keep_last`: a new subscriber first receives the last event for each key, or the last event if
 ///   there is no key.
-/// - `idempotent`: a worker of a group may be given the event twice, so that another worker can
-///   take over when the first one fails.
-/// - `name = "orders"`: its name on the wire, instead of the type's; at most 100 bytes, without
-///   `/`, `@`, `:` and white space.
-/// - `version = 2`: the version of its meaning, 1 by default. Increase it when the meaning changes:
-///   subscribers of another version do not receive the event.
-/// - `crate = "path"`: the path of nebula if it was renamed, instead of `::nebula`.
+/// - `idempotent`: the event may be delivered twice within a group, so that another worker can take
+///   over when the first one fails.
+/// - `name = "orders"`: the wire name; defaults to the type's name. At most 100 bytes, without `/`,
+///   `@`, `:` or white space.
+/// - `version = 2`: the version of the event's semantics, 1 by default. Increase it when the
+///   meaning changes: subscribers with a different version do not receive the event.
+/// - `crate = "path"`: the path to nebula if it was renamed, instead of `::nebula`.
 ///
 /// # Errors
 ///
-/// A broken rule is a compile error under the token to change; all of a type's errors are reported
-/// together. The type must implement `Serialize` and `Deserialize`, and has no generic parameters,
-/// since the type is the topic.
+/// Violations are compile errors at the offending token, and all errors in a type are reported
+/// together. The type must implement `Serialize` and `Deserialize`, and must not be generic,
+/// because the type is the topic.
 #[proc_macro_attribute]
 pub fn event(args: TokenStream, item: TokenStream) -> TokenStream {
     event::expand(args.into(), item.into()).into()
 }
 
-/// Sets the hooks of a plugin to those that its `impl` defines. Other hooks are not called and cost
-/// nothing.
+/// Enables the hooks that a plugin's `impl` defines. Other hooks are not called and have no
+/// overhead.
 ///
 /// ```text
 /// #[plugin]
@@ -188,37 +195,37 @@ pub fn event(args: TokenStream, item: TokenStream) -> TokenStream {
 /// }
 /// ```
 ///
-/// It generates `const HOOKS` and nothing else. A hook under `#[cfg(..)]` is included under the
-/// same condition. `#[plugin(crate = "path")]` sets the path of nebula if it was renamed.
+/// The macro generates only `const HOOKS`. A hook under `#[cfg(..)]` is enabled under the same
+/// condition. `#[plugin(crate = "path")]` sets the path to nebula if it was renamed.
 ///
 /// # Errors
 ///
-/// `HOOKS` is defined as well; a macro in the `impl`, whose hooks cannot be seen; anything but an
-/// `impl Plugin for ..`.
+/// Compilation fails if the `impl` also defines `HOOKS`, if it contains a macro call (which could
+/// hide hooks), or if the item is not an `impl Plugin for ..`.
 #[proc_macro_attribute]
 pub fn plugin(args: TokenStream, item: TokenStream) -> TokenStream {
     plugin::expand(args.into(), item.into()).into()
 }
 
-/// A selector in the short form, checked when it is compiled: `sel!(&db !@backup)`.
+/// Creates a selector from its short form, checked at compile time: `sel!(&db !@backup)`.
 ///
-/// `&tag` and `@node` are the clauses, `!` excludes, clauses side by side must all hold, `|` is
-/// or and binds weaker, parentheses group, and `*` is every node. Names that Rust cannot read,
-/// and full node names, are written in quotes: `@"db-1@host"`.
+/// The clauses are `&tag` and `@node`. `!` negates, adjacent clauses must all match, `|` means "or"
+/// and has lower precedence, parentheses group, and `*` matches every node. Quote full node names,
+/// and names that are not valid Rust tokens: `@"db-1@host"`.
 ///
 /// If nebula was renamed, its path comes first: `sel!(crate = my::nebula; &db)`. For names that are
 /// checked against a topology, see `topology!`.
 ///
 /// # Errors
 ///
-/// A token out of place is a compile error under that token.
+/// A syntax error is a compile error at the offending token.
 #[proc_macro]
 pub fn sel(input: TokenStream) -> TokenStream {
     expand::sel(input.into()).into()
 }
 
-/// A topology that is checked at compile time: constants for its tags and nodes, and a `sel!` that
-/// refuses unknown names.
+/// Loads a topology at compile time, and generates constants for its tags and nodes, and a `sel!`
+/// that rejects unknown names.
 ///
 /// ```text
 /// nebula::topology!(pub mod cluster = "nebula.toml");     // or `topology!("nebula.toml")`
@@ -227,46 +234,47 @@ pub fn sel(input: TokenStream) -> TokenStream {
 /// Node::builder("db-1").tag(cluster::tags::DB).topology(cluster::topology());
 /// ```
 ///
-/// The path is relative to the folder of the crate's `Cargo.toml`. The file has the format of
+/// The path is relative to the directory of the crate's `Cargo.toml`. The file has the format of
 /// `Topology::from_toml`; when it changes, the crate is recompiled. The module contains:
 ///
-/// - `tags`: a `Tag` for each tag, with its name in upper case, and `_` for characters that
-///   identifiers cannot have;
+/// - `tags`: a `Tag` constant for each tag, named in upper case, with `_` for characters that are
+///   invalid in identifiers;
 /// - `nodes`: a `NodeName` for each full name and for each short one, named likewise (`db-1@h1` is
 ///   `DB_1_H1`, and `DB_1` is every node called `db-1`);
 /// - `topology()`: the nodes, for `NodeBuilder::topology`;
-/// - `sel!`: like the crate's own, but a tag or a node that the file does not have is an error, and
-///   so is a selector that matches no node. It can only be used in this crate; other crates use
-///   their own `topology!`.
+/// - `sel!`: like nebula's own, but a tag or node that is not in the file is an error, and so is a
+///   selector that matches no node. It can only be used in this crate; other crates use their own
+///   `topology!`.
 ///
-/// Without `mod ..` the module is private and called `topology`. Attributes go before it:
-/// `topology!(#[cfg(test)] mod cluster = ..)`. If nebula was renamed, its path comes first, from
-/// the root: `topology!(crate = crate::my::nebula; mod cluster = ..)`.
+/// Without `mod ..` the module is private and named `topology`. Attributes go before `mod`:
+/// `topology!(#[cfg(test)] mod cluster = ..)`. If nebula was renamed, its absolute path comes
+/// first: `topology!(crate = crate::my::nebula; mod cluster = ..)`.
 ///
 /// # Errors
 ///
-/// The file is missing or is not a valid topology, with the line, or two names would be the same
-/// constant.
+/// Compilation fails if the file is missing, if it is not a valid topology (the error includes the
+/// line), or if two names map to the same constant.
 #[proc_macro]
 pub fn topology(input: TokenStream) -> TokenStream {
     topology::expand(input.into()).into()
 }
 
-/// The expansion of the `sel!` of a `topology!`. Not for other code.
+/// Implements the `sel!` that `topology!` generates. Not a public API.
 #[doc(hidden)]
 #[proc_macro]
 pub fn sel_of(input: TokenStream) -> TokenStream {
     topology::sel(input.into()).into()
 }
 
-/// The manual as the module `nebula::guide`. Not for other code.
+/// Generates the module `nebula::guide` from the manual. Not a public API.
 #[doc(hidden)]
 #[proc_macro]
 pub fn guide(_: TokenStream) -> TokenStream {
     guide::expand().into()
 }
 
-/// Includes code only in builds for some roles, together with everything that only it uses.
+/// Conditional compilation by role: includes code, and anything only that code uses, only in builds
+/// for the given roles.
 ///
 /// A role is a Cargo feature of the crate: the tag `&db` is the feature `db`, the node `@web-1` the
 /// feature `web-1`. `&db &eu` matches builds with both, `&db | &web` builds with either, and `!&db`
@@ -291,21 +299,22 @@ pub fn guide(_: TokenStream) -> TokenStream {
 ///   is `()`.
 /// - `else if &web { .. }` and `else { .. }` may follow; a build contains the first branch that
 ///   matches.
-/// - The condition is about the build, not about the node that runs: a build with all roles
+/// - The condition applies to the build, not to the node at runtime: a build with all roles
 ///   contains no `else`. To choose the nodes of a call, use selectors.
-/// - It can be nested. Excluded code must be valid syntax, but is not compiled.
+/// - Invocations can be nested. Excluded code must be valid syntax, but is not compiled.
 ///
 /// # Errors
 ///
-/// A name that is not a feature of the crate; a full name (`@"db-1@h1"`), since a build is not for
-/// a single machine; missing braces; anything but items without `if`.
+/// Compilation fails for a name that is not a feature of the crate; for a full node name
+/// (`@"db-1@h1"`), because a build is not specific to one machine; for missing braces; and for
+/// anything but items without `if`.
 #[proc_macro]
 pub fn on_nodes(input: TokenStream) -> TokenStream {
     on_nodes::expand(input.into()).into()
 }
 
-/// The roles of this program, and which of them this build contains: `roles![db, web]`, for
-/// `NodeBuilder::roles`.
+/// Declares the roles of this program, and records which of them this build contains:
+/// `roles![db, web]`, for `NodeBuilder::roles`.
 ///
 /// The value is a `Roles`, and can be used in a `const`. Each role is a Cargo feature, as with
 /// `on_nodes!`; names that are not Rust identifiers are written in quotes. Name all roles, so that
@@ -314,14 +323,15 @@ pub fn on_nodes(input: TokenStream) -> TokenStream {
 ///
 /// # Errors
 ///
-/// A name that is not a feature of the crate, or is repeated; no names.
+/// Compilation fails if the list is empty, or if a name is duplicated or is not a feature of the
+/// crate.
 #[proc_macro]
 pub fn roles(input: TokenStream) -> TokenStream {
     roles::expand(input.into()).into()
 }
 
-/// Derives a status for an error: `nebula::IntoStatus`, and `From` into `nebula::Status`, so that
-/// `?` works in a function that returns one.
+/// Derives `nebula::IntoStatus` for an error type, and a `From` conversion into `nebula::Status`,
+/// so that `?` works in a function that returns a `Status`.
 ///
 /// ```text
 /// #[derive(Debug, thiserror::Error, IntoStatus)]
@@ -340,33 +350,33 @@ pub fn roles(input: TokenStream) -> TokenStream {
 /// }
 /// ```
 ///
-/// It can be derived for enums and structs; the options of a variant also apply to a struct.
+/// Works on enums and structs; the options for a variant also apply to a struct.
 ///
 /// # Options
 ///
 /// On a variant:
 ///
 /// - `code = 404`: the HTTP status code, in 300..=599; 500 by default.
-/// - `public`: external clients receive the status. It needs a `code`. A status that is not public
-///   is withheld from them, and logged.
+/// - `public`: external clients receive the status. Requires `code`. A status that is not public is
+///   logged and withheld from external clients.
 /// - `name = "not_found"`: the machine-readable code, of letters `a` to `z`, digits, `_`, `-` and
 ///   `.`; by default the name of the variant in snake case.
-/// - `message = "No such order"`: the message, without formatting; by default the output of
+/// - `message = "No such order"`: a literal message, not a format string; by default the output of
 ///   `Display`.
-/// - `transparent`, without other options: the status of its only field.
+/// - `transparent`, without other options: forwards the status of the variant's only field.
 ///
 /// On a field:
 ///
-/// - `data`: adds its `Display` output to the data of the status, under the name of the field;
-///   `data = "order"` uses another name.
+/// - `data`: adds the field's `Display` output to the status data, keyed by the field's name;
+///   `data = "order"` sets another key.
 ///
 /// On the type:
 ///
-/// - `crate = "path"`: the path of nebula if it was renamed.
+/// - `crate = "path"`: the path to nebula if it was renamed.
 ///
 /// # Errors
 ///
-/// A broken rule is a compile error under the token to change; all of a type's errors are reported
+/// Violations are compile errors at the offending token, and all errors in a type are reported
 /// together.
 #[proc_macro_derive(IntoStatus, attributes(status))]
 pub fn into_status(item: TokenStream) -> TokenStream {

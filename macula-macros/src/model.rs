@@ -53,8 +53,8 @@ impl ServiceTrait {
     }
 }
 
-/// An `#[api]` method that breaks a rule. The client gets a stub, so that its calls cause no
-/// further errors.
+/// An invalid `#[api]` method. The client gets a stub for it, so that its call sites cause no
+/// follow-up errors.
 pub(crate) struct RejectedMethod {
     pub(crate) sig: Signature,
     pub(crate) cfgs: Vec<Attribute>,
@@ -111,7 +111,7 @@ const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, qu
 pub(crate) struct ServiceArgs {
     pub(crate) global: bool,
     pub(crate) singleton: bool,
-    /// The word `keyed`, if it is there.
+    /// The `keyed` token, if present.
     pub(crate) keyed: Option<Ident>,
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<LitStr>,
@@ -196,7 +196,7 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
 }
 
 impl CallSettings {
-    /// Reads the option if it is one of these. Returns whether it is.
+    /// Parses `option` if it is a call setting. Returns whether it is.
     fn take(&mut self, option: &AttrOption, errors: &mut CompileErrors) -> bool {
         match option.name.unraw().to_string().as_str() {
             "timeout" => self.timeout_ms = option.duration_ms("2s", errors),

@@ -4,10 +4,10 @@
 //! input = [ "if" ] selector "{" .. "}" { "else" "if" selector "{" .. "}" } [ "else" "{" .. "}" ]
 //! ```
 //!
-//! A macro does not know its context, and `{ f(); }` may be a body as well as items. The leading
-//! word decides: with `if` the braces contain a body, and the expansion is an expression or a
-//! statement, like `if`; otherwise they contain items. The expansion only adds `#[cfg(..)]` to the
-//! user's code, so rustc and editors treat the rest as absent.
+//! A macro does not know its syntactic position, and `{ f(); }` could be either a body or items, so
+//! the leading keyword decides. With `if`, the braces contain a body, and the expansion is an
+//! expression or a statement, like `if`; otherwise they contain items. The expansion only adds
+//! `#[cfg(..)]` to the user's code, so rustc and editors treat excluded code as absent.
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens as _, quote, quote_spanned};

@@ -106,7 +106,8 @@ impl AttrOption {
         }
     }
 
-    /// The value of `name = "text"`, converted by `parse`. `example` is shown if it is no text.
+    /// The value of `name = "text"`, converted by `parse`. The error shows `example` if the value
+    /// is not a string literal.
     fn parsed<T, E: Display>(
         &self,
         example: &str,
@@ -120,7 +121,7 @@ impl AttrOption {
         parse(text).map_err(|fault| errors.at(text, fault)).ok()
     }
 
-    /// The value of `name = "text"`, unless it has a `fault`.
+    /// The value of `name = "text"`, unless `fault` rejects it.
     pub(crate) fn text(
         &self,
         example: &str,
@@ -130,7 +131,7 @@ impl AttrOption {
         self.parsed(example, |text| fault(&text.value()).map_or(Ok(text.clone()), Err), errors)
     }
 
-    /// The value of `name = 2`, unless it breaks a `rule`, which the error names.
+    /// The value of `name = 2`, unless `rule` rejects it with an error message.
     fn number_with(
         &self,
         rule: fn(u32) -> Result<u32, String>,
@@ -176,7 +177,7 @@ impl AttrOption {
         self.text("users", |name| fault_of_name(name, NAME_BYTES), errors)
     }
 
-    /// The field that the value names: `room`, or `0` for a field without a name.
+    /// The field that the value names: `room`, or `0` for a tuple field.
     pub(crate) fn field(&self, errors: &mut CompileErrors) -> Option<Member> {
         let field = syn::parse2(self.value.to_token_stream()).ok();
         if field.is_none() {
@@ -220,7 +221,7 @@ impl AttrOption {
         self.parsed(EXAMPLE, parse, errors)
     }
 
-    /// The method of nebula's descriptions that sets this choice.
+    /// The name of the builder method on nebula's descriptions that sets this choice.
     pub(crate) fn stragglers(&self, errors: &mut CompileErrors) -> Option<Ident> {
         let parse = |text: &LitStr| match text.value().as_str() {
             choice @ ("cancel" | "finish") => Ok(format_ident!("stragglers_{choice}")),
@@ -229,8 +230,8 @@ impl AttrOption {
         self.parsed("finish", parse, errors)
     }
 
-    /// The method of nebula's descriptions that sets this flag, which has its name. It is an error
-    /// if the other one was set (`said`).
+    /// The name of the builder method on nebula's descriptions that sets this flag, which is also
+    /// the flag's name. Reports an error if the opposite flag was already set (`said`).
     pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut CompileErrors) -> Option<Ident> {
         self.flag(errors);
         if said.is_some() {
@@ -247,8 +248,8 @@ impl AttrOption {
         self.parsed(example, |text| milliseconds(&text.value()), errors)
     }
 
-    /// Reports that the attribute `of` has only the options `known`. Each of `elsewhere` is a list
-    /// of options, and where they belong.
+    /// Reports an unknown option: the attribute `of` accepts only the options `known`. Each entry
+    /// of `elsewhere` pairs a list of options with where they belong.
     pub(crate) fn unknown(
         &self,
         of: &str,
@@ -264,7 +265,7 @@ impl AttrOption {
     }
 }
 
-/// Why a text cannot be a name on the wire of at most `most` bytes, if it cannot.
+/// Returns why `name` is not a valid wire name of at most `most` bytes, or `None` if it is valid.
 pub(crate) fn fault_of_name(name: &str, most: usize) -> Option<String> {
     if name.is_empty() {
         Some("a name may not be empty".to_owned())
@@ -312,7 +313,7 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
     }
 }
 
-/// Why a text is not the version of a service, if it is not.
+/// Returns why `text` is not a valid service version, or `None` if it is valid.
 pub(crate) fn fault_of_version(text: &str) -> Option<String> {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let parts = numbers.split('.').collect::<Vec<_>>();

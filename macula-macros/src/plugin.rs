@@ -1,4 +1,4 @@
-//! `#[plugin]`: sets the hooks of an `impl Plugin` to those that it defines.
+//! `#[plugin]`: enables the hooks that an `impl Plugin` defines.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens as _, format_ident, quote};

@@ -1,4 +1,4 @@
-//! Reads an annotated trait into the model, and checks its rules on the way.
+//! Parses an annotated trait into the model, and validates it.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens as _;
@@ -74,8 +74,8 @@ struct Api {
     cfgs: Vec<Attribute>,
 }
 
-/// Removes `#[api]` from a member and reads its options. There are several only if each has a
-/// condition.
+/// Removes `#[api]` from a member and parses its options. A member may have several `#[api]`
+/// attributes only if each is conditional.
 fn take_api(
     member: &mut TraitItem,
     krate: Option<&Path>,

@@ -1,4 +1,4 @@
-//! Collects errors, and keeps the user's item despite them.
+//! Error recovery: collects compile errors, and still emits the user's item.
 
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote, quote_spanned};
@@ -38,8 +38,8 @@ impl CompileErrors {
         other.all.into_iter().flatten().for_each(|error| self.push(error));
     }
 
-    /// Takes the first error, as the definition of the type `__Error`. The compiler reports nothing
-    /// about code that uses this type.
+    /// Takes the first error, as the definition of the type `__Error`. The compiler suppresses
+    /// errors in code that uses this type.
     pub(crate) fn take_error_type(&mut self) -> Option<TokenStream> {
         let mut errors = std::mem::take(self).all.into_iter().flatten();
         let first = errors.next()?.to_compile_error();
@@ -63,12 +63,12 @@ impl CompileErrors {
     }
 }
 
-/// The body of a function that is never compiled, whatever its return type.
+/// A placeholder function body that fits any return type and is never compiled.
 pub(crate) fn error_body() -> TokenStream {
     quote!({ ::core::convert::identity::<__Error>([]) })
 }
 
-/// Creates an error at everything from one token to another.
+/// Creates an error that spans from one token to another.
 pub(crate) fn between(from: Span, to: Span, message: impl std::fmt::Display) -> Error {
     let mut tokens = quote_spanned!(from=> x);
     tokens.extend(quote_spanned!(to=> x));

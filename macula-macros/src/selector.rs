@@ -1,7 +1,7 @@
-//! Reads a selector that is written as tokens: `sel!(&db !@backup)`.
+//! Parses a selector from tokens: `sel!(&db !@backup)`.
 //!
-//! The tokens are written as text, in which adjacent ones form a name, and the parser of
-//! `macula_selector` reads that. Its byte offsets lead back to the tokens.
+//! The tokens are rendered as a string, in which adjacent tokens form one name, and passed to the
+//! parser of `macula_selector`. The parser's byte offsets are mapped back to token spans.
 
 use macula_selector::{Selector, SelectorExpr, expression, parse, parse_with_names, quoted};
 use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
@@ -11,7 +11,7 @@ use syn::{Error, Lit, LitStr};
 
 use crate::recover::between;
 
-/// A valid selector, with the places of its names in the source.
+/// A valid selector, with the source spans of its names.
 #[derive(Debug)]
 pub(crate) struct SpannedSelector {
     pub(crate) selector: Selector,
@@ -36,7 +36,7 @@ pub(crate) fn from_tokens(tokens: TokenStream) -> syn::Result<SpannedSelector> {
         names.push(SpannedName { clause: clause.clone(), sigil, last });
     });
     let selector = parsed.map_err(|error| Error::new(source.span_at(error.offset()), error))?;
-    // The program reads the printed form, which has more spaces and may exceed the limit.
+    // At runtime the printed form is parsed, which has more spaces and may exceed the length limit.
     parse(&selector.to_string()).map_err(|error| Error::new(Span::call_site(), error))?;
     Ok(SpannedSelector { selector, names })
 }
@@ -80,7 +80,7 @@ impl SpannedName {
     }
 }
 
-/// Tokens as text, with a space between those that do not touch.
+/// Tokens rendered as a string, with a space between tokens that are not adjacent.
 #[derive(Default)]
 pub(crate) struct SourceText {
     pub(crate) text: String,

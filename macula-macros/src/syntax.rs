@@ -1,5 +1,5 @@
-//! What is derived from the user's code: names, texts, what a signature shows about its types,
-//! and the path of nebula.
+//! Syntactic helpers: generated names, types rendered as strings, type inspection, and the path to
+//! nebula.
 
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote};
@@ -12,7 +12,7 @@ use syn::{
 
 use crate::recover::at;
 
-/// The name on the wire: that of the option `name`, or else that of the item.
+/// The wire name: the `name` option, or else the item's name.
 pub(crate) fn on_wire(option: Option<&LitStr>, item: &Ident) -> String {
     option.map_or_else(|| item.unraw().to_string(), LitStr::value)
 }
@@ -74,8 +74,8 @@ pub(crate) fn readable(ty: &Type) -> String {
     text(ty, " ")
 }
 
-/// The text of arguments and reply from which the key of the signature is computed: without white
-/// space, so that formatting has no effect.
+/// The normalised signature from which the signature key is computed. It has no white space, so
+/// that formatting has no effect.
 pub(crate) fn signature<'t>(args: impl Iterator<Item = &'t Type>, reply: &Type) -> String {
     let args = args.map(|ty| text(ty, "")).collect::<Vec<_>>();
     format!("({})->{}", args.join(","), text(reply, ""))

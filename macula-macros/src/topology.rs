@@ -1,8 +1,8 @@
 //! `topology!`: generates a module with constants and a `sel!` for the nodes of a file.
 //!
-//! The file is read during the expansion. The expansion refers to it with `include_bytes!`, so that
-//! a change recompiles the crate. It does not contain the file but its nodes, as one line of text
-//! each ([`compact`]): `topology()` therefore cannot fail, and cannot differ from what was
+//! The file is read during expansion. The generated code references it with `include_bytes!`, so
+//! that a change recompiles the crate. The code embeds the parsed nodes, one line each
+//! ([`compact`]), rather than the file, so `topology()` cannot fail or differ from what was
 //! checked.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
-//! Selectors and topologies: which nodes are meant, and which are configured.
+//! Selectors, which choose nodes by name and tag, and topologies, which list the configured nodes.
 //!
-//! Promise: nebula's macros and nebula itself accept and refuse the same texts, with the same
-//! messages, since both use this crate. Programs use it through `nebula::nodes`; what that module
-//! does not export may change with any release.
+//! Guarantee: nebula's macros and nebula itself accept and reject the same input, with the same
+//! messages, because both use this crate. Use it through `nebula::nodes`; anything that module does
+//! not export may change in any release.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod parse;

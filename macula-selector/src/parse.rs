@@ -10,7 +10,7 @@
 //!
 //! A full node name contains an `@`, so it must be quoted: `@"db-1@host"`. `*` matches every node.
 //!
-//! Limits: 4 KiB of text and 32 nested parentheses. Any other text gives a selector or an error.
+//! Limits: 4 KiB of input and 32 levels of parentheses. Any input yields a selector or an error.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -20,7 +20,7 @@ use std::str::FromStr;
 
 use crate::selector::{Selector, is_bare, node, tag};
 
-/// The longest text of a selector, in bytes.
+/// The maximum length of a selector, in bytes.
 const MAX_BYTES: usize = 4096;
 
 /// The maximum depth of nested parentheses.
@@ -29,23 +29,23 @@ const MAX_DEPTH: usize = 32;
 /// Parses the short form of a selector, such as `&db !@backup` or `(&eu | &us) !@"db-1@host"`.
 ///
 /// The clauses are `&tag` and `@node`. `!` negates a clause. Adjacent clauses must all match. `|`
-/// means "or" and binds weaker. Parentheses group, and `*` matches every node. Names that contain
-/// white space, quotes or any of `&|!@(),;` are written in double quotes.
+/// means "or" and has lower precedence. Parentheses group, and `*` matches every node. Names that
+/// contain white space, quotes or any of `&|!@(),;` are written in double quotes.
 ///
 /// # Errors
 ///
-/// Returns the first syntax error. An empty text is an error, so that a selector that was left
-/// empty by mistake does not match every node. So are a text over 4 KiB and more than 32 nested
-/// parentheses.
+/// Returns the first syntax error. Empty input is an error, so that a selector left empty by
+/// mistake does not match every node. Input over 4 KiB and more than 32 levels of parentheses are
+/// also errors.
 pub fn parse(text: &str) -> Result<Selector, SelectorParseError> {
     parse_with_names(text, &mut |_, _| {})
 }
 
-/// Like [`parse`], and passes each `&tag` and `@node` with its bytes in the text to `on_name`.
+/// Like [`parse`], but also passes each `&tag` and `@node`, with its byte range, to `on_name`.
 ///
 /// # Errors
 ///
-/// Those of [`parse`].
+/// See [`parse`].
 pub fn parse_with_names(
     text: &str,
     on_name: &mut dyn FnMut(&Selector, Range<usize>),
@@ -68,7 +68,7 @@ impl FromStr for Selector {
 
 /// A syntax error in a selector, with its position.
 ///
-/// `Display` is one sentence. `{:#}` adds the text with a caret under the position.
+/// `Display` is one sentence. `{:#}` adds the input with a caret under the position.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SelectorParseError {
     text: Box<str>,
@@ -77,7 +77,7 @@ pub struct SelectorParseError {
 }
 
 impl SelectorParseError {
-    /// The position in the text, as a byte offset.
+    /// The byte offset of the error in the input.
     pub fn offset(&self) -> usize {
         self.offset
     }
@@ -92,16 +92,16 @@ impl SelectorParseError {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SelectorFault {
-    /// The text is empty or only white space.
+    /// The input is empty or only white space.
     #[error("a selector is empty: leave it out to mean every node, or write `*`")]
     Empty,
-    /// The text is longer than 4 KiB.
+    /// The input is longer than 4 KiB.
     #[error("a selector may be {MAX_BYTES} bytes long, this one is {bytes}")]
     TooLong {
-        /// The length of the text.
+        /// The length of the input.
         bytes: usize,
     },
-    /// More than 32 parentheses are nested.
+    /// Parentheses are nested more than 32 levels deep.
     #[error("at most {MAX_DEPTH} parentheses may be inside each other")]
     TooDeep,
     /// A word without `&` or `@`.
@@ -110,7 +110,7 @@ pub enum SelectorFault {
         /// The word, or its first 40 characters.
         word: Box<str>,
     },
-    /// The text, or a group, ends where a clause should begin.
+    /// The input, or a group, ends where a clause should begin.
     #[error("`&tag`, `@node` or `(` is expected here")]
     ClauseExpected,
     /// A `,` or `;` between clauses.
@@ -153,7 +153,7 @@ impl fmt::Display for SelectorParseError {
         if !f.alternate() {
             return Ok(());
         }
-        // Shows one line that fits into a terminal: the text may be long.
+        // The input may be long, so show an excerpt that fits on one terminal line.
         let (before, after) = self.text.split_at_checked(self.offset).unwrap_or((&self.text, ""));
         let blank = |c: char| if c.is_whitespace() || c.is_control() { ' ' } else { c };
         let mut lead: Vec<char> = before.chars().rev().take(SHOWN).map(blank).collect();
@@ -191,7 +191,7 @@ fn columns(c: &char) -> usize {
 /// The number of characters that `{:#}` shows on either side of the error.
 const SHOWN: usize = 40;
 
-/// A fault has its offset in the text.
+/// An error carries its byte offset in the input.
 type ParseResult<T> = Result<T, (usize, SelectorFault)>;
 
 struct SelectorParser<'a> {

@@ -1,8 +1,9 @@
 //! Contains [`Selector`], an expression over the names and tags of nodes that chooses the nodes for
 //! a call.
 //!
-//! Promise: whether a selector matches a node depends only on the node's name and tags. A selector
-//! that matches no node is never widened. The laws of Boolean algebra hold for `&`, `|` and `!`.
+//! Guarantee: whether a selector matches a node depends only on the node's name and tags. A
+//! selector that matches no node is never widened. The laws of Boolean algebra hold for `&`, `|`
+//! and `!`.
 //!
 //! Limits: none for selectors that are built in code. The text form has limits, see
 //! [`parse`](crate::parse()).
@@ -17,9 +18,10 @@ use std::sync::Arc;
 /// Chooses nodes by name and tag: `tag("db") & !node("backup")`, or `&db !@backup` in the short
 /// form.
 ///
-/// `!` binds tighter than `&`, and `&` tighter than `|`, as usual in Rust. A clone is one reference
-/// count. `Display` and `Debug` print the canonical short form, which [`parse`](crate::parse())
-/// reads. Two selectors are equal if their expressions are, not whenever they match the same nodes.
+/// `!` binds tighter than `&`, and `&` tighter than `|`, as usual in Rust. Cloning only increments
+/// a reference count. `Display` and `Debug` print the canonical short form, which
+/// [`parse`](crate::parse()) accepts. Equality is structural: selectors that match the same nodes
+/// are not necessarily equal.
 #[derive(Clone, Eq, Hash, PartialEq)]
 pub struct Selector(Arc<SelectorExpr>);
 
@@ -41,8 +43,8 @@ impl Selector {
         Self::from_expr(SelectorExpr::Any)
     }
 
-    /// Whether it matches a node with this full name (`db-1@host`, or a name without any `@`) and
-    /// these tags.
+    /// Whether the selector matches a node with this full name (`db-1@host`, or a name without any
+    /// `@`) and these tags.
     pub fn matches(&self, name: &str, tags: &BTreeSet<String>) -> bool {
         match &*self.0 {
             SelectorExpr::Any => true,
@@ -56,8 +58,8 @@ impl Selector {
         }
     }
 
-    /// The first clause that does not match the node, as text for an error (`lacks &db`, `excluded
-    /// by !@backup`), or `None` if the selector matches.
+    /// The first clause that does not match the node, formatted for an error (`lacks &db`,
+    /// `excluded by !@backup`), or `None` if the selector matches.
     #[doc(hidden)]
     pub fn rejecting_clause(&self, name: &str, tags: &BTreeSet<String>) -> Option<String> {
         // No clause of an `All` is an `All`, so one level is enough.
@@ -117,7 +119,7 @@ impl Selector {
 }
 
 impl From<&Selector> for Selector {
-    /// A clone, which is one reference count.
+    /// Clones the selector, which only increments a reference count.
     fn from(selector: &Selector) -> Self {
         selector.clone()
     }
@@ -214,7 +216,8 @@ pub enum SelectorExpr {
     Either(Vec<Selector>),
 }
 
-/// Looks into a selector. It is no method, so that nebula does not export it.
+/// Returns the expression of a selector. A free function, so that nebula does not export it as a
+/// method.
 pub fn expression(selector: &Selector) -> &SelectorExpr {
     &selector.0
 }
@@ -260,7 +263,7 @@ pub fn is_bare(c: char) -> bool {
     !c.is_whitespace() && !matches!(c, '"' | '\'' | '&' | '|' | '!' | '@' | '(' | ')' | ',' | ';')
 }
 
-/// A name in quotes, as the parser reads it.
+/// Quotes and escapes a name for the parser.
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\""))
 }

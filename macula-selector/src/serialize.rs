@@ -14,8 +14,8 @@ use crate::selector::Selector;
 ///
 /// # Errors
 ///
-/// Returns an error for a selector that could not be read back: one that exceeds the limits of the
-/// text form, or has an empty name.
+/// Fails for a selector that would not round-trip: one that exceeds the parser's limits, or has an
+/// empty name.
 impl Serialize for Selector {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let text = self.to_string();
@@ -26,11 +26,11 @@ impl Serialize for Selector {
     }
 }
 
-/// Reads the short form, for example in a configuration file: `on = "&db !@backup"`.
+/// Deserializes the short form, for example in a configuration file: `on = "&db !@backup"`.
 ///
 /// # Errors
 ///
-/// Returns the errors of [`parse`](crate::parse()), with the text and a caret under the position.
+/// Returns the errors of [`parse`](crate::parse()), with the input and a caret under the position.
 impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         from.deserialize_str(SelectorVisitor)

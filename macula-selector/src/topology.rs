@@ -1,4 +1,4 @@
-//! Reads and checks the configured nodes, for `nebula::Topology` and for `topology!`.
+//! Parses and validates topologies, for `nebula::Topology` and for `topology!`.
 //!
 //! Limits: names have 1 to 255 bytes and tags 1 to 64, and only characters that a selector accepts
 //! without quotes (a full name also has one `@`). A node has at most 64 tags, and a file 1 MiB. The
@@ -16,7 +16,7 @@ use toml::de::{DeTable, DeValue};
 use crate::selector::{Selector, is_bare, short_name};
 use crate::unknown::{UnknownInSelector, closest};
 
-/// The largest file, in bytes.
+/// The maximum file size, in bytes.
 pub const MAX_FILE: u64 = 1 << 20;
 // The limits of `macula::directory`, which a macro cannot use. A test of nebula compares them.
 const MAX_NODE_NAME_BYTES: usize = 255;
@@ -71,7 +71,7 @@ pub fn from_toml(text: &str) -> Result<NodeTags, TopologyError> {
 ///
 /// # Errors
 ///
-/// If it is there already, or its name or its tags are invalid.
+/// Fails if the node is already declared, or if its name or tags are invalid.
 pub fn declare(
     nodes: &mut NodeTags,
     name: String,
@@ -122,7 +122,7 @@ pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelec
     Ok(())
 }
 
-/// The topology is invalid. None of it applies.
+/// The topology is invalid. No part of it is applied.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopologyError {
@@ -175,10 +175,10 @@ pub enum TopologyError {
     /// `nodes` is not a table.
     #[error("`nodes` must be a table with a line for each node, such as `\"db-1@h1\" = [\"db\"]`")]
     NotATable,
-    /// The text is not valid TOML, or has a duplicate key.
+    /// The input is not valid TOML, or has a duplicate key.
     #[error("{reason}")]
     Syntax {
-        /// The message of the TOML parser.
+        /// The TOML parser's error message.
         reason: String,
     },
     /// The file is larger than 1 MiB.
@@ -195,7 +195,7 @@ pub enum TopologyError {
     /// An error with its line.
     #[error("line {line}: {error}")]
     AtLine {
-        /// The line, counted from 1.
+        /// The 1-based line number.
         line: usize,
         /// The reason.
         error: Box<TopologyError>,
@@ -263,7 +263,7 @@ fn word_fault(word: &str) -> Option<&'static str> {
 // Characters that names cannot contain: a copy of the list in `macula::text`, which a macro cannot
 // use. A test of nebula compares the two.
 
-/// The text with its hidden characters escaped.
+/// Returns `text` with control and invisible characters escaped.
 pub(crate) fn safe(text: &str) -> String {
     let mut safe = String::new();
     for c in text.chars() {

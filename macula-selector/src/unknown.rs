@@ -11,7 +11,7 @@ pub enum UnknownInSelector {
     Tag {
         /// The tag.
         tag: String,
-        /// A configured tag that is at most two letters away.
+        /// A configured tag within edit distance 2.
         close: Option<String>,
         /// All configured tags, sorted.
         known: Vec<String>,
@@ -21,7 +21,7 @@ pub enum UnknownInSelector {
     Node {
         /// The name.
         name: String,
-        /// A configured name, short or full, that is at most two letters away.
+        /// A configured name, short or full, within edit distance 2.
         close: Option<String>,
         /// The full names of all configured nodes, sorted.
         known: Vec<String>,
@@ -34,8 +34,8 @@ pub enum UnknownInSelector {
     },
 }
 
-/// Returns the most similar known word: at most two edits away, and fewer than the word has
-/// letters. Of equally similar ones it is the first in alphabetical order.
+/// Returns the closest known word whose edit distance is at most 2 and less than the length of
+/// `word`. Ties are broken alphabetically.
 pub fn closest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let length = word.chars().count();
     let near = known.filter_map(|other| {
@@ -45,8 +45,8 @@ pub fn closest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<S
     near.min().map(|(_, other)| other.to_owned())
 }
 
-/// The end of a message about an unknown word: the most similar known one, and the list of all,
-/// which are called `kind`.
+/// Returns the suffix of an error message about an unknown word: the closest match, and the list of
+/// known words, labelled `kind`.
 pub fn suggestion(word: &str, kind: &str, known: &[String]) -> String {
     hint(&closest(word, known.iter().map(String::as_str)), kind, known)
 }

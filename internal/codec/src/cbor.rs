@@ -1,8 +1,8 @@
 //! The subset of CBOR (RFC 8949) in which values are encoded.
 //!
-//! A `Some` whose content is itself null, such as `Some(None)`, is marked with the tag 6, so that
-//! it is not decoded as `None`. Floats have 32 or 64 bits. Texts and byte strings always have a
-//! definite length.
+//! A `Some` whose content is itself null, such as `Some(None)`, is marked with tag 6, so that it is
+//! not decoded as `None`. Floats have 32 or 64 bits. Text and byte strings always have a definite
+//! length.
 
 use serde::de::Unexpected;
 
@@ -31,7 +31,7 @@ pub const BREAK: u8 = 0xff;
 /// The start of a list and of a map of indefinite length.
 pub(crate) const ARRAY_OPEN: u8 = 0x9f;
 pub(crate) const MAP_OPEN: u8 = 0xbf;
-/// The tags of numbers with more than 64 bits.
+/// The bignum tags, for integers wider than 64 bits.
 pub(crate) const BIG: u8 = 0xc2;
 pub(crate) const BIG_NEGATIVE: u8 = 0xc3;
 /// The tag of a `Some` whose content is null.
@@ -58,13 +58,13 @@ pub fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a text with its head.
+/// Appends a text string, including its head.
 pub fn put_text(text: &str, out: &mut Vec<u8>) {
     put_head(TEXT, text.len() as u64, out);
     out.extend_from_slice(text.as_bytes());
 }
 
-/// A value, or the start of a value that contains others.
+/// A scalar, or the start of a container.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[expect(missing_docs, reason = "the names are those of RFC 8949")]
 pub enum CborToken<'de> {
@@ -79,7 +79,7 @@ pub enum CborToken<'de> {
     Null,
     Text(&'de str),
     Bytes(&'de [u8]),
-    /// With this many elements. `None` if the length is indefinite.
+    /// The number of elements, or `None` if the length is indefinite.
     Array(Option<usize>),
     Map(Option<usize>),
     /// The following value is the content of a `Some`.
@@ -132,7 +132,7 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
     })
 }
 
-/// Each token at any depth, with its offset. Stops at the first malformed one.
+/// Iterates over the tokens at all depths, with their offsets. Stops at the first malformed token.
 pub(crate) fn tokens(all: &[u8]) -> impl Iterator<Item = (usize, CborToken<'_>)> {
     let mut bytes = all;
     std::iter::from_fn(move || {
@@ -154,7 +154,7 @@ pub(crate) fn has_infinite(bytes: &[u8]) -> bool {
     })
 }
 
-/// Decodes the byte string of up to 16 bytes that follows the tag of a large number.
+/// Decodes the byte string of up to 16 bytes that follows a bignum tag.
 fn big(bytes: &mut &[u8]) -> Result<u128, ReadError> {
     match take_array::<1>(bytes)?[0].checked_sub(BYTES << 5) {
         Some(length @ 0..=16) => {

@@ -1,5 +1,5 @@
-//! Tests random values and types against a release with changed types. The result must be what
-//! serde guarantees, or an error, but never a different value.
+//! Property test of schema evolution: random values are decoded by a release whose types have
+//! changed. The result must be what serde guarantees, or an error, but never a different value.
 
 mod release;
 
@@ -49,7 +49,7 @@ enum RandomValue {
     Variant(usize, Option<Box<RandomValue>>),
 }
 
-/// The source of random numbers for types and values, and the number of types that were generated.
+/// The randomness for generating types and values, and the count of generated types.
 struct TypeGenerator(std::vec::IntoIter<u8>, usize);
 
 impl TypeGenerator {

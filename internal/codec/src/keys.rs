@@ -1,11 +1,11 @@
-//! Looks into keys that are encoded in CBOR (RFC 8949), so that equal keys get equal bytes.
+//! Inspects and canonicalizes CBOR-encoded keys (RFC 8949), so that equal keys have equal bytes.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use crate::cbor::{CborToken, tokens};
 
-/// Turns each `-0.0` into `0.0`. Returns whether there was one.
+/// Replaces each `-0.0` with `0.0`. Returns whether any was replaced.
 pub fn clear_negative_zeros(cbor: &mut [u8]) -> bool {
     let negative_zeros = tokens(cbor).filter(|(_, token)| match *token {
         CborToken::Float32(number) => number == 0.0 && number.is_sign_negative(),
@@ -20,7 +20,8 @@ pub fn clear_negative_zeros(cbor: &mut [u8]) -> bool {
     !signs.is_empty()
 }
 
-/// Whether there is a list or a map with at least so many elements, or with an unknown number of them.
+/// Whether `cbor` contains a list or map of indefinite length or with at least `min_length`
+/// elements.
 pub fn has_list(cbor: &[u8], min_length: usize) -> bool {
     tokens(cbor).any(|(_, token)| {
         matches!(token, CborToken::Array(length) | CborToken::Map(length)

@@ -1,9 +1,9 @@
-//! The two formats in which nebula encodes values. Not a public API: use `nebula::codec`.
+//! The two wire formats in which nebula encodes values. Not a public API: use `nebula::codec`.
 //!
-//! - [`Format::Postcard`]: by position, without names. It is short and fast, but valid only between
-//!   two programs with equal types. [`shape`] computes a hash of a type, which two nodes can
-//!   compare.
-//! - [`Format::Cbor`]: with the names of fields and variants, for all other programs. The
+//! - [`Format::Postcard`]: positional, without names. Compact and fast, but valid only between two
+//!   programs with identical types. [`shape`] computes a structural hash of a type, which two nodes
+//!   can compare.
+//! - [`Format::Cbor`]: self-describing, with field and variant names, for all other programs. The
 //!   compatibility rules of serde apply: unknown fields are ignored, and missing fields get their
 //!   defaults.
 //!
@@ -29,16 +29,16 @@ use std::any::Any;
 use std::mem::ManuallyDrop;
 
 /// The maximum nesting depth of values. Each struct, list, map, variant with content, `Some` and
-/// newtype counts as one level. In a build without optimization, a struct of 1 KiB needs 8 KiB of
-/// stack per level, and a Tokio thread has 2 MiB.
+/// newtype counts as one level. In an unoptimized build, a 1 KiB struct needs 8 KiB of stack per
+/// level, and a Tokio thread has 2 MiB.
 pub(crate) const MAX_DEPTH: usize = 128;
 
 /// The format of a value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Format {
-    /// By position.
+    /// Positional, without names.
     Postcard,
-    /// With names.
+    /// Self-describing, with field and variant names.
     Cbor,
 }
 
@@ -49,8 +49,8 @@ const DROP_STACK: usize = 1 << 30;
 #[cfg(not(target_pointer_width = "64"))]
 const DROP_STACK: usize = 64 << 20;
 
-/// Drops a value that nests too deep for the stack of a normal thread. If no thread with a larger
-/// stack can be started, the value is leaked.
+/// Drops a value that is nested too deeply for a normal thread's stack. Leaks the value if a thread
+/// with a larger stack cannot be spawned.
 #[cold]
 pub fn drop_deep(value: Box<dyn Any + Send>) {
     // If the thread cannot be started, the closure is dropped here, and must not drop the value.
@@ -58,7 +58,7 @@ pub fn drop_deep(value: Box<dyn Any + Send>) {
     let drop_there = move || drop(ManuallyDrop::into_inner(value));
     let thread = std::thread::Builder::new().name("drop-deep".to_owned()).stack_size(DROP_STACK);
     match thread.spawn(drop_there) {
-        // Wait, so that the process does not end before the value is dropped.
+        // Join, so that the process does not exit before the value is dropped.
         Ok(thread) => drop(thread.join()),
         Err(error) => tracing::warn!(
             target: "nebula::service::values",
@@ -68,7 +68,7 @@ pub fn drop_deep(value: Box<dyn Any + Send>) {
     }
 }
 
-/// Returns the error text for a value that nests too deep.
+/// Returns the error message for a value that is nested too deeply.
 fn too_deep() -> String {
     format!("it nests deeper than {MAX_DEPTH} levels")
 }

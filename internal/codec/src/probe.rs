@@ -1,4 +1,4 @@
-//! Determines the types inside a value by running its `Deserialize` with samples.
+//! Traces the structure of a type by driving its `Deserialize` impl with sample values.
 //!
 //! A [`TypeProbe`] answers each request of a `Deserialize` with a sample, encoded in postcard. One
 //! pass reads one variant of each enum. Passes are repeated until no unread variant can be reached.
@@ -14,8 +14,8 @@ use crate::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
 /// The maximum nesting depth of types.
 const MAX_LEVELS: usize = 64;
 
-/// The check that refused a sample, so that the next pass uses another sample. It is either the
-/// check of a visitor, or a check that follows the visitor at some position.
+/// The check that rejected a sample, so that the next pass tries another sample: either a visitor's
+/// own check, or a check that runs after the visitor at some position.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 enum SampleRefuser {
     Visitor(&'static str),
@@ -34,9 +34,9 @@ struct LastSample {
 
 pub(super) struct TypeProbe {
     graph: TypeGraph,
-    /// The values that are being read, the outermost first.
+    /// The stack of values being read, outermost first.
     frames: Vec<ProbeFrame>,
-    /// The number of samples that each check has refused.
+    /// The number of samples that each check has rejected.
     refused: BTreeMap<SampleRefuser, usize>,
     last: Option<LastSample>,
     /// The reason why the shape cannot be determined.
@@ -57,7 +57,7 @@ pub(super) struct TypeProbe {
 struct ProbeFrame {
     /// The position of the next value inside it.
     next: TypePosition,
-    /// Whether the value is empty, and shows nothing about the types inside it.
+    /// Whether the value is empty, and so reveals nothing about its inner types.
     is_empty: bool,
 }
 
@@ -78,7 +78,7 @@ impl TypeProbe {
         }
     }
 
-    /// Creates random values from now on: some options and lists are empty, others are not.
+    /// Switches to generating random values, in which only some options and lists are empty.
     pub(super) fn randomize(&mut self) {
         self.random = Some(FNV_OFFSET);
     }
@@ -98,8 +98,8 @@ impl TypeProbe {
         (self.last, self.is_stuck, self.newly_read) = (None, false, 0);
     }
 
-    /// Ends a pass. Returns the hash of the shape, or the reason why there is none, as soon as it
-    /// is known.
+    /// Finishes a pass. Once the outcome is known, returns the shape hash or the reason why the
+    /// type has none.
     pub(super) fn end_pass(&mut self, passed: bool) -> Option<Result<u64, String>> {
         if let Some(why) = self.failure.take() {
             return Some(Err(why));
@@ -183,7 +183,7 @@ impl TypeProbe {
         Ok((number, position))
     }
 
-    /// Returns the sample for a value that contains no others.
+    /// Returns the sample for a scalar.
     #[cold]
     pub(super) fn leaf(
         &mut self,
@@ -200,8 +200,7 @@ impl TypeProbe {
         Ok(bytes)
     }
 
-    /// Records that the visitor has accepted the last sample. Only a later check can still refuse
-    /// it.
+    /// Records that the visitor accepted the last sample. Only a later check can still reject it.
     #[cold]
     pub(super) fn accept(&mut self) {
         if let Some(last) = &mut self.last {
@@ -209,7 +208,7 @@ impl TypeProbe {
         }
     }
 
-    /// Starts a value that contains others, and returns the bytes before them.
+    /// Enters a container, and returns the bytes that precede its contents.
     #[cold]
     pub(super) fn enter(
         &mut self,
@@ -234,7 +233,7 @@ impl TypeProbe {
         let can_be_empty = matches!(kind, TypeKind::Option | TypeKind::List | TypeKind::Map);
         let is_drawn = can_be_empty && self.draw(2) == Some(0);
         let open = &mut self.graph.alternative(next).open;
-        // An option or a list inside itself is empty, which ends the recursion.
+        // A recursive occurrence of an option or list is empty, which terminates the recursion.
         let is_empty = can_be_empty && (self.keeps_empty || is_drawn || *open > 0);
         if !is_empty {
             *open += 1;
@@ -247,9 +246,9 @@ impl TypeProbe {
         })
     }
 
-    /// Returns the distance from the usual sample to the sample of a random value. Zero selects the
-    /// usual one, so that some values are equal. If the type `is_checked`, it has refused samples
-    /// and may refuse others, so the usual sample is selected more often.
+    /// Returns the offset from the default sample to the sample for a random value. Zero selects
+    /// the default, so that some values are equal. A type that `is_checked` has rejected samples
+    /// and may reject others, so it gets the default more often.
     fn draw_other_sample(&mut self, is_checked: bool, samples: usize) -> usize {
         match self.draw(if is_checked { 8 } else { 2 }) {
             Some(1) => self.draw(samples).unwrap_or(0),
@@ -266,7 +265,7 @@ impl TypeProbe {
         (is_variant && !is_inside_itself).then_some(drawn)
     }
 
-    /// Ends the value that was started last.
+    /// Leaves the innermost container.
     #[cold]
     pub(super) fn leave(&mut self) {
         if let Some(ProbeFrame { next, is_empty: false }) = self.frames.pop() {

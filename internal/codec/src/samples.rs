@@ -1,4 +1,4 @@
-//! The samples with which the shape of a type is determined, encoded in postcard.
+//! Postcard-encoded sample values, used to determine the shape of a type.
 
 use std::sync::LazyLock;
 
@@ -59,7 +59,7 @@ static BYTES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     [0, 16, 4, 8, 32, 12, 20, 64].map(|length| with_length(&vec![0; length])).into()
 });
 
-/// Prepends the length to fewer than 128 bytes.
+/// Adds a length prefix to a slice of fewer than 128 bytes.
 fn with_length(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8], bytes].concat()
 }

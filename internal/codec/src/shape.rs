@@ -1,8 +1,8 @@
 //! Determines the shape of a type without a derive macro.
 //!
 //! The type is decoded from the samples of a [`TypeProbe`] until no new types are found. Each
-//! resulting value is encoded and decoded again, because attributes such as `#[serde(skip)]` on a
-//! variant can make the written form differ from the form that is read.
+//! resulting value is round-tripped, because attributes such as `#[serde(skip)]` on a variant can
+//! make serialization and deserialization asymmetric.
 //!
 //! The hash covers the names, the order and the kinds of all fields and variants, recursively. It
 //! does not cover the names of types.
@@ -17,8 +17,8 @@ use crate::wire::{Wire, encode};
 use crate::write::{WriteError, write};
 
 const MAX_PASSES: usize = 1_000;
-/// The number of random values that are checked once the shape is known. They are needed because a
-/// tuple can leave out fields without an error.
+/// The number of random values to round-trip once the shape is known. Needed because a tuple can
+/// omit fields without an error.
 const RANDOM_VALUES: usize = 64;
 
 /// The reason why a type has no shape.
@@ -27,7 +27,7 @@ pub enum ShapeError {
     /// The shape cannot be determined.
     #[error("{0}")]
     Unknown(String),
-    /// Without names, a value is not decoded as it was encoded.
+    /// A value does not round-trip in the positional format.
     #[error("{0}")]
     Asymmetric(String),
 }
@@ -41,7 +41,7 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
     random_values_come_back(probe, read).then_some(hash).ok_or(asymmetric(name))
 }
 
-/// Returns values of `T`, encoded with names, of as many kinds as can be found.
+/// Returns CBOR-encoded values of `T`, covering as many of its forms as can be found.
 pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
     let mut samples = Vec::new();
     // Even if the shape cannot be determined, some samples have been found.
@@ -55,12 +55,12 @@ pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
     samples
 }
 
-/// The result of encoding a value without names and decoding it again.
+/// The result of round-tripping a value in the positional format.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum RoundTripResult {
     Same,
     Changed,
-    /// The value leaves something out, and cannot be encoded without names.
+    /// The value omits something, so it cannot be encoded without names.
     NeedsNames,
 }
 
@@ -80,7 +80,7 @@ fn check<T: Wire>(value: &T) -> RoundTripResult {
     }
 }
 
-/// Decodes a value and checks it. Returns `None` if the type refuses the samples.
+/// Decodes a value and checks it. Returns `None` if the type rejects the samples.
 type SampleCheckFn<'f> = dyn FnMut(&mut ValueReader<'static>) -> Option<RoundTripResult> + 'f;
 
 /// Decodes one value from the samples of the probe, and returns the probe.
@@ -121,7 +121,7 @@ fn find_shape(
     Err(ShapeError::Unknown(format!("{name} has too many variants")))
 }
 
-/// Whether random values of the type also stay the same when they are encoded and decoded.
+/// Whether random values of the type also round-trip.
 fn random_values_come_back(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'_>) -> bool {
     probe.randomize();
     for _ in 0..RANDOM_VALUES {

@@ -1,9 +1,9 @@
-//! Passes long byte strings to the application without copying them.
+//! Zero-copy decoding of large byte strings.
 //!
-//! A value is decoded from a slice, which does not reveal the owner of its memory. Therefore a
-//! thread-local variable holds a long body while it is decoded. A byte string that makes up at
-//! least half of the body shares its memory. Others are copied, so that a short value does not keep
-//! a long body in memory. Short bodies are copied as well, since they share a receive buffer with
+//! A value is decoded from a slice, which does not reveal the owner of its memory, so a
+//! thread-local holds a large body during decoding. A byte string that makes up at least half of
+//! the body shares the body's memory. Other byte strings are copied, so that a small value does not
+//! keep a large body alive. Small bodies are copied too, because they share a receive buffer with
 //! other messages.
 
 use std::cell::RefCell;
@@ -27,8 +27,8 @@ pub fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
     read(body)
 }
 
-/// Returns the bytes. They share the memory of the current body if they are at least half of it;
-/// otherwise they are copied.
+/// Returns `bytes` as a zero-copy slice of the current body if they make up at least half of that
+/// body, and as a copy otherwise.
 pub(crate) fn share_or_copy(bytes: &[u8]) -> Bytes {
     let shared = |body: &Bytes| {
         let (from, to) = (body.as_ptr_range(), bytes.as_ptr_range());

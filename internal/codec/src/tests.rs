@@ -36,7 +36,7 @@ struct Wrapped(u128);
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct UnitStruct;
 
-/// Its encoding is empty, but its value needs memory.
+/// Encodes to zero bytes, but takes up memory.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 struct WithoutFields {
     #[serde(skip)]
@@ -219,7 +219,7 @@ fn flattened_map_with_number_keys_round_trips_in_cbor() {
     assert_eq!(changed::<_, Flat>(&flat()), Ok(flat()));
 }
 
-/// A type that needs much stack at each level.
+/// A type that needs a large stack frame per level.
 #[derive(Deserialize, Serialize)]
 struct Large {
     numbers: [[u64; 16]; 8],

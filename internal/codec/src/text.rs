@@ -1,4 +1,4 @@
-//! Shows a value in CBOR to people, without knowing its type.
+//! Renders a CBOR value in human-readable form, without knowing its type.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -8,10 +8,10 @@ use std::fmt::Write as _;
 use crate::MAX_DEPTH;
 use crate::cbor::{self, CborToken};
 
-/// The longest text, in bytes.
+/// The maximum output length, in bytes.
 pub const MAX_TEXT: usize = 1024;
 
-/// Writes the value much like JSON. What is too long or malformed ends with `…`.
+/// Renders the value in a JSON-like syntax. Overlong or malformed values are truncated with `…`.
 pub fn text_of(mut bytes: &[u8]) -> String {
     let mut text = String::new();
     let is_whole = write_value(&mut bytes, 0, &mut text).is_some();

@@ -9,15 +9,15 @@ use nebula_util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 use crate::samples::TypeKind;
 
-/// The maximum number of values that a probe reads, and of types that the hash visits. It limits
-/// the time independently of the speed of the machine.
+/// The maximum number of values that a probe reads, and of types that the hash visits. Bounds the
+/// work independently of machine speed.
 pub(super) const MAX_STEPS: usize = 100_000;
 
 /// The names of fields or variants.
 pub(super) type MemberNames = &'static [&'static str];
 
-/// One of the forms of a type. An enum has one for each variant. A type without nested types has
-/// none. Every other type has one.
+/// One form of a type. An enum has one form per variant, a type without nested types has none, and
+/// every other type has exactly one.
 #[derive(Default)]
 pub(super) struct TypeForm {
     pub(super) form: &'static str,
@@ -50,7 +50,7 @@ pub(super) struct TypePosition {
     pub(super) child: usize,
 }
 
-/// The types by number. The first one is the root. Its only child is the examined type.
+/// The types, indexed by number. The first is the root, whose only child is the probed type.
 pub(super) struct TypeGraph {
     types: Vec<TypeNode>,
     /// The numbers of the types, by their kind, the type of their visitor, and their length.

@@ -1,12 +1,12 @@
-//! The trait of all values that can be sent, and the encoding of arguments and replies.
+//! The [`Wire`] trait, and the encoding of arguments and replies.
 //!
-//! Decoding must consume the whole input. Remaining bytes mean that the two sides have different
-//! types, so they are refused rather than ignored.
+//! Decoding must consume the whole input. Trailing bytes mean that the peers have different types,
+//! so they are rejected rather than ignored.
 //!
 //! An argument, value or error that *is* a byte string (`Vec<u8>`, `Bytes`, `Box<[u8]>`) is copied
-//! at once. If a `Vec<u8>` is nested in another value, serde passes it byte by byte. `Bytes` is
-//! always copied at once. It is not copied at all if it is an argument, value or error itself,
-//! at least 33 KiB long, and at least half of the body.
+//! in bulk. If a `Vec<u8>` is nested in another value, serde passes it byte by byte. `Bytes` is
+//! always copied in bulk, and is zero-copy if it is itself the argument, value or error, is at
+//! least 33 KiB long, and makes up at least half of the body.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -48,7 +48,7 @@ pub struct Malformed {
 }
 
 impl Malformed {
-    /// Whether the bytes are of another type, and not just an invalid value of this type.
+    /// Whether this is a type mismatch, as opposed to an invalid value of the expected type.
     pub fn is_other_type(&self) -> bool {
         self.is_other_type
     }
@@ -88,7 +88,7 @@ impl Unencodable {
         self.needs_names
     }
 
-    /// Whether the value nests so deep that it must be dropped with
+    /// Whether the value is nested so deeply that it must be dropped with
     /// [`drop_deep`](crate::drop_deep).
     pub fn is_too_deep(&self) -> bool {
         self.is_too_deep
@@ -109,7 +109,7 @@ impl From<ReadError> for Malformed {
     }
 }
 
-/// The maximum length of bytes that are copied from the buffer. Longer ones take ownership of the
+/// The maximum number of bytes to copy out of the buffer. Longer output takes ownership of the
 /// buffer.
 const MAX_COPIED: usize = 4096;
 
@@ -186,7 +186,7 @@ pub fn encode<T: Serialize + 'static>(
     Ok(write(value, format, out).inspect_err(|_| out.truncate(before))?)
 }
 
-/// Appends what comes before the bytes of a byte string.
+/// Appends the length prefix of a byte string.
 #[inline]
 pub fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<u8>) {
     match format {
@@ -216,7 +216,7 @@ pub fn take<T: DeserializeOwned + 'static>(
     Ok(read::take(bytes, format)?)
 }
 
-/// Checks that no bytes are left.
+/// Checks that there are no trailing bytes.
 pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
     match rest.len() {
         0 => Ok(()),

@@ -1,8 +1,8 @@
-//! Stores the current configuration of a service instance, and lets others watch it.
+//! Holds the current configuration of a service instance, and notifies watchers of changes.
 //!
-//! Guarantee: readers see either the old or the new configuration as a whole, without waiting. A
-//! change is first planned, which validates it without changing anything, and then committed in one
-//! step. A plan is refused if the configuration has changed since it was made.
+//! Guarantee: updates are atomic, and reads never block. A change is first planned, which validates
+//! it without side effects, and then committed in one step. A plan is rejected if the configuration
+//! has changed since the plan was made.
 
 use std::fmt;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl ConfigCell {
         self.state.load_full().plan(changes)
     }
 
-    /// Applies a plan and wakes the watchers. Returns it for [`roll_back`](Self::roll_back).
+    /// Applies a plan and wakes the watchers. Returns the plan for [`roll_back`](Self::roll_back).
     ///
     /// # Errors
     ///
@@ -69,12 +69,12 @@ impl ConfigCell {
         self.swap(&committed.after, &Arc::new(restored))
     }
 
-    /// Tells the watchers that there are no further changes.
+    /// Notifies the watchers that there will be no further changes.
     pub fn end(&self) {
         self.version.send_replace(ENDED);
     }
 
-    /// Returns the configuration of a section, if it has this type. Never waits.
+    /// Returns the configuration of a section, if it has type `C`. Never blocks.
     pub fn get<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Arc<C>> {
         self.state.load().get(part)
     }
@@ -125,13 +125,13 @@ impl fmt::Debug for ConfigCell {
     }
 }
 
-/// The version that signals the end of the service.
+/// The sentinel version that signals that the service has stopped.
 pub(super) const ENDED: u64 = u64::MAX;
 
 /// A receiver for the configuration of a service or a plugin.
 ///
-/// It can outlive the service and does not keep it alive. A clone has seen the same changes as the
-/// original.
+/// The receiver can outlive the service and does not keep it alive. A clone has seen the same
+/// changes as the original.
 pub struct Watched<C> {
     state: Arc<ArcSwap<ConfigSnapshot>>,
     version: watch::Receiver<u64>,
@@ -150,16 +150,21 @@ impl<C: Send + Sync + 'static> Watched<C> {
     }
 
     /// Returns the current configuration for the name of the service or plugin, even after the
-    /// plugin was replaced. If no configuration of this type exists any more, for example because
-    /// the plugin was removed, it returns the last one seen. Never waits. This does not mark a
-    /// change as seen: [`changed`](Self::changed) still returns it.
+    /// plugin was replaced. Never blocks.
+    ///
+    /// If no configuration of this type exists any more, for example because the plugin was
+    /// removed, returns the last one seen. Does not mark a change as seen:
+    /// [`changed`](Self::changed) still returns it.
     pub fn current(&self) -> Arc<C> {
         self.state.load().get(&self.part).unwrap_or_else(|| self.seen.clone())
     }
 
-    /// Waits until the configuration differs from the one that this method returned last, or at
-    /// first from the one at the creation of the receiver. After several changes it returns the
-    /// latest one. Returns `None` once the service has ended. Ignores changes of other sections.
+    /// Waits for a configuration change, and returns the latest configuration. Returns `None` once
+    /// the service has stopped.
+    ///
+    /// A change is relative to the configuration that this method last returned or, on the first
+    /// call, to the configuration when the receiver was created. Changes to other sections are
+    /// ignored.
     ///
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Option<Arc<C>> {

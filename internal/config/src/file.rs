@@ -1,4 +1,4 @@
-//! Reads the layers that come from outside the program, for nodes and for services.
+//! Reads the external layers (file and environment), for nodes and for services.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -12,11 +12,11 @@ use crate::logic::given::LayerValues;
 use crate::logic::parse::MAX_TEXT;
 use crate::logic::snapshot::ConfigChange;
 
-/// Reads the file and the variables with the prefix, if there are any. This blocks the thread.
+/// Reads `file` and the environment variables with `prefix`, if given. Blocks the thread.
 ///
 /// # Errors
 ///
-/// Those of [`read_file`] and [`LayerValues::environment`].
+/// See [`read_file`] and [`LayerValues::environment`].
 pub fn read_layers(
     file: Option<&Path>,
     prefix: Option<&str>,
@@ -31,7 +31,7 @@ pub fn read_layers(
 ///
 /// # Errors
 ///
-/// Errors of the file system, text that is not UTF-8, and the errors of [`LayerValues::file`].
+/// I/O errors, invalid UTF-8, and the errors of [`LayerValues::file`].
 fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
     let text = || -> io::Result<String> {
         let mut bytes = Vec::new();

@@ -1,8 +1,8 @@
 //! The configuration of a service and of its plugins. Not a public API: use `nebula::config`.
 //!
-//! Guarantee: a configuration is typed and validated as a whole before it is applied. Readers see
-//! either the old or the new configuration as a whole. An error contains the key, the layer, the
-//! value and what was expected.
+//! Guarantee: a configuration is typed and validated as a whole before it is applied. Updates are
+//! atomic: readers see either the old or the new configuration. An error contains the key, the
+//! layer, the value and what was expected.
 //!
 //! Protocol: each [`SectionDefinition`] (the service, each plugin) defines its type, its defaults
 //! and its validation. Each layer is parsed into a [`LayerValues`], whose values contain their
@@ -11,8 +11,8 @@
 //! lists the changed sections, so that only their plugins are notified, and only those that request
 //! it are restarted.
 //!
-//! Limits: 1 MiB for each text, 32 nested keys, 10 000 values for each layer. Integers are those of
-//! TOML: from `i64::MIN` to `i64::MAX`.
+//! Limits: 1 MiB per document, 32 levels of nested keys, 10 000 values per layer. Integers have
+//! TOML's range, from `i64::MIN` to `i64::MAX`.
 
 #![expect(missing_debug_implementations, reason = "most public types are only for nebula")]
 

@@ -1,26 +1,26 @@
-//! Compares what a type writes with the schema of what it reads.
+//! Validates a type's serialized output against the schema inferred from its deserialization.
 //!
-//! They differ with `rename(serialize = ..)`, or `into` another type than `from`. A part that does
-//! not fit becomes a gap, so that no client relies on it. Only the keywords for the form of a value
+//! The two differ with `rename(serialize = ..)`, or if `into` and `from` name different types. A
+//! mismatching subschema becomes a gap, so that no client relies on it. Only structural keywords
 //! are checked, not those for lengths and formats.
 
 use serde_json::Value;
 
 use crate::definitions::{SchemaDefinitions, gap, referred};
 
-/// The most comparisons for one value, and the most schemas that are entered one inside the other.
+/// The maximum number of comparisons per value, and the maximum nesting depth of schemas.
 const MAX_STEPS: usize = 100_000;
 const MAX_DEPTH: usize = 384;
-/// The most parts that are replaced for one value. After that, the whole schema is.
+/// The maximum number of subschemas replaced per value. Beyond that, the whole schema is replaced.
 const MAX_REPAIRS: usize = 64;
 
-/// The part of a schema that a value does not fit.
+/// The subschema that a value does not match.
 struct Misfit {
-    /// The definition that has the part; `None` for the schema itself.
+    /// The definition that contains the subschema; `None` for the root schema.
     definition: Option<String>,
-    /// The steps to the part, from the innermost one on.
+    /// The path to the subschema, innermost step first.
     steps: Vec<String>,
-    /// Whether the value is of another kind, and not just wrong further inside.
+    /// Whether the value itself has the wrong kind, as opposed to a mismatch in a nested value.
     is_other_kind: bool,
 }
 
@@ -37,7 +37,7 @@ impl Misfit {
     }
 }
 
-/// Replaces the parts of the schema that the value does not fit.
+/// Replaces the subschemas that the value does not match.
 pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, value: &Value) {
     let why = "the type writes another form than it reads";
     for _ in 0..MAX_REPAIRS {
@@ -84,7 +84,7 @@ impl Check<'_> {
                 self.fit_one(keyword, all, value, depth + 1)?;
             }
         }
-        // The schema at these steps, if there is one.
+        // Checks the subschema at this path, if there is one.
         let mut fit = |steps: &[&str], part: Option<&Value>, value| match part {
             Some(part) => self.fit(part, value, depth + 1).map_err(|misfit| misfit.below(steps)),
             None => Ok(()),

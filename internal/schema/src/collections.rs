@@ -9,15 +9,15 @@ use crate::place::{Place, Step};
 use crate::sample::{Sample, UNKNOWN};
 use crate::wanted::{Kind, Wanted, pascal_case};
 
-/// The most items of a tuple that are described.
+/// The maximum number of tuple elements that are described.
 const MAX_ELEMENTS: usize = 128;
-/// Longer tuples of one type are written like lists.
+/// Longer homogeneous tuples are described like lists.
 const MAX_LISTED: usize = 4;
-/// The most parts in all samples of one struct or tuple.
+/// The maximum total number of fields or elements across the samples of one struct or tuple.
 const MAX_PARTS: usize = 2048;
 
-/// Rows with one sample of each part, in which each sample occurs if there is room.
-/// Parts without any are `None`.
+/// Rows with one sample per part, which together cover every sample as far as the limits allow. A
+/// part without samples is `None`.
 pub(super) fn combinations<'f>(
     parts: &'f [&'f Found],
 ) -> impl Iterator<Item = impl Iterator<Item = Option<Sample>>> + 'f {
@@ -109,7 +109,7 @@ impl Explorer<'_, '_> {
         Found { schema: object(keywords.into_iter().chain(names)), least, samples }
     }
 
-    /// The lists of variants that the types at a place name when they refuse an unknown one.
+    /// The variants that the types at `place` list when they reject an unknown variant.
     pub(super) fn variants(&mut self, place: &Place) -> Vec<&'static str> {
         let mut all = Vec::new();
         for note in self.offer(place, Sample::text(UNKNOWN)).notes {
@@ -132,7 +132,7 @@ impl Explorer<'_, '_> {
             let schema = json!({ "anyOf": [{ "type": "string" }, { "type": "object" }] });
             return Found::new(with_gap(schema, "the variants of an enum with `other`"), least);
         }
-        // A buffer does not pass on the name of an enum.
+        // serde's buffer does not forward the name of an enum.
         let has_content = !variants.iter().all(|name| self.is_unit(place, name));
         let mut wanted = Wanted::plain(Kind::Enum(None));
         if has_content {
@@ -145,13 +145,13 @@ impl Explorer<'_, '_> {
         })
     }
 
-    /// Whether a variant has no content.
+    /// Whether a variant is a unit variant.
     fn is_unit(&mut self, place: &Place, name: &str) -> bool {
         let is_accepted = self.accepts(place, &Sample::text(name));
         if !is_accepted || !self.accepts(place, &Sample::text(UNKNOWN)) {
             return is_accepted;
         }
-        // An `untagged` variant that takes any text may have taken the name.
+        // An `untagged` variant that accepts any string may have accepted the name.
         let (_, content) = self.probe(place.child(Step::Value(Vec::new(), Sample::text(name)), ""));
         kinds(&content).contains(&Kind::Null)
     }

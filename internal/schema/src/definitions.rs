@@ -1,6 +1,6 @@
-//! Schemas by name, and the references between them.
+//! Named schema definitions, and the references between them.
 //!
-//! They may come from other nodes, so no reference has to lead anywhere.
+//! Definitions may come from other nodes, so any reference may dangle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use serde_json::{Map, Value};
 const DEFINITIONS: &str = "$defs";
 const REFERENCE: &str = "$ref";
 const PREFIX: &str = "#/$defs/";
-/// How the `description` of a part begins whose form is not known.
+/// The `description` prefix of a gap: a subschema that could not be inferred.
 const GAP: &str = "Not described: ";
 
-/// The JSON schemas of structs and enums, by their names. Other schemas refer to one as
-/// `{"$ref": "#/$defs/Order"}`. Needs the feature `json`.
+/// The JSON schemas of structs and enums, by name. Other schemas refer to a definition as
+/// `{"$ref": "#/$defs/Order"}`. Requires the `json` feature.
 ///
 /// ```
 /// # #[derive(serde::Deserialize, serde::Serialize)]
@@ -37,17 +37,18 @@ const GAP: &str = "Not described: ";
 pub struct SchemaDefinitions(pub(super) BTreeMap<String, Value>);
 
 impl SchemaDefinitions {
-    /// The schema with this name.
+    /// Returns the schema named `name`.
     pub fn get(&self, name: &str) -> Option<&Value> {
         self.0.get(name)
     }
 
-    /// All names with their schemas, in the order of the names.
+    /// Iterates over the names and their schemas, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Value)> {
         self.0.iter().map(|(name, schema)| (&**name, schema))
     }
 
-    /// The schema with the definitions that it needs in `$defs`, so that a validator can use it.
+    /// Returns `schema` with the definitions it references in `$defs`, ready for use by a
+    /// validator.
     pub fn standalone(&self, schema: &Value) -> Value {
         let needed = self.needed(schema).map(|(name, schema)| (name.to_owned(), schema.clone()));
         let (needed, mut schema) = (needed.collect::<Map<_, _>>(), schema.clone());
@@ -57,8 +58,10 @@ impl SchemaDefinitions {
         schema
     }
 
-    /// Moves the `$defs` of a schema here, and returns the rest of it. Equal types are kept once. If
-    /// the name of a type belongs to another one, it gets a number, as in `Order2`.
+    /// Moves the `$defs` of a schema into this collection, and returns the rest of the schema.
+    ///
+    /// Equal definitions are deduplicated. On a name collision between different types, the new
+    /// type gets a numeric suffix, as in `Order2`.
     pub fn add(&mut self, mut standalone: Value) -> Value {
         let others = match standalone.as_object_mut().and_then(|it| it.remove(DEFINITIONS)) {
             Some(Value::Object(others)) => others.into_iter().collect(),
@@ -67,15 +70,15 @@ impl SchemaDefinitions {
         self.take_from(Self(others), standalone)
     }
 
-    /// Like `add`, for definitions whose keys may have a `#` and more behind their name.
+    /// Like `add`, for definitions whose keys may have a `#` suffix after the name.
     pub(super) fn take_from(&mut self, mut others: Self, mut schema: Value) -> Value {
-        // The name here of each key, and the key of each name that is new here.
+        // The local name of each key, and the key of each newly added name.
         let (mut names, mut added) = (BTreeMap::new(), BTreeMap::<String, String>::new());
         let mut numbers = BTreeMap::new();
         let (mut same_there, mut same_here) = (BTreeSet::new(), BTreeSet::new());
         for (key, _) in others.needed(&schema) {
             let stem = key.split('#').next().unwrap_or(key);
-            // With very many types of one name, only the last ones are compared.
+            // If very many types share a name, compare only the most recent ones.
             let last: &mut usize = numbers.entry(stem).or_default();
             for number in last.saturating_sub(MAX_NAMESAKES).max(1).. {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
@@ -102,7 +105,7 @@ impl SchemaDefinitions {
         schema
     }
 
-    /// The definitions to which a schema leads, the nearest first.
+    /// The definitions that a schema references transitively, breadth first.
     fn needed<'d>(&'d self, schema: &'d Value) -> impl Iterator<Item = (&'d str, &'d Value)> {
         let (mut needed, mut seen) = (vec![("", schema)], BTreeSet::new());
         let mut at = 0;
@@ -116,8 +119,8 @@ impl SchemaDefinitions {
         needed.into_iter().skip(1)
     }
 
-    /// What is not described in a schema and its definitions, each with the name of the definition
-    /// or else with `name`.
+    /// Lists the gaps in a schema and its definitions, each labelled with its definition's name, or
+    /// else with `name`.
     #[doc(hidden)]
     pub fn gaps(&self, name: &str, schema: &Value) -> Vec<String> {
         let mut gaps = Vec::new();
@@ -140,7 +143,7 @@ fn with_keyword(keyword: &str, value: Value) -> Value {
     schema.into()
 }
 
-/// The number of types with one name with which another one is compared.
+/// The maximum number of same-named types that a new type is compared with.
 const MAX_NAMESAKES: usize = 64;
 
 fn each_object<'v>(value: &'v Value, see: &mut dyn FnMut(&'v Map<String, Value>)) {
@@ -169,8 +172,8 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
     }
 }
 
-/// Whether two definitions are equal, and all to which they lead. `same` has the pairs of which that is
-/// known.
+/// Whether two definitions, and all that they reference, are equal. `same` caches the pairs known
+/// to be equal.
 fn is_same(
     (left, left_name): (&SchemaDefinitions, &str),
     (right, right_name): (&SchemaDefinitions, &str),
@@ -227,7 +230,7 @@ pub(super) fn stands_alone(schema: &Value) -> bool {
     schema.is_object() && !has_reference
 }
 
-/// The schema that accepts every value, for this reason.
+/// A schema that accepts every value, annotated with the reason.
 pub(super) fn gap(why: &str) -> Value {
     with_gap(Map::new().into(), why)
 }

@@ -1,4 +1,4 @@
-//! Walks through a type, one place after the other, and gives names to the types that it meets.
+//! Traverses a type position by position, and names the types it encounters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,22 +10,22 @@ use crate::place::{Place, ReadValue, Step};
 use crate::sample::Sample;
 use crate::wanted::{ADJACENT, Kind, Wanted, pascal_case, schema_of};
 
-/// The most values that are read in one walk through a type.
+/// The maximum number of values read in one traversal of a type.
 const MAX_STEPS: usize = 1_000_000;
-/// The most levels of a type that are described.
+/// The maximum nesting depth that is described.
 const MAX_LEVELS: usize = 48;
-/// The number of fields by whose types two structs of one name are told apart.
+/// The number of fields whose types are compared to distinguish two structs with the same name.
 const MAX_COMPARED: i64 = 64;
-/// The most samples that are kept of a type.
+/// The maximum number of samples kept per type.
 pub(super) const MAX_SAMPLES: usize = 256;
 
 /// What is known about the type at a place.
 #[derive(Clone, Default)]
 pub(super) struct Found {
     pub(super) schema: Value,
-    /// A short value that it has accepted.
+    /// A minimal value that the type accepted.
     pub(super) least: Option<Sample>,
-    /// Values that it may accept, which together have all of its fields and variants.
+    /// Values that the type may accept, which together cover all its fields and variants.
     pub(super) samples: Vec<Sample>,
 }
 
@@ -38,10 +38,10 @@ impl Found {
         Self::new(gap(why), None)
     }
 
-    /// A value of one of these types. `keyword` is `anyOf`, or `oneOf` if no value has two of them.
+    /// The union of these types. `keyword` is `anyOf`, or `oneOf` if the types are disjoint.
     pub(super) fn union(keyword: &str, all: Vec<Self>) -> Self {
         let least = all.iter().find_map(|one| one.least.clone());
-        // Each gets its turn before the limit is reached.
+        // Round-robin, so that each type is represented before the limit is reached.
         let turn = |at| all.iter().filter_map(move |one| one.samples.get(at).cloned());
         let turns = all.iter().map(|one| one.samples.len()).max().unwrap_or(0);
         let samples = (0..turns).flat_map(turn).take(MAX_SAMPLES).collect();
@@ -54,14 +54,14 @@ impl Found {
     }
 }
 
-/// What one walk leaves for the next.
+/// State carried over from one traversal to the next.
 #[derive(Default)]
 pub(super) struct Learned {
-    /// Values of types by their identity, for the places where a type contains itself.
+    /// Values by type identity, for the positions where a type recurses.
     pub(super) least: BTreeMap<String, Sample>,
-    /// The keys of each object that the type has written.
+    /// The keys of each object that the type has serialized.
     pub(super) written: BTreeSet<BTreeSet<String>>,
-    /// Fields that it has missed in values that seemed complete.
+    /// Fields that the type reported as missing from seemingly complete values.
     pub(super) missed: BTreeSet<&'static str>,
 }
 
@@ -77,11 +77,11 @@ struct OpenType {
 pub(super) struct Explorer<'e, 'r> {
     read: &'e mut ReadValue<'r>,
     pub(super) learned: &'e mut Learned,
-    /// By keys such as `Order#3`: two types may have one name.
+    /// Keyed like `Order#3`, because two types may share a name.
     pub(super) definitions: BTreeMap<String, Value>,
-    /// The types that were met inside themselves before a value of them was known.
+    /// The recursive types that were re-entered before any value of theirs was known.
     pub(super) lacking: BTreeSet<String>,
-    /// Whether an object has not listed its fields.
+    /// Whether some object did not list its fields.
     pub(super) has_unlisted: bool,
     open: Vec<OpenType>,
     done: BTreeMap<String, Found>,
@@ -101,7 +101,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         self.steps >= MAX_STEPS
     }
 
-    /// After the last step, nothing is accepted any more.
+    /// Once the step budget is exhausted, no sample is accepted.
     pub(super) fn offer(&mut self, place: &Place, sample: Sample) -> Watch {
         if self.is_exhausted() {
             return Watch::default();
@@ -115,7 +115,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         self.offer(place, sample.clone()).is_accepted
     }
 
-    /// The first sample that is accepted. A panic ends the search, since each one is printed.
+    /// Returns the first accepted sample. Stops at a panic, because every panic is printed.
     pub(super) fn first_accepted(
         &mut self,
         place: &Place,
@@ -126,7 +126,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         answers.find(|(watch, _)| watch.is_accepted).map(|(_, sample)| sample)
     }
 
-    /// Offers the probe. Returns the place as it has to be watched.
+    /// Offers the probe. Returns `place`, adjusted to watch the right value.
     pub(super) fn probe(&mut self, place: Place) -> (Place, Watch) {
         if let Some(watched) = place.watched() {
             let watch = self.offer(&watched, Sample::Probe);
@@ -152,14 +152,14 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let found = match probed.notes.first() {
             Some(Note::Stated(schema)) => self.stated(&place, schema),
             Some(Note::Asked(wanted)) if probed.has_panicked => {
-                // It would panic again.
+                // The type would panic again.
                 let scalar = schema_of(wanted.kind);
                 scalar.map_or_else(|| self.wanted(&place, wanted), |it| Found::new(it, None))
             }
             Some(Note::Asked(wanted)) => self.wanted(&place, wanted),
             _ => self.unasked(&mut place, probed),
         };
-        // A part of what was found may be wrong then.
+        // If the budget is exhausted, the result may be partly wrong.
         if self.is_exhausted() { Found::gap("the type is too large") } else { found }
     }
 
@@ -180,8 +180,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
         })
     }
 
-    /// What the fields of a struct in a buffer expect, and their items. Only this tells `Page<A>` from
-    /// `Page<B>` there.
+    /// The expected types of a buffered struct's fields, and of their items. In a buffer, nothing
+    /// else distinguishes `Page<A>` from `Page<B>`.
     fn field_types(&mut self, place: &Place) -> Vec<String> {
         let mut types = Vec::new();
         for index in 0..MAX_COMPARED {
@@ -201,7 +201,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         types
     }
 
-    /// Explores a type that has not said what it wants: it reads any value, or from a buffer.
+    /// Explores a type that gave no type hint: it deserializes any value, or reads from a buffer.
     fn unasked(&mut self, place: &mut Place, probed: &Watch) -> Found {
         let (mut all, mut stated, mut untagged) = (Vec::new(), Vec::new(), Vec::new());
         for note in &probed.notes {
@@ -234,7 +234,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         if takes_null && !has_null { found.or_null() } else { found }
     }
 
-    /// Explores each of the types that are expected at one place. Several are variants of an
+    /// Explores each type expected at one position. Multiple types are the variants of an
     /// `untagged` enum.
     fn alternatives(&mut self, place: &Place, all: &[Wanted]) -> Vec<Found> {
         let mut distinct: Vec<&Wanted> = Vec::new();
@@ -249,7 +249,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             distinct.retain(|wanted| !is_object(wanted));
         }
         let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
-        // Errors do not say which of the types that read a list an item belongs to.
+        // Errors do not reveal which of the list-reading types an item belongs to.
         let reads_list =
             |it: &&Wanted| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
         if all.iter().filter(reads_list).count() > 1 {
@@ -262,15 +262,16 @@ impl<'e, 'r> Explorer<'e, 'r> {
         if objects > 1 {
             found.push(self.object(place, None, objects));
         }
-        // A struct also reads its fields from a list. Its first field is no item of the list beside it.
+        // A struct also deserializes from a list. Do not mistake its first field for an item of a
+        // sibling list.
         if place.is_item() && found.iter().any(|one| one.least.is_some()) {
             found.retain(|one| one.least.is_some());
         }
         found
     }
 
-    /// Explores a type with `find`, unless it was met before. A type with a name, or one that
-    /// contains itself, becomes a definition.
+    /// Explores a type with `find`, unless it was already visited. A named or recursive type
+    /// becomes a definition.
     pub(super) fn once(
         &mut self,
         place: &Place,
@@ -299,7 +300,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             if let Some(least) = &found.least {
                 self.learned.least.insert(identity.clone(), least.clone());
             }
-            // Types that contain each other are too many to explore at each place.
+            // Mutually recursive types are too expensive to explore again at each position.
             if wanted.is_unique || self.cycles > cycles {
                 self.done.insert(identity, found.clone());
             }
@@ -309,7 +310,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     fn known(&mut self, place: &Place, wanted: &Wanted, has_name: bool) -> Option<Found> {
         let identity = Some(&wanted.identity).filter(|identity| !identity.is_empty())?;
-        // A cycle through a type with a name ends at that type.
+        // A cycle through a named type is cut at that type.
         let inner = self.open.iter().enumerate().rev();
         let mut inner = inner.take_while(|(_, open)| has_name || !open.has_name);
         let open = inner.find(|(_, open)| open.identity == *identity).map(|(at, _)| at);
@@ -319,7 +320,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
             }
             None => self.done.get(identity)?.clone(),
         };
-        // The type around it may check it, or it is another type of the same name.
+        // The enclosing type may validate the value, or this is a different type with the same
+        // name.
         if let Some(least) = found.least.take() {
             let others = found.samples.iter().cloned().chain(least.variations());
             found.least = self.first_accepted(place, &mut [least].into_iter().chain(others));
@@ -347,7 +349,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         format!("{}{name}#{}", if starts_well { "" } else { "Value" }, self.keys)
     }
 
-    /// Makes a definition of a schema, and returns the reference to it.
+    /// Registers a schema as a definition, and returns a reference to it.
     pub(super) fn define(&mut self, name: &str, schema: Value) -> Value {
         let key = self.new_key(name);
         let reference = reference(&key);
@@ -355,7 +357,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         reference
     }
 
-    /// A type that states its schema. Its `examples` are the samples.
+    /// Handles a type that declares its own schema. The schema's `examples` are the samples.
     fn stated(&mut self, place: &Place, schema: &str) -> Found {
         let schema = serde_json::from_str(schema).ok().filter(crate::definitions::stands_alone);
         let Some(mut schema) = schema else {

@@ -1,5 +1,5 @@
-//! Finds the schema of a type: explores it, lets it write the samples, and begins again while that
-//! teaches something.
+//! Infers the schema of a type: explores the type, serializes the samples, and repeats while that
+//! yields new information.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +16,24 @@ use crate::place::{Place, ReadValue};
 use crate::reader::SampleReader;
 use crate::sample::Sample;
 
-/// The most walks through one type.
+/// The maximum number of traversals of one type.
 const MAX_WALKS: usize = 6;
-/// The most values in all samples that it writes after one walk.
+/// The maximum total number of values in the samples serialized after one traversal.
 const MAX_WRITTEN: usize = 100_000;
 
-/// Whether the program only reads values of a type, or also writes them.
+/// Whether the program only deserializes values of a type, or also serializes them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Direction {
-    /// It only reads them.
+    /// Values are only deserialized.
     Read,
-    /// It also writes them.
+    /// Values are also serialized.
     Written,
 }
 
 /// [`read_value`] for some type.
 pub type ReadFn = fn(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<(), Refusal>;
 
-/// The only function that is compiled for each type.
+/// The only function that is monomorphized per type.
 pub fn read_value<T: DeserializeOwned + Serialize>(
     from: SampleReader<'_>,
     written: Option<&mut Vec<u8>>,
@@ -42,10 +42,10 @@ pub fn read_value<T: DeserializeOwned + Serialize>(
     Ok(())
 }
 
-/// Writes the value as JSON, if there is a buffer for it.
+/// Serializes the value as JSON into `written`, if given.
 pub fn write_value<T: Serialize>(value: &T, written: Option<&mut Vec<u8>>) {
     if let Some(out) = written {
-        // What is incomplete is no JSON, and is ignored.
+        // Partial output is invalid JSON, and is ignored.
         let _ = serde_json::to_writer(out, value);
     }
 }
@@ -57,12 +57,13 @@ pub fn standalone_schema(mut read: ReadFn) -> Value {
     definitions.standalone(&schema)
 }
 
-/// Whether the type can be read from `null`.
+/// Whether the type deserializes from `null`.
 pub fn takes_null(read: &mut ReadValue<'_>) -> bool {
     Place::default().offer(Sample::Null, read, None).is_accepted
 }
 
-/// Returns the schema of a type, and adds its definitions. `name` is for parts that have none.
+/// Returns the schema of a type, and adds its definitions. `name` is the fallback for unnamed
+/// parts.
 pub fn find(
     read: &mut ReadValue<'_>,
     name: &str,
@@ -101,7 +102,7 @@ pub fn find(
     all.take_from(definitions, schema)
 }
 
-/// The values that the type writes for the samples that it accepts.
+/// The serialized form of each sample that the type accepts.
 fn write_samples(
     read: &mut ReadValue<'_>,
     found: &Found,

@@ -1,16 +1,18 @@
-//! Finds the JSON schema of a type that has only `Serialize` and `Deserialize`. Not a public API: use
-//! `nebula::codec::json_schema`.
+//! Infers the JSON schema of a type from its `Serialize` and `Deserialize` impls alone. Not a
+//! public API: use `nebula::codec::json_schema`.
 //!
-//! The type reads many small samples from a deserializer that behaves like JSON ([`reader`]). What it
-//! asks for, and the errors that it makes, are noted ([`notes`]). The [`explorer`] offers samples at
-//! one [`place`] after the other, and so learns [`scalars`], [`collections`] and [`objects`]. At the
-//! end the type writes the samples, which must fit the schema ([`check`]).
+//! The type deserializes many small samples from a JSON-like deserializer ([`reader`]), which
+//! records the type's requests and errors ([`notes`]). The [`explorer`] offers samples at each
+//! position ([`place`]) in turn, and so infers [`scalars`], [`collections`] and [`objects`].
+//! Finally, the type serializes the samples, and the output must match the schema ([`check`]).
 //!
-//! Promise: the steps and the memory for a type are limited, and a panic of the type is caught. A part
-//! whose form is not found accepts more values than the type, and its `description` says so.
+//! Guarantee: steps and memory per type are bounded, and panics in the type's code are caught. A
+//! subschema that cannot be inferred (a gap) accepts more values than the type does, and its
+//! `description` says so.
 //!
-//! Behind a buffer of serde, types are known only by the words of their errors, such as `struct Order`
-//! ([`wanted`]). `nebula/tests/codec/schemas.rs` fails if a release of serde changes them.
+//! Where serde buffers its input, types can be identified only by the wording of their errors, such
+//! as `struct Order` ([`wanted`]). `nebula/tests/codec/schemas.rs` fails if a serde release changes
+//! that wording.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -1,7 +1,7 @@
-//! What a type does with a sample: what it asks for, and the errors that it makes.
+//! Records how a type handles a sample: its deserializer calls and its errors.
 //!
-//! Errors are noted when they are created, in a list of the thread. So the list also has those that
-//! serde drops while it tries the variants of an `untagged` enum.
+//! Errors are recorded in a thread-local list when they are created, so the list includes those
+//! that serde discards while trying the variants of an `untagged` enum.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -12,41 +12,41 @@ use serde::de::{self, Expected, Unexpected};
 use crate::sample::{END, PROBE, UNKNOWN};
 use crate::wanted::{Kind, Wanted};
 
-/// The most values that one sample may have.
+/// The maximum number of values per sample.
 const MAX_VALUES: usize = 10_000;
-/// The most notes about one sample.
+/// The maximum number of notes per sample.
 const MAX_NOTES: usize = 4096;
 
 #[derive(Clone, Debug)]
 pub(super) enum Note {
-    /// The type has called this method of the deserializer for the probe.
+    /// The type called this deserializer method on the probe.
     Asked(Wanted),
-    /// It has read the probe as any value, perhaps into a buffer of serde.
+    /// The type deserialized the probe as any value, possibly into serde's buffer.
     AskedAny {
         is_buffer: bool,
     },
-    /// It has refused the probe, and expects this.
+    /// The type rejected the probe, with this expectation.
     Expected(String),
-    /// It has refused the probe, and states this schema with `nebula::codec::with_schema`.
+    /// The type rejected the probe, and declares this schema with `nebula::codec::with_schema`.
     Stated(&'static str),
-    /// It has reached [`END`].
+    /// The type reached [`END`].
     End,
     WrongType,
     /// A list has only this number of items.
     TooShort(usize),
     Missing(&'static str),
     Duplicate(&'static str),
-    /// It has refused the field [`UNKNOWN`].
+    /// The type rejected the field [`UNKNOWN`].
     UnknownField,
     Variants(&'static [&'static str]),
-    /// No variant of the `untagged` enum with this name fits.
+    /// No variant of the named `untagged` enum matches.
     NoVariant(String),
-    /// No variant of a flattened enum is there.
+    /// No variant of a flattened enum is present.
     NoFlattenedVariant,
     Other,
 }
 
-/// What has happened to the watched part of a sample.
+/// The observations about the watched part of a sample.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     pub(super) notes: Vec<Note>,
@@ -58,7 +58,7 @@ pub(super) struct Watch {
     is_probe: bool,
 }
 
-/// What the types that have got the probe want.
+/// The kinds expected by the types that received the probe.
 pub(super) fn kinds(probed: &Watch) -> Vec<Kind> {
     let kind = |note: &Note| match note {
         Note::Asked(wanted) => Some(wanted.kind),
@@ -76,7 +76,7 @@ fn with_watch<T>(change: impl FnOnce(&mut Watch) -> T) -> Option<T> {
     WATCH.try_with(|watch| watch.borrow_mut().as_mut().map(change)).ok().flatten()
 }
 
-/// Takes notes while a type reads a sample.
+/// Records notes while a type deserializes a sample.
 pub(super) fn record(read: &mut dyn FnMut()) -> Watch {
     let outer = WATCH.replace(Some(Watch::default()));
     let has_panicked = catch_unwind(AssertUnwindSafe(read)).is_err();
@@ -91,7 +91,7 @@ pub(super) fn end_watch(is_accepted: bool) {
     with_watch(|watch| (watch.is_open, watch.is_accepted) = (false, is_accepted));
 }
 
-/// Counts a value. Returns whether the sample may have it.
+/// Counts a value. Returns whether the sample is still within its limit.
 pub(super) fn count_value() -> bool {
     let count = |watch: &mut Watch| {
         watch.steps += 1;
@@ -110,7 +110,8 @@ pub(super) fn note(note: Note) -> Refusal {
     Refusal
 }
 
-/// Runs the code with which a type reads itself, and notes its schema if it gets the probe.
+/// Runs a type's own deserialization code, and records its declared schema if it receives the
+/// probe.
 pub fn read_stated<T, E: de::Error>(
     schema: &'static str,
     read: impl FnOnce() -> Result<T, E>,
@@ -120,7 +121,7 @@ pub fn read_stated<T, E: de::Error>(
     // Without a buffer in between, the type need not see the probe at all.
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
     let replace = |watch: &mut Watch| {
-        // Serde also lets the type of a field that is missing read itself.
+        // Serde also calls the `Deserialize` impl of a missing field.
         let is_missing = matches!(watch.notes.get(before..), Some([Note::Missing(_)]));
         if result.is_err() && watch.is_open && !is_missing {
             watch.notes.truncate(before);
@@ -131,7 +132,7 @@ pub fn read_stated<T, E: de::Error>(
     result
 }
 
-/// The error of a type that has refused a sample. Its reason is in the notes.
+/// The error when a type rejects a sample. The reason is recorded in the notes.
 #[derive(Debug)]
 pub struct Refusal;
 

@@ -1,8 +1,9 @@
-//! Structs, and enums that are written like them: with `tag`, or `untagged`.
+//! Structs, and enums that serialize like structs: with `tag`, or `untagged`.
 //!
-//! An empty object is offered, and gets each field that serde misses, until it is accepted. These
-//! fields are required. If a field is a tag, or several are missed at once, the search branches, and
-//! each branch ends in one form of the object. Then each form gets its optional fields.
+//! Starting from an empty object, each field that serde reports as missing is added until the
+//! object is accepted. These fields are required. If a field is a tag, or several fields are
+//! reported missing together, the search branches, and each branch yields one form of the object.
+//! The optional fields are then added to each form.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,10 +18,10 @@ use crate::place::{Place, Step};
 use crate::sample::{Sample, TEXT, UNKNOWN};
 use crate::wanted::{Kind, pascal_case};
 
-/// The most forms of an object, and the most fields that are looked for by their index.
+/// The maximum number of forms per object, and of fields looked up by index.
 const MAX_FORMS: usize = 1024;
 const MAX_INDEX: i64 = 1024;
-/// The number of values of a field with which the variants of an `untagged` enum are told apart.
+/// The number of values tried for a field to distinguish the variants of an `untagged` enum.
 const MAX_CHOICES: usize = 16;
 
 /// The names and aliases of the fields, if the type lists them.
@@ -35,7 +36,7 @@ struct Form {
     required: usize,
     /// Values of the required fields.
     given: Vec<(Sample, Sample)>,
-    /// The values of its tags. Its name may lack them: it has only letters and digits of ASCII.
+    /// The tag values. `name` may lack them, because it contains only ASCII letters and digits.
     tags: Vec<&'static str>,
     least: Option<Sample>,
     gap: Option<String>,
@@ -57,7 +58,8 @@ impl Form {
         form
     }
 
-    /// The place of a field. Behind `flatten` and `tag`, it is reached only after the fields before it.
+    /// The position of a field. With `flatten` or `tag`, a field is reached only after the
+    /// preceding fields.
     fn place_of(&self, place: &Place, key: Sample, name: &str, listed: Listed) -> Place {
         let before = if listed.is_some() { Vec::new() } else { self.given.clone() };
         place.named(&self.name).child(Step::Field(before, key), name)
@@ -84,7 +86,7 @@ impl Explorer<'_, '_> {
         let (forms, is_complete) = self.forms(place, listed, is_union);
         let tags: BTreeSet<_> = forms.iter().map(|form| &form.tags).collect();
         let is_exclusive = !is_union && tags.len() == forms.len();
-        // Errors do not say which variant they are about.
+        // Errors do not identify the variant that they come from.
         let taken = forms.iter().filter(|_| !is_exclusive).flat_map(Form::names).collect();
         let (has_names, count) = (forms.len() > 1, forms.len());
         let mut all = Vec::new();
@@ -108,7 +110,7 @@ impl Explorer<'_, '_> {
         Found::union("anyOf", all)
     }
 
-    /// Finds the forms with their required fields, and whether these are all.
+    /// Finds the forms with their required fields, and whether that list of forms is complete.
     fn forms(&mut self, place: &Place, listed: Listed, is_union: bool) -> (Vec<Form>, bool) {
         let first = Form { name: place.name.clone(), ..Form::default() };
         let (mut open, mut forms) = (vec![(first, Vec::new())], Vec::<Form>::new());
@@ -125,7 +127,8 @@ impl Explorer<'_, '_> {
             if listed.is_none() && !seen.insert(state(&form)) {
                 continue;
             }
-            // What was missed before the last field too belongs to another variant.
+            // A field that was already missing before the last field was added belongs to another
+            // variant.
             let mut new = missed.clone();
             for before in &missed_before {
                 new.iter().position(|name| name == before).map(|at| new.remove(at));
@@ -141,7 +144,7 @@ impl Explorer<'_, '_> {
             if watch.is_accepted {
                 form.least = Some(sample);
             } else if next.is_empty() {
-                // The type checks its fields, or the last one has led nowhere.
+                // The type validates its fields, or the last field was a dead end.
                 if !watch.has_panicked {
                     form.least = self.first_accepted(place, &mut sample.variations().into_iter());
                 }
@@ -167,7 +170,8 @@ impl Explorer<'_, '_> {
         (forms, true)
     }
 
-    /// The forms that have this field too. There is none if it is no field of this object.
+    /// Extends `form` with this field. Returns no forms if the field does not belong to this
+    /// object.
     fn require(
         &mut self,
         place: &Place,
@@ -232,7 +236,7 @@ impl Explorer<'_, '_> {
         if probed.has_panicked || probed.notes.iter().any(is_read) {
             return true;
         }
-        // It may have refused the probe in words of its own.
+        // The type may have rejected the probe with a custom error.
         let others =
             |watch: &Watch| watch.notes.iter().filter(|it| matches!(it, Note::Other)).count();
         let unknown = form.place_of(place, Sample::text(UNKNOWN), "", None);
@@ -302,14 +306,14 @@ impl Explorer<'_, '_> {
             }
             let found = self.explore(field, &probed);
             let is_field = match (listed, found.least.clone()) {
-                // Serde calls a field by its name, not by an alias.
+                // Serde's errors use a field's name, not an alias.
                 (Some(_), Some(value)) => {
                     let twice = Sample::map([(key.clone(), value), (key, Sample::Null)]);
                     duplicate(&self.offer(place, twice)).is_none_or(|known| known == name)
                 }
                 (Some(_), None) => true,
-                // A flattened map reads each name, and does not mind getting it twice. A variant
-                // without content takes `null` for it.
+                // A flattened map accepts every name, including duplicates. A unit variant accepts
+                // `null` as its content.
                 (None, least) => {
                     let is_content =
                         !form.tags.is_empty() && found.schema == json!({ "type": "null" });
@@ -322,7 +326,8 @@ impl Explorer<'_, '_> {
         }
     }
 
-    /// Serde takes the index of a field for its name, and says the name if it gets the field twice.
+    /// Serde accepts a field's index in place of its name, and reveals the name in the duplicate
+    /// field error.
     fn names_by_index(&mut self, place: &Place, form: &mut Form) -> Vec<String> {
         let mut names = Vec::new();
         for index in 0..MAX_INDEX {
@@ -339,7 +344,7 @@ impl Explorer<'_, '_> {
         names
     }
 
-    /// The place of the values of a flattened map, and its answer to the probe.
+    /// The position of a flattened map's values, and the response to the probe there.
     fn rest(&mut self, place: &Place, form: &Form) -> Option<(Place, Watch)> {
         let rest = Step::Value(form.given.clone(), Sample::text(UNKNOWN));
         let (rest, probed) = self.probe(place.named(&form.name).child(rest, "value"));

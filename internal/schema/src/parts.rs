@@ -1,4 +1,4 @@
-//! Gives the items, entries and variants of a sample to a visitor.
+//! Feeds the items, entries and variants of a sample to a visitor.
 
 use std::slice;
 

@@ -1,9 +1,11 @@
-//! Offers a sample at one place inside a type, and finds out whether it is accepted there.
+//! Offers a sample at one position (a `Place`) inside a type, and determines whether it is
+//! accepted.
 //!
-//! The value around the place has only what leads to it, so the whole is usually refused. The reader
-//! sees what the type does with the part, unless serde copies the part into a buffer first (for
-//! `flatten`, `tag` and `untagged`). Then an error that can only follow the part shows that it was
-//! accepted: the field is given twice, the tuple is too short, or the value of the key is wrong.
+//! The enclosing value contains only the path to that position, so it is usually rejected as a
+//! whole. The deserializer observes how the type handles the sample, unless serde buffers it first
+//! (for `flatten`, `tag` and `untagged`). In that case, acceptance is inferred from an error that
+//! can only occur after the sample: a duplicate field, a tuple that is too short, or an invalid
+//! value for the key.
 
 use std::rc::Rc;
 
@@ -12,24 +14,24 @@ use crate::reader::SampleReader;
 use crate::sample::{END, Sample};
 use crate::wanted::pascal_case;
 
-/// Reads a value of the type. With a buffer, it also writes the value there as JSON.
+/// Deserializes a value of the type. If given a buffer, also serializes the value into it as JSON.
 pub(super) type ReadValue<'r> =
     dyn FnMut(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<(), Refusal> + 'r;
 
-/// The way from a value to one of its parts.
+/// One path segment, from a value to one of its parts.
 pub(super) enum Step {
     Some,
     Item,
-    /// The item of a tuple that follows these.
+    /// The tuple element that follows these elements.
     Element(Vec<Sample>),
     Key,
-    /// The value of this key in a map, or the content of this variant, behind other entries.
+    /// The value of this map key, or the content of this variant, after the given entries.
     Value(Vec<(Sample, Sample)>, Sample),
-    /// The field of this name or index, behind other fields.
+    /// The field with this name or index, after the given fields.
     Field(Vec<(Sample, Sample)>, Sample),
 }
 
-/// What shows that a part in a buffer was accepted.
+/// An error that proves that a buffered part was accepted.
 #[derive(Clone, Copy, PartialEq)]
 enum Sign {
     Duplicate,
@@ -40,16 +42,16 @@ enum Sign {
 #[derive(Clone, Default)]
 pub(super) struct Place {
     steps: Vec<Rc<Step>>,
-    /// The number of steps to the innermost value that the reader sees being read.
+    /// The depth of the innermost value whose deserialization is directly observable.
     watched: usize,
     /// The `untagged` enums between that value and this place.
     pub(super) untagged: Vec<String>,
-    /// A name for a type that has none, made of the names around it.
+    /// A fallback name for an unnamed type, derived from the enclosing names.
     pub(super) name: String,
 }
 
 impl Place {
-    /// The place of a part that has this name, or none.
+    /// Returns the position of a nested part. `name` may be empty.
     pub(super) fn child(&self, step: Step, name: &str) -> Self {
         let mut child = self.clone();
         child.steps.push(Rc::new(step));
@@ -69,7 +71,7 @@ impl Place {
         self.steps.last().is_some_and(|step| matches!(**step, Step::Item))
     }
 
-    /// The same place, watched by itself. `None` if it is known to be in a buffer.
+    /// The same position, watched directly. `None` if it is known to be buffered.
     pub(super) fn watched(&self) -> Option<Self> {
         let watched = self.steps.len();
         (self.watched + 1 >= watched).then(|| Self {
@@ -79,14 +81,15 @@ impl Place {
         })
     }
 
-    /// The value that has the sample at this place, and the signs that it was accepted.
+    /// Builds the enclosing value with `sample` at this position, and the errors that prove
+    /// acceptance.
     fn surround(&self, mut sample: Sample) -> (Sample, Vec<Sign>) {
         let mut signs = Vec::new();
         for (depth, step) in self.steps.iter().enumerate().rev() {
             if depth + 1 == self.watched {
                 sample = Sample::Watched(Rc::new(sample));
             }
-            // The first field that is given twice ends the reading.
+            // The first duplicate field aborts deserialization.
             let needs_sign = depth >= self.watched && !signs.contains(&Sign::Duplicate);
             sample = match &**step {
                 Step::Some => Sample::Some(Rc::new(sample)),

@@ -1,7 +1,7 @@
-//! The deserializer from which types read samples. It behaves like that of JSON.
+//! The deserializer that feeds samples to types. It behaves like a JSON deserializer.
 //!
-//! Each type of a program is compiled for it. So each method calls only the methods of a visitor
-//! that fit, and leaves the rest to functions that are not generic.
+//! Every type in the program is monomorphized for this deserializer, so each method calls only the
+//! matching visitor methods, and delegates the rest to non-generic functions.
 
 use std::any::type_name;
 
@@ -12,14 +12,14 @@ use crate::parts::{Entries, Items, Variant};
 use crate::sample::{PROBE, Sample, TEXT};
 use crate::wanted::{ADJACENT, Kind, Wanted};
 
-/// The deepest nesting of a sample, as in `serde_json`. Newtypes count too.
+/// The maximum nesting depth of a sample, as in `serde_json`. Newtypes count too.
 const MAX_DEPTH: usize = 128;
-/// The name under which a `RawValue` asks for its text.
+/// The name under which a `RawValue` requests its JSON string.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
 pub(super) type Read<T> = Result<T, Refusal>;
 
-/// Gives one sample to a type.
+/// Feeds one sample to a type.
 #[derive(Clone, Copy, Debug)]
 pub struct SampleReader<'s> {
     sample: &'s Sample,
@@ -49,7 +49,7 @@ impl<'s> SampleReader<'s> {
         Ok(Self { sample, depth: self.depth + 1 })
     }
 
-    /// Whether the sample is the probe. If so, notes what is wanted.
+    /// Whether the sample is the probe. If so, records the requested type.
     fn asks(self, wanted: &dyn Fn() -> Wanted) -> bool {
         let is_probe = matches!(self.sample, Sample::Probe);
         if is_probe {
@@ -65,7 +65,7 @@ impl<'s> SampleReader<'s> {
         }
     }
 
-    // The probe gets a likely value, not an error: some types panic at errors.
+    // Answer the probe with a plausible value, not an error, because some types panic on errors.
 
     fn integer(self, kind: Kind, expected: &dyn Expected) -> Read<i64> {
         match self.sample {
@@ -109,7 +109,7 @@ impl<'s> SampleReader<'s> {
             let described = Wanted::expected(&expected.to_string());
             let is_adjacent = described.identity.starts_with(ADJACENT);
             let (kind, name) = match (kind, described.kind) {
-                // Its content depends on its tag.
+                // The enum's content depends on its tag.
                 _ if is_adjacent => (Kind::Object(None), name),
                 // A struct with `flatten`.
                 (Kind::Map, Kind::Object(_)) => (Kind::Object(None), &*described.name),

@@ -4,17 +4,17 @@ use std::rc::Rc;
 
 use serde_json::Value;
 
-/// The character that a [`Sample::Probe`] is in a buffer. Hardly any type takes a character, and
-/// serde's error then says what the type has expected.
+/// The character that represents a [`Sample::Probe`] in serde's buffer. Few types accept a
+/// character, and serde's error then states what the type expected.
 pub(super) const PROBE: char = '§';
-/// A character whose refusal shows that everything before it was accepted.
+/// A sentinel character whose rejection shows that everything before it was accepted.
 pub(super) const END: char = '¤';
 /// A name that no field and no variant has.
 pub(super) const UNKNOWN: &str = "¿";
-/// The first text that is offered. Types that parse a number take it too.
+/// The first string that is offered. Types that parse a number accept it too.
 pub const TEXT: &str = "1";
 
-/// A value of JSON, whose objects keep their order and may have a key twice.
+/// A JSON value whose objects preserve order and may have duplicate keys.
 #[derive(Clone, Debug)]
 pub(super) enum Sample {
     Null,
@@ -27,9 +27,9 @@ pub(super) enum Sample {
     Map(Rc<[(Sample, Sample)]>),
     /// The content of an `Option`.
     Some(Rc<Sample>),
-    /// Asks the type what it wants here.
+    /// Discovers what the type expects at this position.
     Probe,
-    /// The value about which [notes](crate::notes) are taken.
+    /// The value for which [notes](crate::notes) are recorded.
     Watched(Rc<Sample>),
 }
 
@@ -60,8 +60,8 @@ impl Sample {
         }
     }
 
-    /// An object with other integers in its fields, for types that check them together: rising
-    /// ones, as in a range, and the code of an HTTP status.
+    /// Copies of an object with different integer fields, for types that validate their fields
+    /// together: ascending values, as in a range, and an HTTP status code.
     pub(super) fn variations(&self) -> Vec<Self> {
         let Self::Map(entries) = self else { return Vec::new() };
         let with = |first: i64, step: i64| {

@@ -1,4 +1,4 @@
-//! Numbers and texts, and types of which only trials show what they take.
+//! Numbers, strings, and types whose accepted values can be found only by trial.
 
 use serde_json::{Value, json};
 
@@ -11,8 +11,8 @@ use crate::wanted::{Kind, Wanted, schema_of};
 
 const NUMBERS: [i64; 12] = [1, 0, 2, 3, 5, 10, 18, 50, 100, 404, 2000, 10_000];
 
-/// Texts, each with its `format` if JSON Schema has one. Those without come first: a type that takes
-/// one of them has no format.
+/// Sample strings, each with its JSON Schema `format`, if any. Strings without a format come first,
+/// because a type that accepts one of them has no format.
 const TEXTS: [(&str, &str); 19] = [
     (TEXT, ""),
     ("a", ""),
@@ -120,7 +120,7 @@ impl Explorer<'_, '_> {
         }
         let judges_type = |note: &Note| matches!(note, Note::WrongType | Note::Missing(_));
         if known.is_empty() && !object.is_accepted && !object.notes.iter().any(judges_type) {
-            // It may take an object that no sample resembles.
+            // The type may accept an object that resembles no sample.
             return Found {
                 schema: Found::gap("the type checks any value by itself").schema,
                 ..text
@@ -141,7 +141,7 @@ impl Explorer<'_, '_> {
         if list.is_some() && !has(|kind| matches!(kind, Kind::Object(_) | Kind::Tuple(_))) {
             found.push(self.list(place));
         }
-        // Missing fields may also be those of another variant of an enum further out.
+        // Missing fields may also belong to another variant of an enclosing enum.
         let misses = object.notes.iter().any(|note| matches!(note, Note::Missing(_)));
         if (object.is_accepted || misses)
             && !has(|kind| matches!(kind, Kind::Object(_) | Kind::Map))

@@ -1,10 +1,10 @@
-//! What a type wants at some place, and the name that it gets.
+//! The kind of value that a type expects at a position, and the name of its definition.
 
 use serde_json::{Map, Value, json};
 
-/// The longest name of a definition.
+/// The maximum length of a definition's name.
 const MAX_NAME: usize = 64;
-/// How the identity of an enum with `tag` and `content` begins.
+/// The identity prefix of an enum with `tag` and `content`.
 pub(super) const ADJACENT: &str = "adjacently tagged enum ";
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -32,7 +32,7 @@ pub(super) enum Kind {
     Enum(Option<&'static [&'static str]>),
     /// The name of a field or a variant.
     Identifier,
-    /// JSON as text.
+    /// Raw JSON.
     Raw,
     Unknown,
 }
@@ -42,7 +42,7 @@ pub(super) struct Wanted {
     pub(super) kind: Kind,
     /// The name for its definition; empty if it has none of its own.
     pub(super) name: String,
-    /// What tells its type from others; empty if nothing does.
+    /// A string that distinguishes the type from others; empty if there is none.
     pub(super) identity: String,
     /// Whether no other type has this identity. Behind a buffer, `Page<A>` and `Page<B>` share one.
     pub(super) is_unique: bool,
@@ -53,8 +53,8 @@ impl Wanted {
         Self { kind, name: String::new(), identity: String::new(), is_unique: false }
     }
 
-    /// A type that has called the deserializer, with the Rust names of its visitor and its value, and
-    /// with its name in serde.
+    /// Describes a type that called the deserializer, from the Rust type names of its visitor and
+    /// value, and its serde name.
     pub(super) fn asked(kind: Kind, (visitor, value): (&str, &str), name: &str) -> Self {
         let path = value.split('<').next().unwrap_or(value);
         let is_renamed = path.rsplit("::").next() != Some(name);
@@ -63,7 +63,8 @@ impl Wanted {
         Self { kind, name, identity, is_unique: true }
     }
 
-    /// A type that has refused the probe, by the words with which serde's visitors describe themselves.
+    /// Describes a type that rejected the probe, by parsing the `expecting` message of serde's
+    /// visitors.
     pub(super) fn expected(text: &str) -> Self {
         let starts = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start));
         let last = text.rsplit(' ').next().unwrap_or(text);
@@ -111,7 +112,7 @@ fn without_paths(ty: &str) -> String {
     pascal_case(&names.collect::<Vec<_>>().join(" "))
 }
 
-/// A name that OpenAPI allows for a schema, and that languages allow for a type.
+/// Returns a name that is valid both for an OpenAPI schema and for a type in programming languages.
 pub fn pascal_case(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     let letters = words.flat_map(|word| {
@@ -120,7 +121,7 @@ pub fn pascal_case(text: &str) -> String {
     letters.take(MAX_NAME).collect()
 }
 
-/// The schema of a kind that has no parts.
+/// The schema of a scalar kind.
 pub(super) fn schema_of(kind: Kind) -> Option<Value> {
     Some(match kind {
         Kind::Null => json!({ "type": "null" }),
@@ -141,7 +142,7 @@ fn integer(bits: u32, is_signed: bool) -> Value {
     {
         (Some(shift), true) => (Some((i64::MIN >> shift).into()), Some((i64::MAX >> shift).into())),
         (Some(shift), false) => (Some(0.into()), Some((u64::MAX >> shift).into())),
-        // A `Value` cannot hold the bounds of 128 bits.
+        // A `Value` cannot hold 128-bit bounds.
         (None, _) => ((!is_signed).then(|| 0.into()), None),
     };
     let format = format!("{}int{bits}", if is_signed { "" } else { "u" });

@@ -1,23 +1,23 @@
-//! Hashes of names and signatures that all nodes compute in the same way.
+//! Stable hashes of names and signatures, which are identical on all nodes.
 
-/// The wire id of a method: FNV-1a, 64 bits, of `Service/method`.
+/// The wire id of a method: the 64-bit FNV-1a hash of `Service/method`.
 pub const fn method_id(service: &str, method: &str) -> u64 {
     let hash = fnv1a(FNV_OFFSET, service.as_bytes());
     fnv1a(fnv1a(hash, b"/"), method.as_bytes())
 }
 
-/// The key of a signature: FNV-1a, 64 bits, of the normalised signature and its version, least
-/// significant byte first.
+/// The key of a signature: the 64-bit FNV-1a hash of the normalised signature and its version,
+/// little-endian.
 pub const fn signature_key(signature: &str, version: u32) -> [u8; 8] {
     let hash = fnv1a(FNV_OFFSET, signature.as_bytes());
     fnv1a(hash, &version.to_le_bytes()).to_le_bytes()
 }
 
-/// The hash of no bytes.
+/// The FNV offset basis: the hash of empty input.
 pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// Adds bytes to a hash: FNV-1a, 64 bits.
+/// Feeds bytes into a 64-bit FNV-1a hash.
 pub const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
     let mut at = 0;
     while at < bytes.len() {
@@ -27,8 +27,8 @@ pub const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
-/// Adds a text and a byte that no text contains, so that the hashes of `ab`, `c` and of `a`, `bc`
-/// differ.
+/// Feeds a string and a terminator byte that no string contains, so that the hashes of `ab`, `c`
+/// and of `a`, `bc` differ.
 pub const fn fnv1a_text(hash: u64, text: &str) -> u64 {
     fnv1a(fnv1a(hash, text.as_bytes()), &[0xff])
 }

@@ -4,11 +4,11 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// The longest panic message that is kept, in bytes.
+/// The maximum length of a retained panic message, in bytes.
 const MESSAGE_MAX: usize = 1024;
 
-/// Runs code that reads or writes values of the application, whose `Serialize` and `Deserialize`
-/// may panic or fail. Returns the error or the panic as text.
+/// Runs code that serializes or deserializes application values, and so may panic or fail. Returns
+/// the error or the panic as a string.
 #[inline]
 pub fn catch_panic<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(work)) {

@@ -1,10 +1,10 @@
-//! The locks of `std` without poison. What they guard here is valid after each step, so a panic of
-//! an application's code under a lock does not end the node.
+//! Non-poisoning wrappers around the `std` locks. The data they guard here is valid after every
+//! step, so a panic in application code under a lock does not take down the node.
 
 use std::sync::{self, PoisonError, TryLockError};
 pub use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
-/// A [`std::sync::Mutex`] that can be locked after a thread has panicked while it held the lock.
+/// A [`std::sync::Mutex`] that ignores poisoning.
 #[derive(Debug, Default)]
 pub struct Mutex<T: ?Sized>(sync::Mutex<T>);
 
@@ -21,13 +21,13 @@ impl<T> Mutex<T> {
 }
 
 impl<T: ?Sized> Mutex<T> {
-    /// Blocks until this thread has the lock.
+    /// Blocks until the lock is acquired.
     pub fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A [`std::sync::RwLock`] that can be locked after a thread has panicked while it held the lock.
+/// A [`std::sync::RwLock`] that ignores poisoning.
 #[derive(Debug, Default)]
 pub struct RwLock<T>(sync::RwLock<T>);
 
@@ -37,17 +37,17 @@ impl<T> RwLock<T> {
         Self(sync::RwLock::new(value))
     }
 
-    /// Blocks until no thread writes.
+    /// Blocks until shared read access is acquired.
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Blocks until no other thread reads or writes.
+    /// Blocks until exclusive write access is acquired.
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if a thread reads or writes.
+    /// Tries to acquire write access. Returns `None` if the lock is held.
     pub fn try_write(&self) -> Option<RwLockWriteGuard<'_, T>> {
         match self.0.try_write() {
             Ok(guard) => Some(guard),

@@ -1,15 +1,15 @@
 //! Escapes and decodes text that comes from other nodes or from files.
 //!
-//! Promise: the output of [`Safe`] contains no terminal control sequence and no invisible character
-//! that makes it look like another text. Visible characters that look alike, such as letters of two
-//! scripts, are not changed.
+//! Guarantee: the output of [`Safe`] contains no terminal control sequences, and no invisible
+//! characters that could disguise it as another string. Visible homoglyphs, such as similar letters
+//! from two scripts, are not changed.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt::{self, Write as _};
 
-/// Shows a text with its hidden characters escaped as in Rust: `\u{1b}[2J`, `a\nb`.
+/// Displays a string with control and invisible characters escaped as in Rust: `\u{1b}[2J`, `a\nb`.
 ///
 /// ```
 /// # extern crate nebula_util as macula;
@@ -36,7 +36,7 @@ impl fmt::Display for Safe<'_> {
 }
 
 /// Returns whether a character is a control character, changes the text direction, or is invisible.
-/// A name with such a character looks like another name. White space is visible.
+/// Such a character lets one name spoof another. White space counts as visible.
 pub fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(
@@ -49,8 +49,8 @@ pub fn is_hidden(c: char) -> bool {
         )
 }
 
-/// Decodes a text file: UTF-8 with or without a byte order mark, or UTF-16 with one, which
-/// PowerShell writes. All line ends are accepted.
+/// Decodes a text file: UTF-8 with or without a byte order mark, or UTF-16 with one, as PowerShell
+/// writes. All line endings are accepted.
 ///
 /// ```
 /// # extern crate nebula_util as macula;
@@ -90,7 +90,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
     if let Some(at) = text.find('\0') {
         return Err(NoText::after(text.get(..at).unwrap_or_default()));
     }
-    // Line ends of old Macs.
+    // Classic Mac OS line endings.
     Ok(if text.contains('\r') && !text.contains('\n') { text.replace('\r', "\n") } else { text })
 }
 
@@ -98,7 +98,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("line {line} is not UTF-8: save the file as UTF-8")]
 pub struct NoText {
-    /// The invalid line, counted from 1.
+    /// The 1-based number of the invalid line.
     pub line: usize,
 }
 

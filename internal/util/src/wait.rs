@@ -1,4 +1,4 @@
-//! Deadlines, and waiting for something that may not exist.
+//! Helpers for deadlines and optional futures.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use tokio::time::Instant;
 /// The longest supported wait, so that adding it to an [`Instant`] cannot overflow.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Returns the deadline after `time`, at most one year from now.
+/// Returns the instant `time` from now, capped at one year.
 pub fn deadline_after(time: Duration) -> Instant {
     Instant::now() + time.min(YEAR)
 }
 
-/// Awaits the future, or waits forever if there is none: for a branch of `select!`.
+/// Awaits `future`, or stays pending forever if it is `None`. For optional `select!` branches.
 pub async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,

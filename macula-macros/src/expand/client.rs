@@ -23,7 +23,8 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
         format!(" Calls [`{ident}`], wherever it is provided: one method for each of its"),
         " `#[api]` methods, whose calls are set up before they are awaited. Cheap to clone.".into(),
     ];
-    // An error about the client shows the name of the trait, one about a method its name.
+    // Errors about the client point at the trait's name, and errors about a method at the method's
+    // name.
     let handle = quote_spanned!(span=> #krate::__private::Handle<#client>);
     let definition = match service.args.keyed {
         Some(_) => {
@@ -208,7 +209,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     }
 }
 
-/// A method whose return type is an error, so that the compiler says nothing about its uses.
+/// A stub method with an error type as its return type, which suppresses errors at its call sites.
 fn stub(service: &ServiceTrait, method: &RejectedMethod) -> Option<TokenStream> {
     let RejectedMethod { sig, cfgs } = method;
     let (vis, name, body) = (service.visibility(), &sig.ident, error_body());

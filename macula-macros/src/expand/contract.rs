@@ -1,4 +1,4 @@
-//! Writes the user's trait again, with the bounds that a service needs.
+//! Re-emits the user's trait, with the bounds that a service needs.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
@@ -42,7 +42,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     expanded
 }
 
-/// The note for a client that is used as the trait.
+/// The diagnostic note for a client that is used where the trait is expected.
 fn transparent_hint(service: &ServiceTrait) -> Option<TokenStream> {
     // mockall would copy it to an `impl`, where it causes a warning.
     let is_mocked = !attributes::select(&service.item.attrs, "automock").is_empty();
@@ -55,8 +55,8 @@ fn transparent_hint(service: &ServiceTrait) -> Option<TokenStream> {
         .then(|| quote!(#[diagnostic::on_unimplemented(note = #note)]))
 }
 
-/// Whether the trait has absolute paths, as it needs under `no_implicit_prelude`. There the namespace
-/// `diagnostic` cannot be named.
+/// Whether the trait uses absolute paths, as it must under `no_implicit_prelude`, where the
+/// `diagnostic` namespace cannot be named.
 fn may_lack_prelude(service: &ServiceTrait) -> bool {
     let is_absolute = |ty: &Type| matches!(ty, Type::Path(it) if it.path.leading_colon.is_some());
     let mut types = service.methods.iter().flat_map(|method| {
@@ -95,7 +95,7 @@ fn spells_a_stream(ty: &Type) -> bool {
 /// `async fn f(..) -> T` as `fn f(..) -> impl Future<Output = T> + Send`.
 fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemFn) -> TokenStream {
     let (outer, inner) = split(&attrs);
-    // An error about the function points where `async` stood, not past it.
+    // Errors about the function should start at the removed `async` keyword, not after it.
     if let Some(word) = sig.asyncness.take() {
         sig.fn_token.span = word.span;
     }
@@ -114,7 +114,7 @@ fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemF
 
 /// The body of an `async fn` as an async block. Each `mut` moves from the signature into it.
 fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream {
-    // An `async fn` keeps its arguments until it ends, even unused ones.
+    // An `async fn` keeps its arguments alive until it returns, even unused ones.
     let kept = sig.inputs.iter_mut().filter_map(|input| {
         let FnArg::Typed(typed) = input else { return None };
         let Pat::Ident(pat) = &mut *typed.pat else { return None };

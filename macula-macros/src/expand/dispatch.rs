@@ -44,7 +44,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     }
 }
 
-/// The name of the turn, which no argument of the user can hide.
+/// The hygienic identifier `turn`, which the user's arguments cannot shadow.
 fn turn() -> Ident {
     Ident::new("turn", Span::mixed_site())
 }
@@ -53,7 +53,7 @@ fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
     let (krate, client, turn) = (&service.krate, &service.client, turn());
     let (path, bound) = (service.path(), service.bound());
     let leave = match keyed::declares_on_leave(&service.item) {
-        // That is an error, which should be the only one.
+        // This case is already reported as an error; avoid follow-up errors.
         true => quote!(::core::future::ready(::core::mem::drop((object, reason)))),
         false => quote!(<__T as #path>::on_leave(object, reason)),
     };

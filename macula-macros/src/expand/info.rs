@@ -40,7 +40,7 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
     chain
 }
 
-/// The method as it is written, for people and tools that do not have its code.
+/// The method's source-level description, for people and tools that do not have its code.
 fn source(method: &ApiMethod) -> TokenStream {
     let arguments = method.args.iter().map(|argument| {
         let (name, ty) = (argument.name.unraw().to_string(), syntax::readable(&argument.spelling));
@@ -52,7 +52,7 @@ fn source(method: &ApiMethod) -> TokenStream {
     quote!(.written(&[#(#arguments),*], #returns) #error #docs)
 }
 
-/// Sets the text of the documentation comments, if there is one.
+/// Sets the text of the doc comments, if there are any.
 fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
     let lines = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
     let lines = lines.filter_map(|line| match &line.meta.require_name_value().ok()?.value {
@@ -66,7 +66,7 @@ fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
     setter("documented", Some(text).filter(|text| !text.is_empty()))
 }
 
-/// The signatures without the last arguments, as long as these are `Option`s.
+/// The signatures obtained by omitting trailing `Option` arguments.
 fn shorter_signatures(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
     let options = method.args.iter().rev().take_while(|it| is_option(&it.spelling)).count();
@@ -91,11 +91,11 @@ pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
     chain.extend(setter("version", args.version.as_ref()));
     chain.extend(setter("on", calls.on.as_ref()));
     chain.extend(policy(calls.policy.as_ref()));
-    // A singleton may take 8 s to run elsewhere after a crash.
+    // Singleton failover may take 8 s after a crash.
     chain.extend(number("timeout_ms", calls.timeout_ms.or(args.singleton.then_some(15_000))));
     chain.extend(number("max_concurrent", calls.max_concurrent));
     chain.extend(number("queue", calls.queue));
-    // Nobody serves a singleton while it moves to another node.
+    // A singleton has no provider while it moves to another node.
     let wait = calls.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
     chain.extend(calls.stragglers.iter().chain(&wait).map(|choice| quote!(.#choice())));
     chain.extend(number("max_extensions", calls.max_extensions));

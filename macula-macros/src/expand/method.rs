@@ -59,8 +59,8 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     }
 }
 
-/// The types `Reply` and `Shape`. Their tokens span the return type, so that one that cannot be sent
-/// is reported where it is written.
+/// The types `Reply` and `Shape`. Their tokens carry the span of the return type, so that an
+/// unsendable type is reported at its declaration.
 fn reply(method: &ApiMethod) -> TokenStream {
     let sent = &method.reply.sent;
     let (first, last) = ends(&method.reply.declared);
@@ -76,7 +76,8 @@ fn reply(method: &ApiMethod) -> TokenStream {
     }
 }
 
-/// Lets the compiler find out whether the reply is a `Result` or a stream, and how its errors are sent.
+/// Lets the compiler infer whether the reply is a `Result` or a stream, and how its errors are
+/// sent.
 fn form(method: &ApiMethod) -> Option<TokenStream> {
     let (form, ApiMethod { cfgs, reply, .. }) = (method.form()?, method);
     let (sent, is_result) = (&reply.sent, reply.is_result());

@@ -17,7 +17,7 @@ fn expanded(args: TokenStream, item: TokenStream) -> String {
     }
 }
 
-/// Compares with the file, or writes it when `UPDATE_SNAPSHOTS` is set.
+/// Compares `text` with its snapshot file, or writes the file when `UPDATE_SNAPSHOTS` is set.
 fn snapshot(name: &str, text: &str) {
     let file =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/snapshots/{name}.expanded.txt"));

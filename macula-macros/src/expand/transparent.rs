@@ -31,7 +31,8 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     }
 }
 
-/// For a member that has no default and that a client cannot provide: a definition that is the error.
+/// For a member without a default that a client cannot provide, generates a definition that emits
+/// the compile error.
 fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
     let is_api = |name: &Ident| {
         let rejected = service.rejected.iter().map(|method| &method.sig.ident);
@@ -72,14 +73,14 @@ fn forward(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         ["handle", "values", "input"].map(|name| Ident::new(name, Span::mixed_site()));
     let args = sent_arguments(service, method);
     let names = &[values, input][..args.len()];
-    // The span reports an error type that cannot hold a failed call at the return type.
+    // If the error type cannot represent a failed call, this span reports that at the return type.
     let span = at(reply.declared.span());
     let variable = Ident::new("__result", span);
     let result = quote_spanned! {span=>
         let #variable = #function::<#module::#marker>(&#handle, #(#names),*).await;
         __nebula::IntoDeclared::<#sent>::into_declared(#variable)
     };
-    // Only an `async fn` is sure to borrow `self` and the arguments until it ends.
+    // Only an `async fn` is guaranteed to borrow `self` and the arguments until it completes.
     let cloned = quote!(::core::clone::Clone::clone(&self.0));
     let future = quote!(async move { #result });
     let (owner, body) = match reply.style {
@@ -97,7 +98,8 @@ fn forward(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     }
 }
 
-/// The declared signature, marked as generated and without what concerns a default body.
+/// The declared signature, marked as generated and without the parts that only a default body
+/// needs.
 fn signature(declared: &Signature) -> Signature {
     let mut sig = declared.clone();
     sig.fn_token.span = at(sig.fn_token.span);

@@ -70,7 +70,7 @@ impl Argument {
         sendable::check(item, "an item", true, errors);
     }
 
-    /// A boxed or opaque stream is sent like an `Incoming`. An `Err` among its items ends the call.
+    /// A boxed or opaque stream is sent like an `Incoming`. An `Err` item terminates the call.
     fn read_foreign_stream(&mut self, item: &Type, errors: &mut CompileErrors) {
         let (name, value) = (self.name.clone(), result_arguments(item).map(|(value, _)| value));
         let sent = value.unwrap_or(item);

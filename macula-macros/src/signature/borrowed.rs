@@ -1,4 +1,4 @@
-//! Types that borrow: the owned type that is sent for one, and the conversions between the two.
+//! Borrowed types: the owned type that is sent in their place, and the conversions between the two.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{quote, quote_spanned};
@@ -49,7 +49,7 @@ pub(super) fn owned_spelling(target: &Type) -> Type {
     }
 }
 
-/// The owned type for generated code, which the compiler finds.
+/// The owned type for generated code, as resolved by the compiler.
 pub(super) fn sent(ty: &Type) -> Type {
     rewrite(ty, &mut |ty| target(ty).map(owned_sent))
 }
@@ -91,8 +91,8 @@ enum Direction {
     Lend,
 }
 
-/// The expression that copies the variable `name` of the declared type. `None` if the type borrows
-/// inside a container that is not known.
+/// The expression that makes an owned copy of the variable `name` of the declared type. `None` if
+/// the type borrows inside an unknown container.
 pub(super) fn copy(ty: &Type, name: &Ident) -> Option<TokenStream> {
     convert(ty, &quote!(&#name), Direction::Copy)
 }

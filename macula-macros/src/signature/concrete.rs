@@ -36,7 +36,7 @@ pub(crate) struct Concrete {
 }
 
 impl Concrete {
-    /// Returns `None` if a parameter of the trait is left open.
+    /// Returns `None` if a type parameter of the trait is left unspecified.
     pub(crate) fn read(
         item: &ItemTrait,
         mut bindings: Vec<Binding>,

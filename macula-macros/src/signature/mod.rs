@@ -1,8 +1,8 @@
-//! Reads the signature of an `#[api]` method: what it declares, and what is sent for that.
+//! Parses the signature of an `#[api]` method into its declared types and its wire types.
 //!
-//! Each argument and reply has three types. The *declared* one is in the trait. The *sent* one is
-//! owned and `'static`, for generated code. Its *spelling* is how a user would write it, and makes
-//! up the signature key, so `&str` and `String` have the same key.
+//! Each argument and reply has three types. The *declared* type is the one in the trait. The *sent*
+//! type is owned and `'static`, for generated code. The *spelling* is the sent type as a user would
+//! write it, and determines the signature key, so `&str` and `String` have the same key.
 
 pub(crate) mod arguments;
 mod borrowed;

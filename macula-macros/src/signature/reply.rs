@@ -29,7 +29,8 @@ pub(crate) struct Reply {
     /// Without named lifetimes.
     pub(crate) declared: Type,
     pub(crate) spelling: Type,
-    /// With a stream that can be named. The compiler decides how its errors and items are sent.
+    /// With any stream replaced by a nameable type. The compiler decides how errors and items are
+    /// sent.
     pub(crate) sent: Type,
     /// For a borrowed reply, the expression that copies the [variable](Self::variable).
     pub(crate) copy: Option<TokenStream>,
@@ -63,12 +64,12 @@ impl Reply {
         Ident::new("reply", Span::mixed_site())
     }
 
-    /// Whether its spelling shows that it is neither a `Result` nor a stream.
+    /// Whether the reply is syntactically known to be neither a `Result` nor a stream.
     pub(crate) fn is_plain(&self) -> bool {
         is_plain(&self.spelling)
     }
 
-    /// Whether it is a stream, if its spelling shows that.
+    /// Whether the reply is a stream, or `None` if the syntax does not reveal that.
     pub(crate) fn is_stream(&self) -> Option<bool> {
         let result = result_arguments(&self.spelling).filter(|_| self.is_result());
         if streams::opaque_item(result.map_or(&self.spelling, |(value, _)| value)).is_some() {

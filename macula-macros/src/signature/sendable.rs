@@ -1,4 +1,4 @@
-//! Rejects types of which the spelling shows that they cannot be sent. The compiler checks the rest.
+//! Rejects types that are syntactically known to be unsendable. The compiler checks the rest.
 
 use syn::{GenericArgument, PathArguments, Type, TypeImplTrait, TypePath};
 

@@ -1,4 +1,5 @@
-//! Streams that a signature spells out. Those behind an alias are found by the compiler.
+//! Streams that are written explicitly in a signature. The compiler detects streams behind an
+//! alias.
 
 use quote::quote;
 use syn::{Type, parse_quote};
@@ -18,7 +19,8 @@ pub(crate) fn item(ty: &Type) -> Option<&Type> {
     opaque_item(ty).or_else(|| boxed(ty, "Stream"))
 }
 
-/// The item of a reply that is such a stream, or what may be an alias of a `Result` with one.
+/// The item of a reply that is an opaque or boxed stream, or that may be a `Result` alias
+/// containing one.
 pub(crate) fn reply_item(ty: &Type) -> Option<&Type> {
     let wrapper = last_segment(ty).filter(|last| last.ident != "Option" && last.ident != "Vec");
     item(ty).or_else(|| item(type_arguments(wrapper?).first()?))

@@ -109,7 +109,7 @@ pub(super) fn for_field(
     data
 }
 
-/// Why a text is not a valid code, if it is not.
+/// Returns why `text` is not a valid code, or `None` if it is valid.
 pub(super) fn fault_of_code(text: &str) -> Option<String> {
     let fine = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '.');
     let is_code = (1..=CODE_BYTES).contains(&text.len()) && text.chars().all(fine);

@@ -76,7 +76,7 @@ fn a_file_that_cannot_be_read_leaves_an_empty_module() {
     let text = expand(quote!(pub mod cluster = "no/such.toml")).to_string();
     assert!(text.contains("there is no file `no/such.toml`; the path counts from"), "{text}");
     assert!(text.contains("pub mod cluster") && !text.contains("include_bytes"), "{text}");
-    // A folder is there, but no text.
+    // The path exists, but is a directory.
     let text = expand(quote!("src")).to_string();
     assert!(text.contains("`src` cannot be read: "), "{text}");
     let text = expand(quote!("Cargo.toml")).to_string();
@@ -170,8 +170,8 @@ fn read(text: &str) -> Result<NodeTags, String> {
     from_toml(text).map_err(|error| error.to_string())
 }
 
-/// The expected result for a text of the corpus: the nodes with their tags, one line each, or
-/// the error message.
+/// The expected result for a corpus entry: the nodes with their tags, one line each, or the error
+/// message.
 enum Expected<'a> {
     Nodes(&'a str),
     Fault(&'a str),

@@ -67,8 +67,8 @@ impl Serialize for ValueWithType<'_> {
     }
 }
 
-/// Reads a type with a visitor of its number, because the shape of a type is identified by its
-/// visitor.
+/// Reads a type with a distinct visitor type per type number, because shape detection identifies a
+/// type by its visitor.
 struct RandomTypeVisitor<const NUMBER: usize>(&'static RandomType);
 
 impl<'de> DeserializeSeed<'de> for &'static RandomType {
@@ -179,8 +179,8 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
     }
 }
 
-/// Reads the index of a name, from the index itself or from its text. The result is `None` if there
-/// is no such name.
+/// Reads a member's index, given as either the index or the name. Yields `None` for an unknown
+/// member.
 struct NameIndexVisitor(RandomMemberNames);
 
 impl<'de> DeserializeSeed<'de> for NameIndexVisitor {

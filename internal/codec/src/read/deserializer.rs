@@ -11,7 +11,7 @@ use crate::Format;
 use crate::cbor::{self, CborToken, take_array, unexpected};
 use crate::samples::TypeKind;
 
-/// Values that contain no others. Postcard encodes them without their type.
+/// Scalars. Postcard encodes them without a type tag.
 macro_rules! leaves {
     ($($method:ident $kind:ident $visit:ident($reader:ident) $read:expr, $named:expr;)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -269,7 +269,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     }
 }
 
-/// Converts a number to `f64`, or returns an error if that would change it.
+/// Converts a number to `f64`. Fails if the conversion is lossy.
 pub(super) fn exact_f64(item: CborToken<'_>) -> Result<f64> {
     let (number, is_exact) = match item {
         CborToken::Float64(number) => (number, true),
@@ -287,7 +287,7 @@ pub(super) fn exact_f64(item: CborToken<'_>) -> Result<f64> {
     }
 }
 
-/// Converts a number to `f32`, or returns an error if that would change it.
+/// Converts a number to `f32`. Fails if the conversion is lossy.
 pub(super) fn exact_f32(item: CborToken<'_>) -> Result<f32> {
     if let CborToken::Float32(number) = item {
         return Ok(number);

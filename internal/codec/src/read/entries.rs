@@ -10,7 +10,8 @@ use super::{ReadError, Result, ValueReader};
 use crate::Format;
 use crate::cbor::{self, CborToken};
 
-/// The elements of a list, or the keys and values of a map. Visitors always get it as `&mut`, so that each is compiled once.
+/// The elements of a list, or the keys and values of a map. Always passed to visitors as `&mut`, so
+/// that each visitor is monomorphized once.
 pub(super) struct EntryReader<'r, 'de> {
     reader: &'r mut ValueReader<'de>,
     /// The number of remaining entries. `None` if an end marker follows the last one.

@@ -1,4 +1,4 @@
-//! The error of decoding: [`ReadError`].
+//! The decoding error, [`ReadError`].
 
 use std::fmt;
 
@@ -15,7 +15,8 @@ pub struct ReadError {
     reason: String,
     /// The fields that contain the invalid value, the outermost first.
     path: String,
-    /// Whether every value with these fields would be refused, and not just this one.
+    /// Whether this is a type mismatch: every value with these fields would be rejected, not just
+    /// this one.
     is_other_type: bool,
 }
 
@@ -23,7 +24,7 @@ impl ReadError {
     /// Creates an error with this reason.
     pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
-        // The reason may quote a text of any length.
+        // The reason may quote a string of any length.
         reason.truncate(reason.floor_char_boundary(MAX_REASON));
         Self { reason, path: String::new(), is_other_type: false }
     }
@@ -32,12 +33,12 @@ impl ReadError {
         Self { is_other_type: true, ..Self::new(reason) }
     }
 
-    /// Whether the bytes are of another type, and not just an invalid value of this type.
+    /// Whether this is a type mismatch, as opposed to an invalid value of the expected type.
     pub(crate) fn is_other_type(&self) -> bool {
         self.is_other_type
     }
 
-    /// The bytes end before the value does.
+    /// Unexpected end of input.
     pub(crate) fn end() -> Self {
         Self::new("the bytes end too early")
     }
@@ -69,7 +70,7 @@ impl de::Error for ReadError {
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
         let reason = format!("invalid type: {found}, expected {expected}");
         match found {
-            // The other side has an `Option`, which may contain a valid value next time.
+            // The sender's type is an `Option`, which may contain a valid value next time.
             Unexpected::Unit | Unexpected::Option => Self::new(reason),
             _ => Self::other_type(reason),
         }

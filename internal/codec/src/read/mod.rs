@@ -3,9 +3,9 @@
 //! A [`TypeProbe`] records what a `Deserialize` requests, and supplies samples in postcard for it.
 //! Thus each type of an application is compiled once for all three uses.
 //!
-//! An element of a list in postcard has at least one byte, unless its type has only one value, such
-//! as `()`. A few bytes could announce an arbitrary number of such elements. Therefore the total
-//! length of all lists and maps of a message may exceed its size by at most [`MAX_EMPTY_ELEMENTS`].
+//! In postcard, a list element takes at least one byte, unless its type has only one value, such as
+//! `()`. A few bytes could declare an arbitrary number of such elements, so the total length of all
+//! lists and maps in a message may exceed the message size by at most [`MAX_EMPTY_ELEMENTS`].
 
 mod deserializer;
 mod entries;
@@ -23,7 +23,7 @@ use crate::probe::TypeProbe;
 use crate::samples::TypeKind;
 use crate::{Format, MAX_DEPTH, too_deep};
 
-/// The maximum number of elements without bytes in a message.
+/// The maximum number of zero-byte elements in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
 
 type Result<T> = std::result::Result<T, ReadError>;
@@ -36,7 +36,7 @@ pub fn take<T: DeserializeOwned>(bytes: &[u8], format: Format) -> Result<(T, &[u
     Ok((value, reader.bytes))
 }
 
-/// Decodes the next value. It is not inlined, so that it is compiled once for each type.
+/// Decodes the next value. Never inlined, so that it is compiled once per type.
 #[inline(never)]
 pub(super) fn read_next<T: DeserializeOwned>(reader: &mut ValueReader<'_>) -> Result<T> {
     T::deserialize(reader)
@@ -74,7 +74,7 @@ pub(crate) struct ValueReader<'de> {
     bytes: &'de [u8],
     format: Format,
     depth: usize,
-    /// The number of elements that the lists of this message may still announce.
+    /// The remaining budget of elements that the lists of this message may declare.
     elements: usize,
     probe: Option<Box<TypeProbe>>,
 }
@@ -93,7 +93,7 @@ impl ValueReader<'static> {
 }
 
 impl<'de> ValueReader<'de> {
-    /// Starts a value that contains no others.
+    /// Starts a scalar.
     #[inline]
     fn begin_leaf<V: Visitor<'de>>(&mut self, kind: TypeKind) -> Result<()> {
         if let Some(probe) = &mut self.probe {
@@ -102,7 +102,8 @@ impl<'de> ValueReader<'de> {
         Ok(())
     }
 
-    /// Ends the value of [`begin_leaf`](Self::begin_leaf), which the visitor has accepted.
+    /// Finishes the scalar from [`begin_leaf`](Self::begin_leaf), after the visitor has accepted
+    /// it.
     #[inline]
     fn end_leaf(&mut self) {
         if let Some(probe) = &mut self.probe {
@@ -125,7 +126,7 @@ impl<'de> ValueReader<'de> {
         Ok(())
     }
 
-    /// Ends the value of [`begin`](Self::begin).
+    /// Finishes the value that [`begin`](Self::begin) started.
     #[inline]
     fn end(&mut self) {
         if let Some(probe) = &mut self.probe {
@@ -151,7 +152,8 @@ impl<'de> ValueReader<'de> {
         Ok(take_array::<1>(&mut self.bytes)?[0])
     }
 
-    /// Decodes a postcard number with at most `bits` bits: seven bits per byte, the lowest first.
+    /// Decodes a postcard varint of at most `bits` bits: seven bits per byte, least significant
+    /// first.
     fn varint(&mut self, bits: u32) -> Result<u64> {
         match self.bytes.split_first() {
             Some((byte @ 0..=0x7f, rest)) => {
@@ -268,7 +270,7 @@ impl<'de> ValueReader<'de> {
         Ok(value)
     }
 
-    /// Decodes the entries of a value after [`begin`](Self::begin), and ends the value.
+    /// Decodes the entries of a value after [`begin`](Self::begin), and finishes the value.
     fn fields<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
         let value = self.entries(length, visitor)?;
         self.end();

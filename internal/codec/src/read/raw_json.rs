@@ -1,7 +1,8 @@
 //! Reads serde_json's `RawValue`.
 //!
-//! It is written as a struct with one field, but asks for a newtype and then expects a map. Both
-//! use a private name, by which a format is meant to recognise it.
+//! A `RawValue` serializes as a struct with one field, but deserializes by requesting a newtype and
+//! then expecting a map. Both directions use a private name, by which a format is meant to
+//! recognise the type.
 
 use std::iter::{self, Once};
 
@@ -29,7 +30,7 @@ impl<'de> ValueReader<'de> {
             }
         }
         let json = self.text()?;
-        // A `RawValue` trusts its format, and the gateway would copy the text into a response.
+        // `RawValue` trusts the deserializer, and the gateway would copy the JSON into a response.
         #[cfg(feature = "json")]
         serde_json::from_str::<serde::de::IgnoredAny>(json)
             .map_err(|error| ReadError::new(format!("invalid raw JSON: {error}")))?;

@@ -1,4 +1,4 @@
-//! Tests the shapes of types, and values that leave out fields.
+//! Tests type shapes, and values that omit fields.
 
 use super::*;
 
@@ -79,7 +79,7 @@ fn shape_is_not_found_when_a_tuple_skips_a_field_silently() {
     }
 }
 
-/// It writes as many fields as it reads, but different ones.
+/// Serializes as many fields as it deserializes, but different ones.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct OneFieldEachWay {
     #[serde(skip_deserializing)]
@@ -89,7 +89,7 @@ struct OneFieldEachWay {
     password: String,
 }
 
-/// Its `Serialize` writes the fields in another order than its `Deserialize` reads them.
+/// Serializes and deserializes its fields in different orders.
 #[derive(Debug, Deserialize, PartialEq)]
 struct WrittenBackwards {
     net: u64,

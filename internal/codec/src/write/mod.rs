@@ -19,7 +19,7 @@ pub fn write<T: Serialize + ?Sized>(value: &T, format: Format, out: &mut Vec<u8>
     value.serialize(&mut ValueWriter { out, format, depth: 0 })
 }
 
-/// Appends a number in postcard: seven bits per byte, the lowest first.
+/// Appends a postcard varint: seven bits per byte, least significant first.
 #[inline]
 pub(crate) fn put_varint(mut number: u64, out: &mut Vec<u8>) {
     while number > 0x7f {
@@ -125,7 +125,7 @@ impl<'w, 'o> ValueWriter<'o> {
         Ok(EntryWriter { writer: self, left: entries })
     }
 
-    /// Starts fields by position. Postcard does not write their number.
+    /// Starts a sequence of positional fields. Postcard does not write their count.
     fn fields(&'w mut self, kind: u8, fields: usize) -> EntryWriter<'w, 'o> {
         if self.format == Format::Cbor {
             put_head(kind, fields as u64, self.out);
@@ -263,7 +263,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         if self.format == Format::Cbor
             && let Some(&(cbor::NULL | cbor::SOME)) = self.out.get(from)
         {
-            // This is cheap, since only few bytes follow.
+            // Cheap, because only a few bytes follow.
             self.out.insert(from, cbor::SOME);
         }
         Ok(())
@@ -359,7 +359,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 /// The reason why a value cannot be encoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum WriteError {
-    /// The value leaves something out, so without names it would be decoded as another value.
+    /// The value omits something, so without names it would decode as a different value.
     #[error("{0}")]
     NeedsNames(String),
     /// The value exceeds the maximum nesting depth.

@@ -12,7 +12,7 @@ use super::value::{ConfigValue, ValueKind, shown};
 /// The maximum length of a custom error message, in bytes.
 const MAX_REASON: usize = 256;
 
-/// The error type for serde. The location is added while the error is returned to outer values.
+/// The error type for serde. The location is added as the error propagates to enclosing values.
 #[derive(Debug, thiserror::Error)]
 #[error("{kind}")]
 pub(crate) struct DeserializeError {
@@ -29,7 +29,7 @@ enum DeserializeErrorKind {
     Unknown { known: &'static [&'static str] },
     #[error("`{0}` is missing")]
     Missing(&'static str),
-    /// A field is given by two of its names.
+    /// A field is set under two of its names.
     #[error("`{0}` is given twice")]
     Duplicate(&'static str),
     #[error("{0}")]

@@ -1,4 +1,4 @@
-//! The errors of a configuration, and the error that `validate` returns.
+//! Configuration errors, and the error that `validate` returns.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use nebula_util::text::Safe;
 
 use super::location::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
 
-/// The error of an invalid configuration. The previous configuration is still in force.
+/// An invalid configuration. The previous configuration remains in effect.
 ///
 /// `Display` is one sentence with the key, the value, its origin, and what was expected:
 ///
@@ -16,10 +16,10 @@ use super::location::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
 /// `rate_limit.per_second` is "many" in the environment (USERS__RATE_LIMIT__PER_SECOND): expected an unsigned integer
 /// ```
 ///
-/// A value is cut to 64 characters. It is hidden if it may be a secret. That is the case if a key
-/// in its path, without `_` and `-`, ends in `key` or contains `auth`, `cookie`, `credential`,
-/// `passphrase`, `passwd`, `password`, `secret` or `token`, or if the value is a URL with an `@`
-/// after its `://`. Messages of `validate` are shown unchanged.
+/// Values are truncated to 64 characters, and redacted if they may be secrets. A value is redacted
+/// if a key in its path, ignoring `_` and `-`, ends in `key` or contains `auth`, `cookie`,
+/// `credential`, `passphrase`, `passwd`, `password`, `secret` or `token`, or if the value is a URL
+/// with an `@` after its `://`. Messages from `validate` are shown verbatim.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -30,19 +30,19 @@ pub enum ConfigError {
         key: String,
         /// The origin of the value.
         origin: Box<Origin>,
-        /// The value as text, or a description of it.
+        /// The formatted value, or a description of it.
         value: String,
         /// The expected type or range.
         expected: String,
     },
-    /// The type of the configuration, or its `validate`, refuses a value.
+    /// The configuration type, or its `validate`, rejected a value.
     #[error("{} is {value} {origin}: {reason}", subject(key))]
     Invalid {
         /// The path of the key.
         key: String,
         /// The origin of the value.
         origin: Box<Origin>,
-        /// The value as text, or a description of it.
+        /// The formatted value, or a description of it.
         value: String,
         /// The error message of the type or of `validate`.
         reason: String,
@@ -55,9 +55,10 @@ pub enum ConfigError {
         /// The message of `validate`, if `validate` requires the value.
         reason: Option<String>,
     },
-    /// The start, an update or the addition of a plugin sets values for a plugin that the service
-    /// does not have, or that has no configuration. In a file and in the environment, which several
-    /// services may share, this is only a warning in the log.
+    /// Values were set for a plugin that the service does not have, or that has no configuration.
+    ///
+    /// This is an error at startup, in an update and when adding a plugin. In a file or in the
+    /// environment, which several services may share, it only logs a warning.
     #[error(
         "`{key}` {origin} is for an unknown plugin: the service has none of this name that is \
          configured{}",
@@ -73,7 +74,7 @@ pub enum ConfigError {
         /// The names of the plugins that have a configuration.
         known: Vec<String>,
     },
-    /// The type of the configuration does not allow this key.
+    /// The configuration type does not allow this key.
     #[error("`{key}` {origin} is not known{}", hint(close, "keys", known))]
     Unknown {
         /// The path of the key.
@@ -85,8 +86,8 @@ pub enum ConfigError {
         /// The known keys.
         known: Vec<String>,
     },
-    /// A top-level key is reserved for the identity of the service, or the type of the
-    /// configuration has a field of that name.
+    /// A top-level key, or a field of the configuration type, has a name that is reserved for the
+    /// service's identity.
     #[error("`{key}` {origin} cannot be configured: {}", reserved(key, origin))]
     Reserved {
         /// The key.
@@ -94,23 +95,23 @@ pub enum ConfigError {
         /// The origin of the value.
         origin: Box<Origin>,
     },
-    /// The text is not valid TOML, or contains a key twice.
+    /// The input is not valid TOML, or contains a duplicate key.
     #[error("there is no TOML {origin}, column {column}: {reason}")]
     Syntax {
-        /// The origin of the text, with the line.
+        /// The origin of the input, including the line.
         origin: Box<Origin>,
-        /// The column, counted from 1, in characters.
+        /// The 1-based column, in characters.
         column: usize,
-        /// The message of the parser.
+        /// The parser's error message.
         reason: String,
     },
-    /// A file, text or variable is longer than 1 MiB.
+    /// A file, TOML string or environment variable exceeds 1 MiB.
     #[error("{} is too long: 1 MiB at most is read", origin.source())]
     TooLong {
-        /// The origin of the text.
+        /// The origin of the input.
         origin: Box<Origin>,
     },
-    /// More than 32 tables and arrays are nested.
+    /// Tables and arrays are nested more than 32 levels deep.
     #[error("`{key}` {origin} is nested too deep: at most {MAX_DEPTH} keys lead to a value")]
     TooDeep {
         /// The path of the key.
@@ -129,10 +130,10 @@ pub enum ConfigError {
     Read {
         /// The absolute path of the file.
         path: PathBuf,
-        /// The error of the file system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The prefix of the variables is not valid.
+    /// The environment variable prefix is invalid.
     #[error(
         "`{}` is no prefix for variables: it has letters, digits and single `_`, and neither \
          begins nor ends with `_`",
@@ -142,7 +143,8 @@ pub enum ConfigError {
         /// The prefix.
         prefix: String,
     },
-    /// The name of a variable is not a valid path of keys, or the variable is not Unicode.
+    /// An environment variable's name is not a valid key path, or the variable is not valid
+    /// Unicode.
     #[error("the variable `{}` cannot be read: {reason}", Safe(variable))]
     Variable {
         /// The name. Invalid Unicode is replaced.
@@ -150,7 +152,7 @@ pub enum ConfigError {
         /// The reason.
         reason: &'static str,
     },
-    /// Two variables set the same key.
+    /// Two environment variables set the same key.
     #[error("`{key}` is given by two variables, {} and {}", Safe(first), Safe(second))]
     Twice {
         /// The path of the key.
@@ -165,25 +167,23 @@ pub enum ConfigError {
     Unwritable {
         /// A description of the value.
         what: String,
-        /// The message of the encoder.
+        /// The serializer's error message.
         reason: String,
     },
-    /// A value from code would be lost, because its `Serialize` leaves it out or writes a mask in
-    /// its place.
+    /// A value set in code would be lost, because its `Serialize` impl skips or masks it.
     ///
-    /// As long as no other layer changes a section, its value from the code counts as it is.
-    /// Otherwise:
+    /// As long as no other layer changes a section, the value from code is used as is. Otherwise:
     ///
-    /// | the type | as defaults | in `Patch::of`, if it is the type of the settings |
+    /// | the type | as defaults | in `Patch::of`, if it is the configuration type |
     /// |---|---|---|
-    /// | never writes a field (`skip_serializing`) | refused, unless another layer has the field | refused |
-    /// | writes a mask, such as `[REDACTED]` or `user:***@host` | the same | refused |
-    /// | leaves a value out (`skip_serializing_if`) | the same, if the field's default is another value | refused, if the field would have another value |
-    /// | has `None` | stays `None`, whatever the field's default is | changes nothing |
+    /// | never serializes a field (`skip_serializing`) | rejected, unless another layer sets the field | rejected |
+    /// | serializes a mask, such as `[REDACTED]` or `user:***@host` | as above | rejected |
+    /// | skips a value (`skip_serializing_if`) | as above, if the field's default differs | rejected, if the field would get a different value |
+    /// | holds `None` | stays `None`, regardless of the field's default | changes nothing |
     ///
-    /// To find masks, the type's `Deserialize` is given altered copies of those of its own texts
-    /// that look like masks: empty ones, those that begin with a sign such as `[`, and those with
-    /// `*`, `xxx` or `redacted`.
+    /// To detect masks, the type's `Deserialize` impl is fed altered copies of the
+    /// custom-serialized strings that look like masks: those that are empty, start with a symbol
+    /// such as `[`, or contain `*`, `xxx` or `redacted`.
     #[error(
         "`{key}` {origin} would be lost, since its type leaves it out or masks it when it is \
          written: {}",
@@ -195,24 +195,24 @@ pub enum ConfigError {
         /// The layer of the defaults or of the [`Patch`](crate::Patch).
         origin: Box<Origin>,
     },
-    /// The custom merge of a plugin refused an update.
+    /// A plugin's custom merge rejected an update.
     #[error("{part} does not take what is {origin}: {reason}")]
     Merge {
         /// `the service`, or the name of the plugin.
         part: String,
         /// The origin of the update.
         origin: Box<Origin>,
-        /// The message of the merge.
+        /// The merge function's error message.
         reason: String,
     },
-    /// Code that writes, reads, validates or merges a configuration panicked.
+    /// Code that serializes, deserializes, validates or merges a configuration panicked.
     #[error("the code that {task} the configuration of {part} panicked: {message}")]
     Panicked {
         /// `the service`, or the name of the plugin.
         part: String,
-        /// The task of the code: `writes`, `reads`, `validates` or `merges`.
+        /// The operation that panicked: `writes`, `reads`, `validates` or `merges`.
         task: &'static str,
-        /// The message of the panic.
+        /// The panic message.
         message: String,
     },
     /// The configuration has changed since this change was planned. Plan it again.
@@ -278,8 +278,8 @@ pub enum SectionId {
 }
 
 impl SectionId {
-    /// Returns the section with its name in lower case, as environment variables write it, if that
-    /// is different.
+    /// Returns the section with its name lowercased, as in environment variables, or `None` if that
+    /// changes nothing.
     pub(crate) fn lower_case(&self) -> Option<Self> {
         let Self::Plugin(name) = self else { return None };
         let lower = name.to_lowercase();
@@ -343,7 +343,7 @@ fn reserved(key: &str, origin: &Origin) -> &'static str {
     }
 }
 
-/// The error of a configuration that has the right type but invalid values: a key and a message.
+/// A validation error: a key and a message, for a well-typed configuration with invalid values.
 ///
 /// The resulting [`ConfigError`](crate::ConfigError) also contains the value and its origin.
 ///
@@ -368,14 +368,15 @@ pub struct Invalid {
 }
 
 impl Invalid {
-    /// Creates an error for one key, for example `pool.sizes[2]`, without the section of the
-    /// plugin. The message is a sentence without an initial capital letter and a full stop. It is
-    /// shown unchanged, so it must not contain secrets.
+    /// Creates an error for one key, such as `pool.sizes[2]`, relative to the plugin's section.
+    ///
+    /// The message should be a sentence with no leading capital and no trailing period. It is shown
+    /// verbatim, so it must not contain secrets.
     pub fn new(key: impl Into<String>, message: impl Into<String>) -> Self {
         Self { key: key.into(), message: message.into() }
     }
 
-    /// Creates an error that no single key causes.
+    /// Creates an error that is not specific to one key.
     pub fn whole(message: impl Into<String>) -> Self {
         Self::new("", message)
     }

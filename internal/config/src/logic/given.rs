@@ -1,5 +1,5 @@
-//! The values that code, a file or the environment gives for one layer, validated as far as
-//! possible without the types.
+//! The values of one layer, from code, a file or the environment, validated as far as possible
+//! without knowing the configuration types.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,12 +16,11 @@ use super::parse::{parse_environment, parse_text};
 use super::serialize::{WrittenValue, serialize};
 use super::value::{ConfigValue, ValueKind, shown};
 
-/// Values that override a part of a configuration: a TOML text, a [`Table`], or any value that
-/// serde can serialize as a table.
+/// A partial override of a configuration: a TOML string, a [`Table`], or any value that serde can
+/// serialize as a table.
 ///
-/// Tables are merged key by key, to any depth; arrays and all other values are replaced. The
-/// sections of plugins are below `plugins`. Limits: 1 MiB of text, 32 nested keys and 10 000
-/// values.
+/// Tables are deep-merged; arrays and all other values are replaced. Plugin sections go under
+/// `plugins`. Limits: 1 MiB of TOML, 32 levels of nested keys and 10 000 values.
 ///
 /// ```
 /// # mod nebula { pub use nebula_config as config; }
@@ -54,8 +53,8 @@ enum PatchContent {
 impl Patch {
     /// Creates a patch from a struct or a map. Fields that are `None` are omitted.
     ///
-    /// If the type of the configuration leaves out another value or masks it, as with
-    /// `skip_serializing`, the change is refused with the name of that field.
+    /// If the configuration type skips or masks any other value, as with `skip_serializing`, the
+    /// change is rejected with an error that names the field.
     ///
     /// # Errors
     ///
@@ -69,7 +68,7 @@ impl Patch {
         Ok(Self(PatchContent::Written(written)))
     }
 
-    /// Returns what `Serialize` wrote, if the patch was made that way.
+    /// Returns the serialized value, if the patch was created through `Serialize`.
     pub(crate) fn written(&self) -> Option<&WrittenValue> {
         match &self.0 {
             PatchContent::Written(written) => Some(written),
@@ -122,7 +121,7 @@ pub(crate) const PLUGINS: &str = "plugins";
 #[derive(Clone)]
 pub struct LayerValues {
     pub(crate) layer: Layer,
-    /// Whether the values were given with an added plugin, and are removed with it.
+    /// Whether the values were supplied with an added plugin, and are removed with that plugin.
     pub(crate) added: bool,
     pub(crate) parts: BTreeMap<SectionId, ConfigValue>,
     /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
@@ -145,8 +144,8 @@ impl LayerValues {
     ///
     /// # Errors
     ///
-    /// An invalid prefix, variables that are not Unicode, that are not a path of keys or that
-    /// conflict, exceeded limits and reserved keys.
+    /// An invalid prefix; variables that are not Unicode, are not a key path, or conflict; exceeded
+    /// limits; and reserved keys.
     pub(crate) fn environment(
         prefix: &str,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
@@ -154,7 +153,7 @@ impl LayerValues {
         Self::split(Layer::Environment, parse_environment(prefix, variables)?)
     }
 
-    /// Converts the values that are given at the start.
+    /// Converts the values supplied at startup.
     ///
     /// # Errors
     ///
@@ -163,7 +162,7 @@ impl LayerValues {
         Self::from_patch(Layer::Start, patch)
     }
 
-    /// Converts an update at run time, which is applied after earlier ones.
+    /// Converts a runtime update, which applies on top of earlier updates.
     ///
     /// # Errors
     ///
@@ -172,7 +171,7 @@ impl LayerValues {
         Self::from_patch(Layer::Runtime, patch)
     }
 
-    /// Converts the values that are given with an added plugin, without the enclosing tables.
+    /// Converts the values supplied with an added plugin, which omit the enclosing tables.
     ///
     /// # Errors
     ///

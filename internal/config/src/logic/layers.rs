@@ -1,18 +1,17 @@
 //! Stores the values of each layer and merges them.
 //!
-//! Guarantee: later layers override earlier ones. Tables are merged key by key, to any depth; all
-//! other values are replaced. The result of a custom merge of a section is final. Layers are stored
-//! separately and merged again after each change, so that an update at run time is not lost when
-//! the file is read again.
+//! Guarantee: later layers override earlier ones. Tables are deep-merged; all other values are
+//! replaced. The result of a section's custom merge is final. Layers are stored separately and
+//! re-merged after each change, so that a runtime update survives a reload of the file.
 //!
-//! Protocol: [`set`](OverrideLayers::set) stores the values of a layer. It replaces the previous
-//! values of that layer, except at run time, where each update is merged over earlier ones.
-//! [`fold`](OverrideLayers::fold) begins with the defaults in code and merges the layers. A custom
-//! merge is called once for each layer, and at run time once for each update, in their order.
+//! Protocol: [`set`](OverrideLayers::set) replaces the values of a layer, except in the runtime
+//! layer, where each update is merged over earlier ones. [`fold`](OverrideLayers::fold) merges the
+//! layers over the defaults from code. A custom merge is called once per layer and once per runtime
+//! update, in order.
 //!
-//! Limits: 10 000 values for each layer. For a section with a custom merge, up to 64 updates are
-//! stored separately. Beyond that, they are stored as their merged result, which includes the lower
-//! layers: later changes of lower layers then have no effect on the section.
+//! Limits: 10 000 values per layer. For a section with a custom merge, up to 64 updates are stored
+//! separately. Beyond that they are compacted into their merged result, which includes the lower
+//! layers, so later changes to lower layers no longer affect the section.
 
 use std::collections::BTreeMap;
 
@@ -25,25 +24,25 @@ use super::value::ConfigValue;
 /// The maximum number of separate updates of a section with a custom merge.
 const MAX_KEPT: usize = 64;
 
-/// The layers above the code.
+/// The layers that override the defaults from code.
 #[derive(Clone, Default)]
 pub(crate) struct OverrideLayers {
-    /// The sections of each layer below run time.
+    /// The sections of each layer below the runtime layer.
     given: BTreeMap<Layer, BTreeMap<SectionId, ConfigValue>>,
-    /// The values that were given with plugins added at run time. They override the start layer,
-    /// and updates override them.
+    /// The values supplied with plugins added at runtime. They take precedence over the start
+    /// layer, but not over runtime updates.
     added: BTreeMap<SectionId, ConfigValue>,
     updates: BTreeMap<SectionId, RuntimeUpdates>,
 }
 
-/// The updates of a section at run time.
+/// The runtime updates of a section.
 #[derive(Clone, Default)]
 struct RuntimeUpdates {
     /// The merged result of older updates, which includes all lower layers.
     base: Option<ConfigValue>,
     kept: Vec<ConfigValue>,
-    /// Whether the values that were given with the plugin are among these updates, because they
-    /// came after some of them.
+    /// Whether these updates include the values supplied with the plugin, because those values
+    /// arrived after some of the updates.
     with_added: bool,
 }
 
@@ -105,12 +104,12 @@ impl OverrideLayers {
         self.updates.values().flat_map(RuntimeUpdates::nodes).map(ConfigValue::count).sum()
     }
 
-    /// Removes all updates at run time.
+    /// Removes all runtime updates.
     pub(crate) fn reset(&mut self) {
         self.updates.clear();
     }
 
-    /// Removes the updates of one section, and the values that were given with its plugin.
+    /// Removes the updates of one section, and the values supplied with its plugin.
     pub(crate) fn forget(&mut self, part: &SectionId) {
         self.added.remove(part);
         self.updates.remove(part);
@@ -152,7 +151,7 @@ impl OverrideLayers {
     pub(crate) fn values_of(&self, part: &SectionId) -> impl Iterator<Item = &ConfigValue> {
         let lower = part.lower_case();
         let given = self.given.iter().filter_map(move |(layer, values)| {
-            // Names in variables are always in lower case.
+            // Names from environment variables are always lowercased.
             let lower = lower.as_ref().filter(|_| *layer == Layer::Environment);
             values.get(part).or_else(|| values.get(lower?))
         });

@@ -1,4 +1,4 @@
-//! Where a value is: its layer, its origin in that layer, and the path of keys that leads to it.
+//! The location of a value: its layer, its origin within that layer, and its key path.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -13,19 +13,20 @@ pub(crate) const MAX_DEPTH: usize = 32;
 /// The maximum number of values in one layer, including tables and the elements of arrays.
 pub(crate) const MAX_VALUES: usize = 10_000;
 
-/// One of the five sources of a configuration, in their order: later layers override earlier ones.
+/// One of the five configuration sources, in order of precedence: later layers override earlier
+/// ones.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Layer {
-    /// The program: the default values of the service or of the plugin.
+    /// The defaults that the service or plugin defines in code.
     Code,
     /// A TOML file.
     File,
-    /// The environment of the process.
+    /// The process's environment variables.
     Environment,
-    /// The values that were given when this instance was started.
+    /// The values supplied when this instance was started.
     Start,
-    /// The updates at run time.
+    /// Runtime updates.
     Runtime,
 }
 
@@ -60,7 +61,7 @@ impl Origin {
         }
     }
 
-    /// Returns the line in the file or text, counted from 1.
+    /// Returns the 1-based line number in the file or TOML string.
     pub fn line(&self) -> Option<usize> {
         match self.place {
             PlaceInLayer::File { line, .. } | PlaceInLayer::Line(line) => Some(line),
@@ -98,7 +99,7 @@ impl Origin {
         Self { layer: Layer::File, place: PlaceInLayer::File { path: path.clone(), line } }
     }
 
-    /// Creates the origin of a line in a text from code.
+    /// Creates the origin of a line in a TOML string from code.
     pub(crate) fn in_text(layer: Layer, line: usize) -> Self {
         Self { layer, place: PlaceInLayer::Line(line) }
     }
@@ -136,7 +137,7 @@ impl fmt::Display for Origin {
 /// The maximum number of characters of a key that are shown.
 const MAX_SHOWN_KEY: usize = 64;
 
-/// A path of keys. It is a linked list on the stack of the functions that traverse the
+/// A key path, stored as a linked list on the stack of the functions that traverse the
 /// configuration.
 ///
 /// `Display` writes it as TOML does: `pool.sizes[2]`, `plugins."rate limit"`.
@@ -147,7 +148,7 @@ pub(crate) enum KeyPath<'a> {
     Index(&'a KeyPath<'a>, usize),
 }
 
-/// One part of a path that is stored.
+/// One segment of an owned key path.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum KeyStep {
     Field(String),
@@ -174,7 +175,7 @@ impl KeyPath<'_> {
         }
     }
 
-    /// Returns this path with more steps, as text.
+    /// Formats this path with `steps` appended.
     pub(crate) fn join(&self, steps: &[KeyStep]) -> String {
         match steps {
             [] => self.to_string(),
@@ -191,7 +192,7 @@ impl KeyPath<'_> {
         KeyPath::Index(self, index)
     }
 
-    /// Returns whether the value at this path is hidden in messages.
+    /// Returns whether the value at this path is redacted in messages.
     ///
     /// This is the case if a key in the path, without `_` and `-`, ends in `key` or contains one of
     /// the words in [`HIDDEN`].

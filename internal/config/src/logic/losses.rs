@@ -1,19 +1,19 @@
-//! Finds values from code that would be lost because their type does not write them.
+//! Detects values from code that would be lost because their type does not serialize them.
 //!
-//! Layers are merged as TOML, so a value from code passes through its `Serialize`. What that leaves
-//! out or masks would come back as another value.
+//! Layers are merged as TOML, so a value from code passes through its `Serialize` impl. Anything
+//! that the impl skips or masks would not survive the round trip.
 //!
-//! | the type | is found, because |
+//! | the type | how it is detected |
 //! |---|---|
-//! | never writes a field (`skip_serializing`) | it reads a field that it has not written |
-//! | leaves a value out (`skip_serializing_if`, `None`) | it writes that field after it was read again |
-//! | writes a mask (`[REDACTED]`) | it writes the same text after it was given another one |
+//! | never serializes a field (`skip_serializing`) | it deserializes a field that it did not serialize |
+//! | skips a value (`skip_serializing_if`, `None`) | it serializes that field after a round trip |
+//! | serializes a mask (`[REDACTED]`) | it serializes the same string after deserializing a different one |
 //!
-//! A `None` is put back. The other values cannot be known, so they are refused.
+//! A `None` is restored. The other values cannot be recovered, so they are rejected.
 //!
-//! Limits: serde does not tell of fields with `skip`, nor which fields are read inside `flatten`,
-//! `tag` and `untagged`. The search for masks reads at most [`MAX_READ`] values, which is enough for
-//! every section of up to 700 values.
+//! Limits: serde does not reveal fields with `skip`, nor which fields are read inside `flatten`,
+//! `tag` and `untagged`. Mask detection reads at most [`MAX_READ`] values, which is enough for any
+//! section of up to 700 values.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,22 +27,22 @@ use super::reader::{DeserializeTrace, TracedStruct, read_traced};
 use super::serialize::{WrittenValue, serialize};
 use super::value::{ConfigValue, ValueKind};
 
-/// The number of values that the search for masks may read.
+/// The maximum number of values that mask detection may read.
 const MAX_READ: usize = 1_000_000;
 
-/// What stands for the hidden part of a longer text, such as the password in a URL.
+/// Placeholders for the redacted part of a longer string, such as the password in a URL.
 const MASKS: [&str; 4] = ["*", "•", "redacted", "xxx"];
 
-/// The way from a section to one of its values.
+/// The path from a section to one of its values.
 type OwnedKeyPath = Vec<KeyStep>;
 
-/// The result of reading a section as its type and writing it again.
+/// The result of deserializing a section into its type and serializing it again.
 #[derive(Default)]
 pub(crate) struct RoundTrip {
     trace: DeserializeTrace,
     /// `None` after an error.
     written: Option<WrittenValue>,
-    /// Whether a field was given by two of its names.
+    /// Whether a field was set under two of its names.
     has_duplicate: bool,
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) ->
 /// Compares a value from code with the section into which it was merged.
 pub(crate) struct LossCheck<'a> {
     merged: &'a ConfigValue,
-    /// The arrays, tables and own texts of the value that no other layer has replaced.
+    /// The value's arrays, tables and custom-serialized strings that no other layer has replaced.
     remaining: BTreeMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
@@ -70,7 +70,7 @@ pub(crate) struct LossCheck<'a> {
 }
 
 impl<'a> LossCheck<'a> {
-    /// `source` is the value from code, and `layer` the one that it is in.
+    /// `source` is the value from code, and `layer` is its layer.
     pub(crate) fn new(
         source: &'a WrittenValue,
         layer: Layer,
@@ -85,8 +85,8 @@ impl<'a> LossCheck<'a> {
         check
     }
 
-    /// Checks the defaults, which are `code` without other layers. Returns the section with each
-    /// `None` that would be lost.
+    /// Checks the defaults; `code` is the section without other layers. Returns the section with
+    /// each `None` restored that would otherwise be lost.
     ///
     /// # Errors
     ///
@@ -111,8 +111,8 @@ impl<'a> LossCheck<'a> {
         Ok(complete)
     }
 
-    /// Returns the path of a value of a patch that would be lost. A patch of another type than the
-    /// configuration leaves out what it does not change.
+    /// Returns the path of a patch value that would be lost. A patch whose type differs from the
+    /// configuration type omits the fields that it does not change.
     pub(crate) fn lost_in_patch(&self) -> Option<OwnedKeyPath> {
         let skipped = self.structs().filter(|(_, read, written, _)| is_same_type(read, written));
         let mut skipped = skipped.flat_map(|(path, read, written, _)| {
@@ -122,7 +122,7 @@ impl<'a> LossCheck<'a> {
         });
         let has_other_value = |path: &OwnedKeyPath| {
             let back = self.again.written.as_ref().and_then(|back| back.at(path));
-            // A `None` changes nothing, also if it is skipped.
+            // A `None` changes nothing, even if it is skipped.
             back.is_some() && !self.again.trace.options.contains(path)
         };
         let lost = self.never_written(is_same_type, false);
@@ -174,8 +174,8 @@ impl<'a> LossCheck<'a> {
         })
     }
 
-    /// Finds a field that is read and was not written, in the structs that `counts` accepts. With
-    /// `may_be_given`, it is no loss if another layer has that field.
+    /// Finds a field that is deserialized but was not serialized, in the structs that `counts`
+    /// accepts. With `may_be_given`, a field that another layer sets does not count as lost.
     fn never_written(
         &self,
         counts: impl Fn(&TracedStruct, &WrittenValue) -> bool,
@@ -198,7 +198,7 @@ impl<'a> LossCheck<'a> {
         })
     }
 
-    /// Identifies the field of the struct at `path` that this name stands for.
+    /// Resolves a name or alias to a field of the struct at `path`.
     fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
         let (mut probe, field) = (self.merged.clone(), below(path, name));
         probe.put(path, ValueKind::Table(BTreeMap::new()));
@@ -216,8 +216,8 @@ impl<'a> LossCheck<'a> {
         })
     }
 
-    /// The fields that no layer has, and that have a value once they are read. Each comes with
-    /// whether it was written as `None`.
+    /// The fields that no layer sets but that have a value after deserialization, each with whether
+    /// it was serialized as `None`.
     fn filled_in(&self) -> Vec<(OwnedKeyPath, bool)> {
         let mut found = Vec::new();
         for (path, (written, node)) in &self.remaining {
@@ -226,7 +226,7 @@ impl<'a> LossCheck<'a> {
             let ValueKind::Table(nodes) = &node.kind else { continue };
             if path.iter().any(|step| matches!(step, KeyStep::Index(_))) && !includes(back, written)
             {
-                // The elements of a set come back in another order.
+                // A round trip reorders the elements of a set.
                 continue;
             }
             let may_have_alias = nodes.keys().any(|name| !entries.contains_key(name));
@@ -246,7 +246,7 @@ impl<'a> LossCheck<'a> {
         node.and_then(Result::ok).is_some_and(|node| self.try_with(field, node.kind).has_duplicate)
     }
 
-    /// Whether the field can be `None`, and is left out then.
+    /// Whether the field can be `None`, and is skipped in that case.
     fn is_left_out_as_none(&self, field: &OwnedKeyPath) -> bool {
         self.try_with(field, ValueKind::None).written.is_some_and(|it| it.at(field).is_none())
     }
@@ -257,11 +257,11 @@ impl<'a> LossCheck<'a> {
         (self.round_trip)(&probe)
     }
 
-    /// Finds a text that is written also after its type has read another one.
+    /// Finds a string that serializes unchanged even after its type deserialized a different one.
     fn masked(&self) -> Option<OwnedKeyPath> {
         let texts = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
         let texts: Vec<_> = texts.filter(|(_, text)| may_be_mask(text)).collect();
-        // All texts are changed at once. If that is refused, each half is tried.
+        // Alter all strings together, and bisect if that is rejected.
         let mut groups = VecDeque::from([&texts[..]]);
         for _ in 0..MAX_READ / self.merged.count() {
             let group = groups.pop_front().filter(|group| !group.is_empty())?;
@@ -292,7 +292,8 @@ fn below(path: &[KeyStep], name: &str) -> OwnedKeyPath {
     [path, &[KeyStep::Field(name.to_owned())]].concat()
 }
 
-/// Whether a struct was written by the type that reads it, or by a reference or a box of that.
+/// Whether a struct was serialized by the type that deserializes it, or by a reference to or a box
+/// of that type.
 fn is_same_type(read: &TracedStruct, written: &WrittenValue) -> bool {
     let WrittenValue::Table { struct_type: Some(name), .. } = written else { return false };
     name.trim_end_matches('>').ends_with(read.type_name.trim_end_matches('>'))
@@ -309,8 +310,8 @@ fn includes(all: &WrittenValue, part: &WrittenValue) -> bool {
     })
 }
 
-/// Whether a text looks like a mask. Others may also come back unchanged: a constant, the fallback
-/// of a lenient parser, or the neighbour in a set.
+/// Whether a string looks like a mask. Other strings may also serialize unchanged: a constant, the
+/// fallback of a lenient parser, or a neighbouring element of a set.
 fn may_be_mask(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     !text.starts_with(|first: char| first.is_alphanumeric() || ['/', '.'].contains(&first))
@@ -318,7 +319,8 @@ fn may_be_mask(text: &str) -> bool {
         || ["hidden", "masked", "secret"].contains(&lower.as_str())
 }
 
-/// Returns a text with as many characters, in which a mask or else the last one is changed.
+/// Returns a string with the same number of characters, in which the mask, or else the last
+/// character, is altered.
 fn other_text(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let mask = MASKS.iter().find_map(|mask| Some((lower.find(mask)?, mask.len())));

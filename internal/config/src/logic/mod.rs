@@ -1,4 +1,4 @@
-//! Parses, merges and validates configurations, without files, clocks or tasks.
+//! Sans-I/O core that parses, merges and validates configurations: no files, clocks or tasks.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

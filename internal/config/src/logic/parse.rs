@@ -1,16 +1,15 @@
-//! Parses TOML texts and environment variables, and records the line or the variable of each value.
+//! Parses TOML documents and environment variables, and records the line or variable of each value.
 //!
 //! Under the prefix `USERS` the variable `USERS__RATE_LIMIT__PER_SECOND` sets the key
 //! `rate_limit.per_second`: the rest of the name is split at each `__` and converted to lower case.
 //! Keys with capital letters, with `__`, or with characters that a variable cannot have cannot be
 //! set by a variable.
 //!
-//! The value of a variable is parsed as TOML if that is possible (`500`, `true`, `[80, 443]`,
-//! `{ burst = 5 }`, `"5"`), and is a string otherwise. An empty value is the empty string. Where
-//! the configuration expects a string, the text is used unchanged; only the quotes of a quoted
-//! string are removed.
+//! A variable's value is parsed as TOML if possible (`500`, `true`, `[80, 443]`, `{ burst = 5 }`,
+//! `"5"`), and is a string otherwise. An empty value is the empty string. Where the configuration
+//! expects a string, the raw value is used; only the quotes of a quoted string are removed.
 //!
-//! Limits: 1 MiB for each text or variable, 32 nested keys, 10 000 values in total.
+//! Limits: 1 MiB per document or variable, 32 levels of nested keys, 10 000 values in total.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -26,7 +25,7 @@ use super::value::{ConfigValue, ValueBudget, ValueKind};
 /// The maximum length of a file, an update or a variable, in bytes.
 pub(crate) const MAX_TEXT: usize = 1 << 20;
 
-/// Parses a text. `origin` converts a line, counted from 1, to the origin of a value.
+/// Parses a TOML document. `origin` maps a 1-based line number to the origin of a value.
 pub(crate) fn parse_text(
     text: &str,
     origin: &dyn Fn(usize) -> Origin,
@@ -61,7 +60,7 @@ pub(crate) fn parse_value(text: &str, origin: &Origin) -> Result<Option<ConfigVa
 
 /// Converts what the TOML parser returns to values with origins.
 struct DocumentConverter<'a> {
-    /// Returns the origin of a byte offset, and its column in characters, counted from 1.
+    /// Returns the origin of a byte offset, and its 1-based column in characters.
     locate: &'a dyn Fn(usize) -> (Origin, usize),
     budget: ValueBudget,
 }
@@ -175,7 +174,8 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, Con
     }))
 }
 
-/// Merges the table of a variable into those before it. A repeated key is an error.
+/// Merges the table of one variable into that of the preceding variables. A duplicate key is an
+/// error.
 fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
     match (&mut all.kind, one.kind) {
         (ValueKind::Table(nodes), ValueKind::Table(others)) => {

@@ -1,8 +1,7 @@
 //! Deserializes a configuration into its type, and collects the keys that the type does not use.
 //!
-//! Guarantee: errors and the list of unused keys contain the key and its origin. The value of a
-//! variable is converted to the expected type: if a string is expected, the text of the variable is
-//! used unchanged.
+//! Guarantee: errors and the list of unused keys contain the key and its origin. An environment
+//! variable is coerced to the expected type: if a string is expected, its raw value is used.
 //!
 //! Limits: `#[serde(flatten)]` and untagged enums buffer a table before they read it. Errors then
 //! refer to the whole table, and unused keys in it are not detected.
@@ -50,7 +49,7 @@ pub(crate) fn read_traced<C: DeserializeOwned>(
     (value, trace.into_inner())
 }
 
-/// What a type has asked for while it was read, by path.
+/// What a type requested during deserialization, by path.
 #[derive(Default)]
 pub(crate) struct DeserializeTrace {
     unused: Vec<UnusedKey>,
@@ -58,7 +57,7 @@ pub(crate) struct DeserializeTrace {
     /// The numbers of fields of tuple structs and tuple variants.
     pub(crate) tuples: BTreeMap<Vec<KeyStep>, usize>,
     pub(crate) options: BTreeSet<Vec<KeyStep>>,
-    /// Equal for the keys that stand for one field of a struct.
+    /// Equal for keys that refer to the same struct field.
     pub(crate) field_ids: BTreeMap<Vec<KeyStep>, String>,
 }
 
@@ -84,7 +83,7 @@ impl<'a> ConfigReader<'a> {
         Self { node, key, siblings: &[], ..self }
     }
 
-    /// Sets this value as the location of an error, unless a value inside it is.
+    /// Sets this value as the error's location, unless a nested value already set the location.
     fn locate(&self, error: DeserializeError) -> DeserializeError {
         error.at(self.key, self.node)
     }

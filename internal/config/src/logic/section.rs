@@ -1,5 +1,4 @@
-//! The type, the defaults, the validation and the merge of the configuration of a service or a
-//! plugin.
+//! The definition of a service's or plugin's configuration: type, defaults, validation and merge.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -55,8 +54,8 @@ impl Schema {
         Self { make: Box::new(make) }
     }
 
-    /// Creates a schema with validation. `check` must accept each whole configuration before it is
-    /// applied.
+    /// Creates a schema with validation. A configuration is applied only after `check` has accepted
+    /// it as a whole.
     pub fn checked<C>(
         defaults: C,
         check: impl Fn(&C) -> Result<(), Invalid> + Send + Sync + 'static,
@@ -70,7 +69,7 @@ impl Schema {
     }
 
     /// Sets a custom merge. `merge` receives the current table and the table of the next layer, and
-    /// returns the final result. `None` selects the default merge, key by key.
+    /// returns the final result, or `None` to use the default deep merge.
     pub fn merged(
         self,
         merge: impl Fn(&Table, &Table) -> Result<Option<Table>, String> + Send + Sync + 'static,
@@ -91,7 +90,7 @@ impl fmt::Debug for Schema {
     }
 }
 
-/// A configuration value of any type.
+/// A type-erased configuration value.
 pub type AnyConfig = Arc<dyn Any + Send + Sync>;
 
 /// A custom merge of a section. It receives the current table and that of a later layer, and
@@ -159,7 +158,7 @@ impl SectionDefinition {
         let code = ConfigValue::from_value(table.into(), &origin)?;
         let (defaults, value) = (code.clone(), Arc::new(value));
         let check = move |node: ConfigValue, key: &KeyPath<'_>, part: &SectionId| {
-            // The type may not write all that it has, so the value itself counts as long as it can.
+            // Serialization may be lossy, so use the original value as long as no layer changes it.
             let (value, unused) = match node.same(&defaults) {
                 true => (Arc::clone(&value), Vec::new()),
                 false => {
@@ -196,7 +195,7 @@ impl SectionDefinition {
         Arc::ptr_eq(&self.check, &other.check)
     }
 
-    /// Merges updates in their order into `base`, or into the defaults.
+    /// Merges updates in order into `base`, or into the defaults.
     pub(crate) fn fold<'a>(
         &self,
         part: &SectionId,
@@ -289,7 +288,7 @@ fn refusal(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigErr
     }
 }
 
-/// Runs code of the application and converts its panic to an error.
+/// Runs application code, and converts a panic to an error.
 fn guarded<T>(
     part: &SectionId,
     task: &'static str,

@@ -1,7 +1,7 @@
-//! Serializes Rust values to TOML tables, and records what their `Serialize` leaves out.
+//! Serializes Rust values to TOML tables, and records what their `Serialize` impl skips.
 //!
-//! Values without a representation in TOML are refused with their keys. `None` in a struct or a map
-//! is an absent key.
+//! Values that TOML cannot represent are rejected with an error that names the key. `None` in a
+//! struct or a map is an absent key.
 
 use std::any::type_name;
 use std::collections::BTreeMap;
@@ -19,11 +19,11 @@ use super::location::{KeyPath, KeyStep};
 pub(crate) enum WrittenValue {
     /// An `Option` without a value.
     None,
-    /// A field that is left out by `skip_serializing_if`.
+    /// A field omitted by `skip_serializing_if`.
     Skipped,
     /// Neither an array nor a table.
     Scalar(Value),
-    /// A text that code of the application has made. It may be a mask, such as `[REDACTED]`.
+    /// A string produced by custom serialization code. It may be a mask, such as `[REDACTED]`.
     OwnText(String),
     Array(Vec<Self>),
     Table {
@@ -49,7 +49,7 @@ impl WrittenValue {
         })
     }
 
-    /// Returns an empty table for other values than tables.
+    /// Returns an empty table if the value is not a table.
     pub(crate) fn to_table(&self) -> Table {
         let mut table = Table::new();
         if let Self::Table { entries, .. } = self {
@@ -135,7 +135,7 @@ fn unquoted(path: &KeyPath<'_>) -> String {
 #[derive(Clone, Copy)]
 struct TomlWriter<'a> {
     path: &'a KeyPath<'a>,
-    /// The name and the size of the type that writes.
+    /// The name and size of the type being serialized.
     type_name: &'static str,
     size: usize,
     /// The enum variant whose content is written.
@@ -147,8 +147,8 @@ impl<'a> TomlWriter<'a> {
         Self { path, type_name: type_name::<T>(), size: size_of_val(value), variant: None }
     }
 
-    /// Whether a text may stand for another one. Types of `std` write what they have, and one byte
-    /// has no room for a text.
+    /// Whether a string may mask another value. `std` types serialize faithfully, and a one-byte
+    /// type cannot hold a string.
     fn may_mask(&self) -> bool {
         let mut names = self.type_name.split(['<', '>', ',', ' ', '&']);
         let is_std =
@@ -182,7 +182,7 @@ impl<'a> TomlWriter<'a> {
     }
 }
 
-/// Values that TOML has as they are.
+/// Scalars that TOML supports natively.
 macro_rules! scalars {
     ($($kind:ident: $($method:ident($type:ty))*;)*) => {$($(
         fn $method(self, value: $type) -> Result {
@@ -215,7 +215,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         let too_large = |_| refuse(self.path, format_args!("is over {}{OVER}", i64::MAX));
         self.serialize_i64(value.try_into().map_err(too_large)?)
     }
-    // The TOML parser does not return numbers of 128 bits.
+    // The TOML parser does not return 128-bit integers.
     fn serialize_i128(self, _: i128) -> Result {
         Err(refuse(self.path, WIDE))
     }

@@ -1,7 +1,7 @@
-//! Contains an immutable snapshot of a configuration, and plans the next one.
+//! Immutable configuration snapshots, and planning of the next snapshot.
 //!
-//! Guarantee: planning changes nothing, and a plan is complete: each section was merged,
-//! deserialized and validated. A refused change has no effect.
+//! Guarantee: planning has no side effects, and a plan is complete: each section was merged,
+//! deserialized and validated. A rejected change has no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use super::value::ValueKind;
 
 /// A change of a configuration.
 pub enum ConfigChange {
-    /// Sets the values of a layer. At run time, they are added to earlier updates.
+    /// Sets the values of a layer. A runtime update is applied on top of earlier updates.
     Layer(LayerValues),
-    /// Removes all updates at run time.
+    /// Removes all runtime updates.
     Reset,
-    /// Replaces the sections, because the plugins have changed. Removes the updates of removed
-    /// sections and the values that were given with their plugins.
+    /// Replaces the sections after the plugins have changed. For removed sections, drops the
+    /// updates and the values supplied with their plugins.
     Sections(SectionDefinitions),
 }
 
@@ -43,7 +43,7 @@ pub struct ConfigPlan {
     pub(crate) before: Arc<ConfigSnapshot>,
     pub(crate) after: Arc<ConfigSnapshot>,
     changed: Vec<SectionId>,
-    /// The new unused keys. They are logged at the commit.
+    /// The newly unused keys, which are logged on commit.
     pub(crate) unused: Vec<UnusedKey>,
 }
 
@@ -55,7 +55,7 @@ impl ConfigPlan {
 }
 
 impl ConfigSnapshot {
-    /// Plans these changes, which are applied in their order.
+    /// Plans `changes`, applied in order.
     ///
     /// # Errors
     ///

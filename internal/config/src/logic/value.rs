@@ -1,4 +1,4 @@
-//! A tree of configuration values with their origins, and how messages show a value.
+//! A tree of configuration values with their origins, and their formatting in messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::location::{KeyPath, KeyStep, MAX_DEPTH, MAX_VALUES, Origin};
 pub(crate) struct ConfigValue {
     pub(crate) kind: ValueKind,
     pub(crate) origin: Origin,
-    /// The text of the variable, for a value that was not written as a string. It is used if a
+    /// The raw value of the environment variable, if it did not parse as a string. Used where a
     /// string is expected (`007`, not `7`).
     pub(crate) raw: Option<Arc<str>>,
     /// Whether this table replaced another value. It then replaces the values of lower layers
@@ -28,7 +28,7 @@ pub(crate) enum ValueKind {
     Scalar(Value),
     Array(Vec<ConfigValue>),
     Table(BTreeMap<String, ConfigValue>),
-    /// An `Option` without a value. No layer has it: it is only put in for the reader.
+    /// An `Option` without a value. Never occurs in a layer: inserted only for the deserializer.
     None,
 }
 
@@ -64,7 +64,7 @@ impl ConfigValue {
         }
     }
 
-    /// Checks the limits of a value that was put together from several ones.
+    /// Checks the limits of a value that was merged from several values.
     pub(crate) fn check_limits(&self) -> Result<(), ConfigError> {
         if self.count() > MAX_VALUES {
             return Err(ConfigError::TooMany { layer: self.origin.layer() });
@@ -146,8 +146,8 @@ impl ConfigValue {
         }
     }
 
-    /// Merges a later layer into this one. Tables are merged key by key, to any depth; all other
-    /// values, including arrays, are replaced.
+    /// Merges a later layer into this one. Tables are deep-merged; all other values, including
+    /// arrays, are replaced.
     ///
     /// The merge is associative, so that updates can be merged with each other first.
     pub(crate) fn merge(&mut self, over: Self) {
@@ -258,7 +258,7 @@ impl ValueBudget {
 /// The maximum number of characters of a string that are shown.
 const SHOWN: usize = 64;
 
-/// Formats a value: scalars are cut to 64 characters. Arrays, tables and possible secrets are
+/// Formats a value. Scalars are truncated to 64 characters. Arrays, tables and possible secrets are
 /// described only by their kind.
 pub(crate) fn shown(node: &ConfigValue, secret: bool) -> String {
     let scalar = match &node.kind {

@@ -145,7 +145,7 @@ fn custom_merge_accepts_any_number_of_updates() {
     assert_eq!(sum(&cell), 1);
 }
 
-/// CFG-9: the error of a custom merge is returned, and nothing has changed.
+/// CFG-9: the error of a custom merge is returned, and nothing changes.
 #[test]
 fn update_refused_by_a_custom_merge_changes_nothing() {
     let cell = ConfigCell::new(vec![ConfigChange::Sections(adding())]).unwrap();
@@ -159,7 +159,7 @@ fn update_refused_by_a_custom_merge_changes_nothing() {
     assert_eq!(sum(&cell), 2);
 }
 
-/// CFG-10: reserved keys are refused by name in each layer.
+/// CFG-10: reserved keys are rejected by name in each layer.
 #[test]
 fn reserved_top_level_keys_are_refused_in_each_layer() {
     for key in ["class", "name", "paused", "silent", "version"] {
@@ -244,7 +244,7 @@ fn plan_lists_only_changed_sections() {
     assert!(Arc::ptr_eq(&before, &store(&cell)));
 }
 
-/// CFG-13: a committed change can be rolled back if a plugin refuses it.
+/// CFG-13: a committed change can be rolled back if a plugin rejects it.
 #[tokio::test]
 async fn committed_change_can_be_rolled_back() {
     let cell = cell(vec![start("decimals = 3")]);
@@ -265,7 +265,7 @@ async fn committed_change_can_be_rolled_back() {
     assert_eq!(store(&cell).decimals, 5);
 }
 
-/// CFG-14: a watcher sees a change at once and is woken by it.
+/// CFG-14: a watcher sees a change immediately and is woken by it.
 #[tokio::test]
 async fn watched_config_returns_the_latest_change() {
     let cell = cell(vec![]);
@@ -368,8 +368,8 @@ fn environment_variables_match_plugin_names_in_any_case() {
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 7);
 }
 
-/// Values from the program for an unknown plugin are refused. Files and the environment may be
-/// shared with other services, so their values are not refused.
+/// Values from code for an unknown plugin are rejected. Files and the environment may be shared
+/// with other services, so their values are accepted.
 #[test]
 fn start_and_runtime_values_for_an_unknown_plugin_are_refused() {
     let cell = cell(vec![file("plugins.limits.per_second = 5")]);

@@ -1,4 +1,4 @@
-//! Tests properties of all configurations with random values.
+//! Property tests of configurations.
 
 use proptest::prelude::*;
 use toml::{Table, Value};
@@ -188,7 +188,7 @@ proptest! {
         }
     }
 
-    /// A refused change leaves the configuration unchanged, and the next change is accepted.
+    /// A rejected change leaves the configuration unchanged, and the next change is accepted.
     #[test]
     fn refused_change_leaves_the_config_unchanged(
         decimals in 0..=12_u8,
@@ -222,7 +222,7 @@ proptest! {
         prop_assert!(text == raw || quoted, "{:?} {:?}", text, raw);
     }
 
-    /// A file is accepted exactly if the TOML parser accepts its text.
+    /// A file is accepted if and only if the TOML parser accepts it.
     #[test]
     fn config_file_is_accepted_exactly_when_its_toml_is_valid(text in "[\\[\\]{}=\"'0-9a-c.,#\n ]{0,40}") {
         let given = LayerValues::file(Path::new("x"), &text);

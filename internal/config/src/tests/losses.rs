@@ -1,4 +1,4 @@
-//! Tests values from code whose types do not write all that they have.
+//! Tests values from code whose serialization is lossy.
 
 use std::collections::HashSet;
 
@@ -197,7 +197,7 @@ fn none_is_carried_when_the_default_of_its_field_is_a_value() {
     }
 }
 
-/// A text that is written with a mask of one of several kinds.
+/// A string that serializes with one of several kinds of mask.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
 struct Masked<const KIND: u8>(String);
 
@@ -218,7 +218,7 @@ fn masked<const KIND: u8>() -> Masked<KIND> {
     Masked("s3cret@db".into())
 }
 
-/// Reads any text, and writes one of two.
+/// Deserializes from any string, and serializes to one of two.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(from = "String", into = "String")]
 struct Lenient(bool);
@@ -241,7 +241,7 @@ fn masked_text_is_refused_by_name_when_no_layer_replaces_it() {
     assert_eq!((each, lost(masked::<3>())), (["it"; 3].map(String::from), "it".into()));
     assert_eq!(lost(Some(vec![masked::<4>()])), "it[0]");
     assert_eq!(lost(Flat { inner: with(masked::<0>()) }), "it.it");
-    // Among texts that cannot be changed.
+    // Among strings that cannot be altered.
     let ids: Vec<_> = (0..40).map(uuid::Uuid::from_u128).collect();
     let days: Vec<chrono::NaiveDate> = (1..=28).map(day_of_may).collect();
     assert_eq!(lost((ids, days, masked::<0>())), "it[2]");
@@ -294,7 +294,7 @@ fn patch_is_refused_by_name_when_its_type_leaves_out_a_value() {
 
     let cell = started(with(login()), vec![file("it.pin = 7")]).unwrap();
     assert_eq!(patch(&cell, &with(login())), Err("it.pin".into()));
-    // What is written equals what the service has.
+    // The serialized patch equals the service's serialized value.
     let cell = started(with(masked::<0>()), Vec::new()).unwrap();
     assert_eq!(patch(&cell, &with(Masked::<0>("new".into()))), Err("it".into()));
 

@@ -6,7 +6,7 @@ use crate::logic::parse::{parse_environment, parse_text};
 use crate::logic::reader;
 use crate::logic::section::CustomMergeFn;
 
-/// Deserializes a text without defaults, or returns the error message.
+/// Deserializes a TOML string without defaults, or returns the error message.
 fn read<C: DeserializeOwned>(text: &str) -> Result<C, String> {
     let node = parse_text(text, &|line| Origin::in_file(&Path::new("u.toml").into(), line))
         .map_err(|error| error.to_string())?;

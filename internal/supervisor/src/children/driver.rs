@@ -1,4 +1,4 @@
-//! Contains the task that supervises the children of one plugin.
+//! The task that supervises the children of one plugin.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -21,13 +21,14 @@ use super::restart_limiter::RestartLimiter;
 use super::supervisor::{ChildEndReaction, Supervisor};
 use super::{ChildResult, ChildSpec, Children, MOST};
 
-/// The timeout for an aborted child, which may block its thread and never end.
+/// How long to wait for an aborted child, which may block its thread and never exit.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Children {
-    /// Spawns all children for the plugin `owner`, and the task that supervises them. `gave_up`
-    /// receives the reason if the limit of restarts is exceeded. Fails, and starts none, if there
-    /// are too many children.
+    /// Spawns all children of the plugin `owner`, and the task that supervises them.
+    ///
+    /// `gave_up` receives the reason if the restart limit is exceeded. Fails without starting any
+    /// child if there are too many children.
     #[doc(hidden)]
     pub fn start(
         self,
@@ -60,19 +61,20 @@ impl Children {
     }
 }
 
-/// A handle of running children. Dropping it aborts them.
+/// A handle to running children. Dropping it aborts them.
 #[derive(Debug)]
 pub struct ChildrenHandle {
     stop: CancellationToken,
-    /// Cancels all remaining children at once.
+    /// Cancels all remaining children simultaneously.
     stop_now: CancellationToken,
     task: Option<AbortOnDropHandle<()>>,
 }
 
 impl ChildrenHandle {
-    /// Stops the children one by one, the last one first, each with its own grace period. After
-    /// `limit`, the remaining children are stopped together with one grace period. Dropping the
-    /// future aborts the remaining children.
+    /// Stops the children one by one in reverse order, each with its own grace period.
+    ///
+    /// After `limit`, the remaining children are stopped concurrently and share one grace period.
+    /// Dropping the future aborts the remaining children.
     pub async fn stop(mut self, limit: Duration) {
         self.stop.cancel();
         let Some(task) = &mut self.task else { return };
@@ -91,12 +93,12 @@ struct SupervisorTask {
     slots: Vec<ChildSlot>,
     /// The current runs. Dropping one aborts it.
     tasks: FuturesUnordered<BoxFuture<'static, EndedChildRun>>,
-    /// Runs that ended while the driver waited for another one.
+    /// Runs that exited while the driver was waiting for another run.
     backlog: VecDeque<EndedChildRun>,
     grace: Duration,
     /// The parent of the tokens of all runs.
     root_token: CancellationToken,
-    /// The deadline of the remaining children, once all are stopped at once.
+    /// The shared deadline of the remaining children, once they are all being stopped concurrently.
     until: Option<Instant>,
     gave_up: Option<Box<dyn FnOnce(String) + Send>>,
 }
@@ -104,13 +106,13 @@ struct SupervisorTask {
 /// A child and its current run, if there is one.
 struct ChildSlot {
     child: ChildSpec,
-    /// The number of the current run. The end of an earlier run is ignored.
+    /// The generation of the current run. The exit of an earlier run is ignored.
     run: u64,
-    /// The means to stop the current run.
+    /// The handles that cancel and abort the current run.
     stop: Option<(CancellationToken, AbortHandle)>,
 }
 
-/// The end of a run.
+/// The exit of a run.
 struct EndedChildRun {
     position: usize,
     run: u64,
@@ -162,7 +164,8 @@ impl SupervisorTask {
         self.tasks.push(ended.boxed());
     }
 
-    /// Executes the reaction of the supervisor to the end of a child, unless the child was stopped.
+    /// Executes the supervisor's reaction to a child's exit, unless the child was stopped
+    /// deliberately.
     async fn ended(&mut self, EndedChildRun { position, run, end }: EndedChildRun) {
         let Some(slot) = self.slots.get_mut(position) else { return };
         if slot.run != run || slot.stop.take().is_none() {

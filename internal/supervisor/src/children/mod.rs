@@ -1,15 +1,18 @@
 //! Supervised tasks of a plugin, which are restarted when they fail.
 //!
 //! Guarantee: the children of a plugin do not outlive it. A failed child is restarted according to
-//! its [`Restart`] policy and the common [`Strategy`]. After too many restarts the supervisor gives
-//! up and reports it once. Panics are failures. Dropping [`ChildrenHandle`] aborts all children.
+//! its [`Restart`] policy and the shared [`Strategy`]. If the restart limit is exceeded, the
+//! supervisor escalates, reporting the failure once. Panics count as failures. Dropping
+//! [`ChildrenHandle`] aborts all children.
 //!
-//! Protocol: a child is started with a cancellation token. To stop a child, the driver cancels the
+//! Protocol: each child receives a cancellation token. To stop a child, the driver cancels the
 //! token, waits for the grace period, and then aborts the task. Children are stopped one by one, in
-//! reverse order of their start. Supervisors of OTP are the model
-//! (<https://www.erlang.org/doc/system/sup_princ.html>), with these differences: restarts have a
-//! delay, except the first one in the window; and a supervisor that gives up restarts no child and
-//! leaves the others running for the service, which stops all plugins in order.
+//! reverse start order.
+//!
+//! This follows OTP supervisors (<https://www.erlang.org/doc/system/sup_princ.html>), with two
+//! differences. Restarts back off, except for the first in the window. And a supervisor that
+//! escalates restarts no child but leaves the others running, so that the service can shut down all
+//! plugins in an orderly way.
 //!
 //! Limits: at most [`MOST`] children, and 1000 recorded restarts.
 
@@ -29,13 +32,13 @@ pub use driver::ChildrenHandle;
 
 /// The maximum number of children of a plugin.
 pub(crate) const MOST: usize = 1024;
-/// The default limit of restarts, as in OTP.
+/// The default restart intensity, as in OTP.
 const RESTARTS: u32 = 3;
 const WITHIN: Duration = Duration::from_secs(5);
 /// The default grace period of a child.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The policy that decides whether a child is restarted after its end.
+/// The restart policy of a child: whether it is restarted after it exits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Restart {
     /// The child runs once. A failure is logged.
@@ -46,26 +49,26 @@ pub enum Restart {
     Always,
 }
 
-/// The other children that are restarted together with a child.
+/// The restart strategy: which siblings are restarted together with a child.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Strategy {
-    /// No other children.
+    /// No siblings.
     #[default]
     OneForOne,
     /// All children. Those with [`Restart::Never`] are only stopped.
     OneForAll,
-    /// The children that were added after it. Those with [`Restart::Never`] are only stopped.
+    /// The siblings added after the child. Those with [`Restart::Never`] are only stopped.
     RestForOne,
 }
 
-/// The output of the future of a child: `()`, a `Result` whose error is a failure, or `!`.
+/// The output of a child's future: `()`, a `Result` whose `Err` counts as a failure, or `!`.
 #[diagnostic::on_unimplemented(
     message = "a child cannot return `{Self}`",
     label = "this child returns `{Self}`",
     note = "a child returns nothing, or a `Result<(), E>` whose error can be displayed"
 )]
 pub trait Outcome {
-    /// Converts the error to text.
+    /// Converts the error to a string.
     #[doc(hidden)]
     fn into_end(self) -> Result<(), String>;
 }
@@ -101,12 +104,12 @@ impl<T> FnReturnType for fn() -> T {
 /// The result of a child: success, or an error message.
 type ChildResult = Result<(), String>;
 
-/// The supervised tasks of a plugin. They are started in this order after its start hook, and
-/// stopped in reverse order after its stop hook.
+/// The supervised tasks of a plugin. They start in the order added, after the plugin's start hook,
+/// and stop in reverse order after its stop hook.
 ///
-/// Each child receives a token that is cancelled when the child must stop. The grace period begins
-/// then, 5 s by default. Afterwards the child is aborted at its next await. A child may end by
-/// itself at any time: see [`Restart`].
+/// Each child receives a token that is cancelled when the child must stop. After a grace period, 5
+/// s by default, the child is aborted at its next await point. A child may exit on its own at any
+/// time: see [`Restart`].
 ///
 /// ```
 /// use std::time::Duration;
@@ -132,7 +135,7 @@ pub struct Children {
     grace: Duration,
 }
 
-/// A child as it was added: its name, its policy and its code.
+/// The specification of a child: its name, restart policy and code.
 struct ChildSpec {
     name: Arc<str>,
     restart: Restart,
@@ -147,8 +150,8 @@ impl Children {
         Self { children, strategy, most: RESTARTS, within: WITHIN, grace: GRACE }
     }
 
-    /// Adds a child. `run` is called for each start, with a new token. The name is used in the log
-    /// and in errors. A plugin with more than 1024 children does not start.
+    /// Adds a child. `run` is called on each start, with a new token. The name appears in logs and
+    /// errors. A plugin with more than 1024 children fails to start.
     #[must_use]
     pub fn child<F>(
         mut self,
@@ -172,12 +175,15 @@ impl Children {
         self
     }
 
-    /// Sets the limit of restarts of all children together within a time window. The default is 3
-    /// restarts within 5 s, the maximum 1000 restarts, and the shortest window 1 ms. If the limit
-    /// is exceeded, the service fails: it is stopped completely and restarted after a delay.
+    /// Sets the restart intensity: the maximum number of restarts, across all children, within a
+    /// sliding window.
     ///
-    /// The first restart is immediate. The next one within the window is delayed by 0.1 s, and each
-    /// further one by twice as much, but never so long that the limit could not be exceeded.
+    /// The default is 3 restarts within 5 s. The limit is at most 1000 restarts, and the window at
+    /// least 1 ms. If the limit is exceeded, the service fails: it is stopped completely and
+    /// restarted after a delay.
+    ///
+    /// The first restart is immediate. Further restarts within the window use exponential backoff,
+    /// doubling from 0.1 s, capped so that the limit can still be exceeded.
     #[must_use]
     pub fn intensity(mut self, most: u32, within: Duration) -> Self {
         (self.most, self.within) = (most, within);
@@ -185,8 +191,9 @@ impl Children {
     }
 
     /// Sets the grace period of each child after its token is cancelled. The default is 5 s.
-    /// Children are stopped one by one. After 60 s the remaining ones are cancelled at once and
-    /// share one grace period.
+    ///
+    /// Children are stopped one by one. After 60 s, the remaining children are cancelled together
+    /// and share one grace period.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 /// The delay of the second restart in the window. It doubles with each further restart.
 const BASE: Duration = Duration::from_millis(100);
-/// The shortest window. A window of zero length would count nothing.
+/// The minimum window. A zero-length window would count nothing.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// The highest limit for the number of restarts, which bounds the memory.
+/// The maximum restart limit, which bounds memory use.
 const MOST: u32 = 1000;
 
 /// The sliding window over the restarts of one supervisor.
@@ -23,17 +23,16 @@ pub(crate) struct RestartLimiter {
 }
 
 impl RestartLimiter {
-    /// Allows `most` restarts within this time, at most 1000.
+    /// Allows `most` restarts (capped at 1000) per window of length `within`.
     pub(crate) fn new(most: u32, within: Duration) -> Self {
         Self { most: most.min(MOST), within: within.max(SHORTEST), restarts: VecDeque::new() }
     }
 
     /// Records a restart and returns its delay. Returns `None` if the limit is exceeded.
     ///
-    /// The first restart in the window has no delay, the second one 0.1 s, each later one twice as
-    /// much. The delay is capped, so that a child that always fails can exceed the limit within the
-    /// window. For the same reason it is a whole number of milliseconds, the resolution of the
-    /// timer.
+    /// The first restart in the window is immediate; the backoff then doubles from 0.1 s. The delay
+    /// is capped, so that a child that always fails can exceed the limit within the window. For the
+    /// same reason it is a whole number of milliseconds, the timer's resolution.
     pub(crate) fn restart(&mut self, now: Instant) -> Option<Duration> {
         while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.within) {
             self.restarts.pop_front();

@@ -1,5 +1,5 @@
-//! Decides what happens after a child has ended: which children restart and when, or that there
-//! were too many restarts.
+//! Decides how to react to a child's exit: which children restart and when, or whether the restart
+//! limit is exceeded.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use super::restart_limiter::RestartLimiter;
 use super::{ChildResult, Restart, Strategy};
 
-/// The reaction to the end of a child.
+/// The reaction to a child's exit.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum ChildEndReaction {
-    /// The other children continue without it.
+    /// The child is not restarted, and its siblings keep running.
     Nothing,
     /// Stop these children now, in this order. [`Supervisor::due`] returns the children to restart.
     Stop(Vec<usize>),
-    /// The limit is exceeded: no child is restarted. The text names the child that ended last.
+    /// The limit is exceeded: no child is restarted. The message names the child that exited last.
     GiveUp(String),
 }
 
@@ -46,7 +46,7 @@ impl Supervisor {
         Self { children, strategy, intensity, gave_up: false, waiting }
     }
 
-    /// Returns the reaction to a child that has ended by itself.
+    /// Returns the reaction to a child that exited on its own.
     pub(crate) fn ended(
         &mut self,
         position: usize,

@@ -29,18 +29,18 @@ const WAITERS: usize = 64;
 pub(super) enum LifecycleCommand {
     /// Reach the requested state: for a new service, its initial one.
     Start,
-    /// Reach this state, for a reason.
+    /// Transition to this state, with a reason.
     SetAdmin(DesiredState, Arc<str>),
-    /// Stop permanently, for a reason.
+    /// Stop permanently, with a reason.
     Shutdown(Arc<str>),
-    /// Refuse new calls. Does not wait for running ones.
+    /// Reject new calls. Does not wait for in-flight calls.
     Drain,
-    /// Call the readiness hooks again, if they are called at all. With `unchecked`, the service
-    /// counts as not ready until they have returned.
+    /// Re-run the readiness hooks, if readiness is being checked. With `unchecked`, the service
+    /// counts as not ready until they return.
     Refresh { unchecked: bool },
 }
 
-/// A command whose caller waits until it is carried out.
+/// A command whose caller waits for its completion.
 pub(super) struct LifecycleRequest {
     pub(super) command: LifecycleCommand,
     pub(super) reply: oneshot::Sender<Result<(), LifecycleError>>,
@@ -74,9 +74,9 @@ struct LifecycleDriver {
     readiness: Option<ReadinessPoller>,
     /// The state that [`LifecycleCommand::Start`] requests, until any state has been requested.
     initial: Option<DesiredState>,
-    /// The current work. Its result is the next event for the state machine.
+    /// The operation in progress. Its result is the next event for the state machine.
     work: Option<BoxFuture<'static, LifecycleEvent>>,
-    /// Receives the first failure of the parts that the last start has started.
+    /// Receives the first failure of the parts launched by the most recent start.
     reports: Option<mpsc::Receiver<FailureCause>>,
     waiters: Vec<LifecycleRequest>,
     finished: bool,
@@ -111,8 +111,8 @@ impl LifecycleDriver {
         commands.close();
         let mut waiters = std::mem::take(&mut self.waiters);
         waiters.extend(std::iter::from_fn(|| commands.try_recv().ok()));
-        // The driver is dropped before the replies, so that it holds no reference to the service
-        // then.
+        // Drop the driver before replying, so that it no longer references the service when the
+        // callers resume.
         drop(self);
         for LifecycleRequest { command, reply } in waiters {
             let _ = reply.send(match command {
@@ -266,14 +266,14 @@ pub enum LifecycleError {
     /// requested state is active.
     #[error("the service has failed: {0}")]
     Failed(Failure),
-    /// The service has been stopped permanently, or is being stopped. Nothing was changed.
+    /// The service has stopped permanently, or is shutting down. Nothing was changed.
     #[error("the service has been stopped for good: start a new one")]
     Stopped,
-    /// Another request replaced this one before it was completed. The last request counts.
+    /// A newer request superseded this one before it completed. The last request wins.
     #[error("somebody asked the service for something else meanwhile")]
     Superseded,
-    /// These parts still have work after the timeout. The service keeps refusing new calls: drain
-    /// it again, or stop it.
+    /// These parts still had work in flight at the timeout. The service keeps rejecting new calls:
+    /// drain it again, or stop it.
     #[error("the service is not drained: {}", NotReady::list(.0))]
     NotDrained(Vec<NotReady>),
     /// The operation was called in a hook of the same service, where it would deadlock. Nothing was

@@ -1,8 +1,8 @@
-//! What a service and its lifecycle driver share: the operations that the driver calls, the scope
-//! that limits the time of hooks and catches their panics, and the cell with the status.
+//! The interface between a service and its lifecycle driver: the operations that the driver calls,
+//! the scope that times out hooks and catches their panics, and the status cell.
 //!
-//! Guarantee: reading the status takes no lock. Calls do not read it: the gates of the service admit
-//! or refuse them.
+//! Guarantee: reading the status is lock-free. Calls do not read the status: the service's gates
+//! admit or reject them.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,9 +36,8 @@ pub trait ManagedService: Send + Sync + 'static {
     /// plugins that were started. `reporter` receives later failures.
     fn start(&self, reporter: FailureReporter) -> BoxFuture<'_, Result<(), FailureCause>>;
 
-    /// Stops the started plugins top-down, each once. `limit` is the timeout of each single hook,
-    /// so a slow hook does not shorten the time of the others. Children have their own grace
-    /// periods.
+    /// Stops the started plugins top-down, each once. `limit` is a per-hook timeout, so a slow hook
+    /// does not use up the time of the others. Children have their own grace periods.
     fn stop(&self, limit: Duration) -> BoxFuture<'_, ()>;
 
     /// Advertises the service in the cluster.
@@ -63,8 +62,8 @@ pub trait ManagedService: Send + Sync + 'static {
     /// Called only while the service runs. A hook that exceeds `limit` counts as not ready.
     fn ready(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
 
-    /// Returns the parts that still have work from before the drain, with a description. A hook
-    /// that exceeds `limit` counts as having work.
+    /// Returns the parts that still have work in flight from before the drain, with a description.
+    /// A hook that exceeds `limit` counts as not drained.
     fn drained(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
 
     /// Waits until no call is running or queued.
@@ -105,7 +104,7 @@ impl NotReady {
         Self { who: who.into(), reason: reason.into() }
     }
 
-    /// Formats all of them in one line.
+    /// Formats `all` on one line.
     pub(crate) fn list(all: &[Self]) -> String {
         all.iter().map(Self::to_string).collect::<Vec<_>>().join("; ")
     }
@@ -119,8 +118,8 @@ impl fmt::Display for NotReady {
 
 /// Reports to the driver that a started part of the service has failed.
 ///
-/// It belongs to one start. Reports after the following stop are ignored, so that an earlier run
-/// cannot make the current one fail.
+/// A reporter is scoped to one start. Reports after the following stop are ignored, so that an
+/// earlier run cannot fail the current one.
 #[derive(Clone, Debug)]
 pub struct FailureReporter(mpsc::Sender<FailureCause>);
 
@@ -142,14 +141,14 @@ tokio::task_local! {
     static CURRENT: HookScope;
 }
 
-/// The scope in which the hooks of one service run. It is identified by the address of the status
-/// cell of the service.
+/// The scope in which the hooks of one service run, identified by the address of the service's
+/// status cell.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct HookScope(pub(crate) usize);
 
 impl HookScope {
-    /// Returns whether this is called in a hook of the service. Such a hook must not wait for other
-    /// hooks. Tasks that a hook spawns are outside its scope.
+    /// Returns whether the caller is running in a hook of this service, and so must not wait for
+    /// other hooks. Tasks that a hook spawns are outside its scope.
     pub fn within_hook(self) -> bool {
         CURRENT.try_with(|service| *service == self).unwrap_or(false)
     }
@@ -245,7 +244,7 @@ impl StatusCell {
         ServiceState::ALL.get(usize::from(number)).copied().unwrap_or(ServiceState::Stopped)
     }
 
-    /// Returns the requested state.
+    /// Returns the desired state.
     #[inline]
     pub fn admin(&self) -> DesiredState {
         let number = self.packed.load(SeqCst) >> ADMIN_AT;
@@ -257,7 +256,7 @@ impl StatusCell {
         self.current.load_full()
     }
 
-    /// Watches the status. A slow receiver sees the latest status, not each one.
+    /// Watches the status. A slow receiver sees only the latest status, and may miss earlier ones.
     pub fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
         self.watch.subscribe()
     }
@@ -323,7 +322,7 @@ mod tests {
         let service = HookScope(1);
         let hung = service.call(SECOND, bad()).await.unwrap_err();
         assert_eq!(hung, "it took longer than 1s and was given up");
-        // Also if the caller drops the future before the timeout.
+        // Also when the caller drops the future before the timeout.
         assert!(timeout(SECOND, service.call(2 * SECOND, bad())).await.is_err());
         assert!(timeout(SECOND, service.contain(bad())).await.is_err());
     }
@@ -341,7 +340,7 @@ mod tests {
 
     #[test]
     fn all_reads_of_a_status_cell_return_the_last_stored_status() {
-        // LC-19: the value read without a lock follows each transition.
+        // LC-19: the lock-free read reflects each transition.
         let fresh = ServiceStatus::fresh(SystemTime::UNIX_EPOCH);
         let cell = StatusCell::new(fresh.clone(), |_, _| {});
         let mut watch = cell.watch();

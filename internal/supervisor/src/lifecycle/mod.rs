@@ -1,12 +1,12 @@
-//! The lifecycle of a service: its requested state, its actual state, and the transitions between
+//! The lifecycle of a service: its desired state, its actual state, and the transitions between
 //! them.
 //!
 //! The state machine in [`reconcile`] decides on transitions; see there for its guarantees. The
-//! [`driver`], one task for each service, takes commands from a [`LifecycleHandle`], and lets the
-//! [`runner`] call the service through the trait in [`managed`].
+//! [`driver`], one task per service, receives commands from a [`LifecycleHandle`], and uses the
+//! [`runner`] to call the service through the trait in [`managed`].
 //!
-//! Limits: all hooks have timeouts and their panics are caught. The number of waiting commands is
-//! bounded. A hook that waits for its own service receives an error instead of a deadlock.
+//! Limits: all hooks have timeouts and their panics are caught. The command queue is bounded. A
+//! hook that waits for its own service gets an error instead of deadlocking.
 
 mod driver;
 pub mod managed;
@@ -28,10 +28,10 @@ pub use driver::{HookRunner, LifecycleError};
 pub use managed::NotReady;
 pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
 
-/// The capacity of the command channel. Further callers wait until there is room.
+/// The capacity of the command channel. Further callers wait for capacity.
 const WAITING: usize = 16;
 
-/// The handle of the lifecycle of one service: requests changes of its state.
+/// A handle for requesting state changes of one service.
 ///
 /// The driver executes a received command even if the caller drops its future. Dropping all handles
 /// does not stop the service. In a hook of the same service, operations that wait for hooks return
@@ -54,8 +54,8 @@ impl LifecycleHandle {
         Self { commands, cell, managed, driver: driver::spawn(hooks, initial, taken) }
     }
 
-    /// Requests the same as [`start`](Self::start) without waiting. Called before there are other
-    /// handles, so that this is the first command.
+    /// Like [`start`](Self::start), but does not wait. Called before other handles exist, so that
+    /// this is the first command.
     pub fn begin(&self) {
         let (reply, _) = oneshot::channel();
         // The channel is empty, so this cannot fail.
@@ -76,17 +76,21 @@ impl LifecycleHandle {
         self.cell.set(Arc::new(last));
     }
 
-    /// Starts the service, or pauses it if that is its initial state. After an earlier request, this
-    /// only waits. Returns when the service runs or is paused, or returns the failure. A failed
-    /// start is retried until the service is stopped. When the service runs, its readiness hooks
-    /// have returned, and it accepts calls unless one of them refused.
+    /// Starts the service, or pauses it if that is its initial state. If a state was already
+    /// requested, only waits.
+    ///
+    /// Returns once the service is running or paused, or returns the failure. A failed start is
+    /// retried until the service is stopped. If the service is running, its readiness hooks have
+    /// returned, and it accepts calls unless a hook reported not ready.
     pub async fn start(&self) -> Result<(), LifecycleError> {
         self.ask(LifecycleCommand::Start).await
     }
 
-    /// Requests a state and waits until it is reached: running or failed, paused, stopped. A
-    /// repeated request changes nothing, with two exceptions: activation ends a drain, and it
-    /// restarts a failed service at once.
+    /// Sets the desired state and waits until the service is running (or failed), paused or
+    /// stopped.
+    ///
+    /// Idempotent, with two exceptions: activation cancels a drain, and restarts a failed service
+    /// immediately.
     ///
     /// If a failed service is paused, it stays failed until it is stopped or activated.
     pub async fn set_admin(
@@ -97,15 +101,17 @@ impl LifecycleHandle {
         self.ask(LifecycleCommand::SetAdmin(admin, reason.into())).await
     }
 
-    /// Withdraws the service and refuses new calls, then waits until running calls have ended and
-    /// no drain hook has work left. After `within` it returns the parts that still have work, and
-    /// the service keeps draining: this can be called again. [`set_admin`](Self::set_admin) to
-    /// active ends the drain. A timeout of zero only checks whether the service is drained. The
-    /// time of status hooks that are running at the call is not included.
+    /// Withdraws the service and rejects new calls, then waits until in-flight calls have finished
+    /// and no drain hook reports remaining work.
+    ///
+    /// After `within`, returns the parts that still have work. The service keeps draining, so this
+    /// can be called again; [`set_admin`](Self::set_admin) to active cancels the drain. A zero
+    /// timeout only checks whether the service is drained. Time spent waiting for status hooks that
+    /// are already running does not count towards the timeout.
     pub async fn drain(&self, within: Duration) -> Result<(), LifecycleError> {
         let mut changes = self.cell.watch();
         self.ask(LifecycleCommand::Drain).await?;
-        // If the driver has ended meanwhile, it has drained the service itself.
+        // If the driver has exited in the meantime, it has already drained the service.
         let Some(managed) = self.managed.upgrade() else { return Ok(()) };
         tokio::select! {
             biased;
@@ -118,14 +124,14 @@ impl LifecycleHandle {
         }
     }
 
-    /// Drains the service for its grace period, stops it, and ends its driver. This
-    /// cannot be reverted.
+    /// Drains the service for up to its grace period, stops it, and shuts down its driver. This is
+    /// irreversible.
     pub async fn stop(&self, reason: impl Into<Arc<str>>) -> Result<(), LifecycleError> {
         self.ask(LifecycleCommand::Shutdown(reason.into())).await
     }
 
-    /// Calls the readiness hooks again after they have changed. Waits until they have returned, if
-    /// the service runs. With `unchecked`, the service counts as not ready until then.
+    /// Re-runs the readiness hooks after they have changed, and waits for them if the service is
+    /// running. With `unchecked`, the service counts as not ready until they return.
     pub async fn refresh(&self, unchecked: bool) -> Result<(), LifecycleError> {
         self.ask(LifecycleCommand::Refresh { unchecked }).await
     }

@@ -1,10 +1,10 @@
-//! Contains the state machine of a service, which moves its actual state to the requested one.
+//! The state machine that reconciles a service's actual state with its desired state.
 //!
 //! Guarantees, for any order of events:
-//! - the service reaches the state that was requested last, or fails with a reason;
+//! - the service reaches the most recently requested state, or fails with a reason;
 //! - each successful start is followed by exactly one stop, before the next start and before the
-//!   end;
-//! - the service is advertised only while it runs, is ready and does not drain. It is withdrawn
+//!   state machine finishes;
+//! - the service is advertised only while it is running, ready and not draining. It is withdrawn
 //!   before any other action;
 //! - each change of [`ServiceState`] is announced, and only these transitions exist:
 //!
@@ -18,20 +18,20 @@
 //! Failed   ► Starting, Stopping
 //! ```
 //!
-//! Protocol: a [`LifecycleEvent`] updates the fields. Then the state machine takes steps until it
-//! must wait, and returns the [`LifecycleAction`]s in the order of their execution. Asynchronous
-//! [`LifecycleWork`] begins with an action and ends with an event. There is only one at a time.
+//! Protocol: a [`LifecycleEvent`] updates the fields. The state machine then steps until it must
+//! wait, and returns the [`LifecycleAction`]s in execution order. Asynchronous [`LifecycleWork`]
+//! begins with an action and completes with an event; at most one is in flight.
 //!
 //! Decisions:
-//! - A request during a start or a stop does not interrupt it. It becomes the target after the work
-//!   has ended. The future of a start hook is never dropped, because it would be unknown which of
-//!   its effects must be undone. The last of several requests counts.
-//! - A pause does not wait for running calls: they continue, like everything that was started.
-//! - A service drains before it is stopped, for the grace period of the driver. Another request
+//! - A request does not interrupt a start or a stop; it becomes the target once that work
+//!   completes. The future of a start hook is never dropped, because it would be unknown which of
+//!   its effects must be undone. The last request wins.
+//! - A pause does not wait for in-flight calls: they continue, like everything that was started.
+//! - A service drains before it is stopped, for up to the driver's grace period. Another request
 //!   cancels the drain.
-//! - A failed service is stopped completely. It is restarted completely while its requested state
-//!   is active. If it fails while paused it stays failed, because a pause must not start anything.
-//!   Activation restarts it at once.
+//! - A failed service is stopped completely, and restarted from scratch while its desired state is
+//!   active. A service that fails while paused stays failed, because a pause must not start
+//!   anything. Activation restarts it immediately.
 //!
 //! Limits: the state has a constant size.
 
@@ -66,7 +66,7 @@ pub(crate) struct LifecycleMachine {
     retry_at: Option<Instant>,
     /// The operator has requested a drain.
     draining: bool,
-    /// No calls are left, or the grace period is over.
+    /// No calls are left, or the grace period has expired.
     drained: bool,
     ready: bool,
     advertised: bool,
@@ -118,8 +118,8 @@ impl LifecycleMachine {
         self.ending
     }
 
-    /// Returns whether readiness must be checked: the service runs and does not drain before a
-    /// stop.
+    /// Returns whether readiness must be checked: the service is running, and is not draining
+    /// before a stop.
     pub(crate) fn wants_readiness(&self) -> bool {
         self.running == ServiceState::Running && self.busy.is_none()
     }
@@ -145,8 +145,8 @@ impl LifecycleMachine {
         std::mem::take(&mut self.actions)
     }
 
-    /// Takes one step from the actual state towards the requested one. Returns false if there is
-    /// none before the next event.
+    /// Takes one step from the actual state towards the desired state. Returns `false` if no step
+    /// is possible before the next event.
     fn step(&mut self, now: DualClockTime) -> bool {
         use DesiredState::{Active, Inactive};
         use ServiceState::{Failed, Paused, Pausing, Running, Starting, Stopped, Stopping};
@@ -240,8 +240,8 @@ impl LifecycleMachine {
         }
     }
 
-    /// Sets the requested state. A repeated request changes nothing, with two exceptions:
-    /// activation ends a drain, and it retries a failed service without delay.
+    /// Sets the desired state. Idempotent, with two exceptions: activation cancels a drain, and
+    /// retries a failed service without backoff.
     fn set_target(&mut self, admin: DesiredState, reason: Arc<str>) {
         if admin == DesiredState::Active {
             self.draining = false;
@@ -331,8 +331,7 @@ impl LifecycleMachine {
     }
 }
 
-/// A point in time on both clocks: the monotonic one for computations, the system clock for
-/// display.
+/// A timestamp on both clocks: the monotonic clock for computations, the wall clock for display.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DualClockTime {
     pub(crate) at: Instant,
@@ -346,16 +345,17 @@ pub(crate) enum LifecycleEvent {
     SetAdmin(DesiredState, Arc<str>),
     /// The operator requests a drain.
     Drain,
-    /// The start has ended. A failed start has already been cleaned up.
+    /// The start has completed. A failed start has already been cleaned up.
     Started(Result<(), FailureCause>),
     Stopped,
-    /// No calls are left, or the grace period is over.
+    /// No calls are left, or the grace period has expired.
     Drained,
     /// A started part of the service has failed.
     ChildFailed(FailureCause),
-    /// The readiness hooks have returned whether the service is ready.
+    /// The result of the readiness hooks.
     Ready(bool),
-    /// The time of [`LifecycleMachine::retry_at`](LifecycleMachine::retry_at) is reached.
+    /// The deadline from [`LifecycleMachine::retry_at`](LifecycleMachine::retry_at) has been
+    /// reached.
     RetryDue,
     /// The service must stop permanently, with a reason.
     Shutdown(Arc<str>),
@@ -382,18 +382,18 @@ pub(crate) enum LifecycleAction {
     Cancel,
     Advertise,
     Withdraw,
-    /// End the driver. This is the last action.
+    /// Exit the driver. This is the last action.
     Finish,
 }
 
-/// The first and the longest delay, before jitter.
+/// The initial and the maximum backoff, before jitter.
 const BASE: Duration = Duration::from_secs(1);
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
 /// The jitter in thousandths, so that services that failed together do not restart together.
 pub(crate) const JITTER: u32 = 100;
 
-/// Returns the delay after `attempt` consecutive failures, counted from 1: one second, doubled with
-/// each further failure, at most one minute, ± 10 %. `jitter` comes from [`jitter`].
+/// Returns the exponential backoff after `attempt` consecutive failures, counted from 1: doubles
+/// from one second, is capped at one minute, and varies by ± 10 %. `jitter` comes from [`jitter`].
 pub(crate) fn backoff(attempt: u32, jitter: u32) -> Duration {
     let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
     let wait = BASE.saturating_mul(doubled).min(MAX_WAIT);

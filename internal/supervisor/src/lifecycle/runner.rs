@@ -14,8 +14,8 @@ use crate::lifecycle::managed::{
 };
 use crate::lifecycle::status::{ServiceState, ServiceStatus};
 
-/// The timeout of each stop hook. Also the time for stopping the children of a plugin one by one,
-/// before the rest is stopped at once.
+/// The timeout of each stop hook. Also the time allowed for stopping a plugin's children one by
+/// one, before the rest are stopped concurrently.
 const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// The timeout of each status hook for one change.
 const STATUS_LIMIT: Duration = Duration::from_secs(5);
@@ -72,8 +72,8 @@ impl HookRunner {
     }
 
     pub(super) async fn stop(&self) {
-        // There is no timeout for all hooks together, because the remaining plugins would never be
-        // stopped. Each hook has its own.
+        // Each hook has its own timeout. With an overall timeout, the remaining plugins would never
+        // be stopped.
         let hooks = async { self.managed.stop(STOP_LIMIT).await };
         if let Err(why) = self.cell.hook_scope().contain(hooks).await {
             tracing::error!(
@@ -98,9 +98,9 @@ impl HookRunner {
 
 /// The timeout of each readiness hook.
 pub(crate) const READY_LIMIT: Duration = Duration::from_secs(1);
-/// The interval of the checks while the service is ready.
+/// The polling interval while the service is ready.
 const READY_PERIOD: Duration = Duration::from_secs(1);
-/// The first interval after a service was not ready. It doubles up to the normal period.
+/// The initial polling interval while the service is not ready. Doubles up to the normal interval.
 const FIRST_RECHECK: Duration = Duration::from_millis(100);
 
 /// The readiness checks of a running service.
@@ -163,12 +163,12 @@ fn ask(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec<NotReady>> {
     })
 }
 
-/// The first and the longest interval between calls of the drain hooks.
+/// The initial and the maximum polling interval of the drain hooks.
 const SOON: Duration = Duration::from_millis(10);
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Waits for the calls first and calls the drain hooks then, since a call may leave work behind.
-/// After `within` it returns the parts that still have work.
+/// Waits for in-flight calls and then polls the drain hooks, because a call may leave work behind.
+/// After `within`, returns the parts that still have work.
 pub(crate) async fn drained(
     managed: &dyn ManagedService,
     scope: HookScope,

@@ -1,4 +1,4 @@
-//! Defines the requested state, the actual state and the complete status of a service.
+//! The desired state, the actual state and the complete status of a service.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -9,19 +9,19 @@ use std::time::SystemTime;
 
 use nebula_util::text::Safe;
 
-/// The maximum length of the invalid text in an error, in bytes.
+/// The maximum length of the invalid input quoted in an error, in bytes.
 const REPEATED: usize = 64;
 
-/// The requested state of a service. The service reaches it later, or not at all. [`ServiceState`] is
-/// the actual state.
+/// The desired state of a service. The actual state, [`ServiceState`], follows asynchronously and
+/// may never reach it.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum DesiredState {
     /// Started, and accepting calls.
     #[default]
     Active,
-    /// Refusing calls. Everything that was started keeps running; nothing else is started.
+    /// Rejecting calls. Everything that was started keeps running; nothing else is started.
     Paused,
-    /// Stopped, with everything that was started.
+    /// Stopped, together with everything that was started.
     Inactive,
 }
 
@@ -29,7 +29,7 @@ impl DesiredState {
     /// All values.
     pub const ALL: [Self; 3] = [Self::Active, Self::Paused, Self::Inactive];
 
-    /// Returns the text that [`Display`](fmt::Display) writes and [`FromStr`] parses.
+    /// Returns the string that [`Display`](fmt::Display) writes and [`FromStr`] parses.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -54,21 +54,21 @@ impl FromStr for DesiredState {
     }
 }
 
-/// The actual state of a service. It accepts calls only in [`ServiceState`](Self::Running). In other
-/// states calls are refused before any part of them is executed.
+/// The actual state of a service. A service accepts calls only while [`Running`](Self::Running). In
+/// other states, calls are rejected before any part of them runs.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum ServiceState {
     /// The start hooks are running or about to run, or the service resumes after a pause.
     Starting,
-    /// Started, and accepting calls unless it drains or a plugin is not ready.
+    /// Started, and accepting calls unless the service is draining or a plugin is not ready.
     Running,
     /// Changing from running to paused.
     Pausing,
-    /// Refusing calls. Everything that was started keeps running.
+    /// Rejecting calls. Everything that was started keeps running.
     Paused,
     /// The stop hooks are running or about to run.
     Stopping,
-    /// Nothing of the service is running.
+    /// No part of the service is running.
     Stopped,
     /// The start failed, or a running part failed: [`ServiceStatus::error`] contains the source and
     /// the time. Everything that was started is stopped.
@@ -87,7 +87,7 @@ impl ServiceState {
         Self::Failed,
     ];
 
-    /// Returns the text that [`Display`](fmt::Display) writes and [`FromStr`] parses.
+    /// Returns the string that [`Display`](fmt::Display) writes and [`FromStr`] parses.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Starting => "starting",
@@ -116,7 +116,7 @@ impl FromStr for ServiceState {
     }
 }
 
-/// The error of parsing an unknown state. Nothing was changed.
+/// The error returned when parsing an unknown state. Nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{}` is no status: write one of {known}", Safe(.text))]
 pub struct UnknownStatus {
@@ -135,7 +135,7 @@ impl UnknownStatus {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct ServiceStatus {
-    /// The requested state.
+    /// The desired state.
     pub admin: DesiredState,
     /// The actual state.
     pub running: ServiceState,
@@ -143,10 +143,10 @@ pub struct ServiceStatus {
     pub reason: Arc<str>,
     /// The time of the last change of `running`.
     pub since: SystemTime,
-    /// The failure, while the service is [`Failed`](ServiceState::Failed) and while it is started or
-    /// stopped after that. `None` once it runs, is paused or has stopped.
+    /// The failure, while the service is [`Failed`](ServiceState::Failed) and during the start or
+    /// stop that follows. `None` once the service is running, paused or stopped.
     pub error: Option<Failure>,
-    /// Whether new calls are refused until running calls have ended.
+    /// Whether the service is draining: new calls are rejected while in-flight calls finish.
     pub draining: bool,
 }
 
@@ -164,9 +164,9 @@ impl ServiceStatus {
         }
     }
 
-    /// Returns whether the service runs and does not drain. Calls are also refused while a plugin
-    /// is not ready (`Plugin::ready`), which only
-    /// `ServiceHandle::accepts_calls` takes into account.
+    /// Returns whether the service is running and not draining. Calls are also rejected while a
+    /// plugin is not ready (`Plugin::ready`), which only `ServiceHandle::accepts_calls` takes into
+    /// account.
     pub fn accepts_calls(&self) -> bool {
         self.running == ServiceState::Running && !self.draining
     }
@@ -176,7 +176,7 @@ impl ServiceStatus {
         self.running != ServiceState::Failed
     }
 
-    /// Returns whether nothing of the service runs any more: it has stopped or failed.
+    /// Returns whether the service has stopped or failed, so that no part of it is running.
     pub fn has_ended(&self) -> bool {
         matches!(self.running, ServiceState::Stopped | ServiceState::Failed)
     }
@@ -208,10 +208,10 @@ pub struct Failure {
     pub message: Arc<str>,
     /// The time of the failure.
     pub since: SystemTime,
-    /// The number of consecutive failures, from 1. It is reset after one minute of running, and by
-    /// each request for another state or an immediate start.
+    /// The number of consecutive failures, starting at 1. Reset after one minute of running, and by
+    /// each request for another state or for an immediate start.
     pub attempt: u32,
-    /// The time of the next start. `None` if the requested state is not active.
+    /// The time of the next restart. `None` if the desired state is not active.
     pub retry_at: Option<SystemTime>,
 }
 
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn unknown_status_error_lists_the_known_ones() {
-        // Gotcha 6: a wrong status does not stop the service.
+        // Gotcha 6: an invalid status does not stop the service.
         let error = "pause\u{1b}".parse::<DesiredState>().unwrap_err();
         let said = "`pause\\u{1b}` is no status: write one of active, paused, inactive";
         assert_eq!(error.to_string(), said);

@@ -31,7 +31,7 @@ impl Harness {
         self.machine.on(event, self.now, JITTER)
     }
 
-    /// Returns the actions as text.
+    /// Returns the actions as a string.
     fn actions(&mut self, event: LifecycleEvent) -> String {
         let words: Vec<_> = self.on(event).iter().map(describe).collect();
         words.join(" ")

@@ -1,4 +1,4 @@
-//! Tests commands of the operator and their replies.
+//! Tests operator commands and their replies.
 
 use std::pin::pin;
 
@@ -135,7 +135,7 @@ async fn stop_drains_the_service_and_ends_its_driver() {
     let began = Instant::now();
     let (stopped, again, ()) = join3(users.stop("move"), users.stop("move"), async {
         tokio::time::sleep(SECOND).await;
-        // The running call continues; new calls are refused.
+        // The in-flight call continues; new calls are rejected.
         assert_eq!(fake.log(), "withdraw");
         assert!(!users.status().accepts_calls() && users.status().draining);
         drop(call);
@@ -221,7 +221,7 @@ async fn drain_can_be_retried_and_lists_unfinished_work() {
     })
     .await;
     assert_eq!(drained, Ok(()));
-    // The service keeps running and refuses calls until it is activated.
+    // The service keeps running and rejects calls until it is activated.
     let status = users.status();
     assert!(status.running == ServiceState::Running && status.draining);
     assert_eq!(fake.log(), "withdraw");

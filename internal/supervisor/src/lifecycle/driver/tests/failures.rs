@@ -32,7 +32,7 @@ async fn pausing_a_failed_service_returns_the_failure_and_ends_its_retries() {
     let fake = Fake::starting([Start::Fails]);
     let users = service(&fake);
     let failed = users.start().await.unwrap_err();
-    // A failed service does not become paused, but it is not retried any more.
+    // A failed service does not become paused, but is no longer retried.
     let LifecycleError::Failed(failed) = failed else { panic!() };
     let untried = LifecycleError::Failed(Failure { retry_at: None, ..failed });
     assert_eq!(users.set_admin(DesiredState::Paused, "later").await, Err(untried));
@@ -143,7 +143,7 @@ async fn service_starts_although_a_status_hook_panics_hangs_or_waits_for_it() {
     };
     let panics: Hook = |_| async { panic!("oh") }.boxed();
     let hangs: Hook = |_| std::future::pending().boxed();
-    // This deadlock cannot be detected, so the hook ends with the usual timeout.
+    // This deadlock cannot be detected, so the hook times out as usual.
     let joins: Hook = |users| {
         async move {
             let waiting = tokio::spawn(async move { users.start().await });

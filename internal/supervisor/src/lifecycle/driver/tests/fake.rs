@@ -33,7 +33,7 @@ pub(super) struct Fake {
     pub(super) asked: AtomicUsize,
     pub(super) busy: Mutex<Vec<NotReady>>,
     pub(super) stop_hangs: AtomicBool,
-    /// A running call holds the only permit.
+    /// An in-flight call holds the only permit.
     pub(super) calls: Semaphore,
     pub(super) stop_panics: AtomicBool,
 }

@@ -90,7 +90,7 @@ impl Model {
             }
             LifecycleAction::Begin(work) => {
                 assert_eq!(self.busy, None);
-                // Calls are already refused.
+                // Calls are already rejected.
                 assert!(!self.seen.accepts_calls());
                 assert_eq!(self.up, work != LifecycleWork::Start, "{work:?}");
                 self.busy = Some(work);

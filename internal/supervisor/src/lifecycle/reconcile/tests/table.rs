@@ -1,4 +1,4 @@
-//! Tests each resting state with each event. Events that are not listed cause no actions.
+//! Tests each stable state with each event. Events that are not listed cause no actions.
 
 use super::*;
 
@@ -222,7 +222,7 @@ const TABLE: &[Row] = &[
             ("shutdown", "failed>stopping stopping>stopped finish"),
         ],
     ),
-    // Gotcha 8: failed while paused is no dead end.
+    // Gotcha 8: failing while paused is not a dead end.
     (
         "paused failed",
         &["active", "err", "paused"],
@@ -256,7 +256,7 @@ fn state_machine_follows_the_transition_table() {
 
 #[test]
 fn transition_table_covers_each_resting_status() {
-    // The combinations in `passed` are never resting states.
+    // The combinations in `passed` are only transient.
     let rows = TABLE.iter().map(|(status, ..)| status.split(',').next().unwrap());
     let mut rows: Vec<_> = rows.collect();
     rows.sort_unstable();
