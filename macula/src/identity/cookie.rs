@@ -9,49 +9,49 @@ use zeroize::Zeroizing;
 use super::file::{FileError, PrivateFile, hex_line};
 use super::realm::{RealmNameError, check_name};
 
-/// The secret that the nodes of a realm share: 1 to 4096 bytes.
+/// The cluster secret shared by the nodes of a realm: 1 to 4096 bytes.
 ///
-/// It never leaves the node. It is wiped from memory on drop and never printed. Prefer
-/// [`Cookie::generate`]: any node to which this node connects can test guesses, so a cookie that a
-/// person invents can be found.
+/// The secret never leaves the node, is zeroized on drop and is never printed. Prefer
+/// [`Cookie::generate`]: any node that this node connects to can test guesses, so a human-chosen
+/// secret can be brute-forced.
 #[derive(Clone)]
 pub struct Cookie(Zeroizing<Vec<u8>>);
 
-/// The reasons for which no cookie is available.
+/// An error loading or creating the cluster secret.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CookieError {
-    /// The cookie is empty after its line end is removed.
+    /// The secret is empty after trimming trailing line endings.
     #[error("the cookie is empty: give it at least one byte, or leave it out to have one made")]
     Empty,
-    /// The cookie is too long.
+    /// The secret is too long.
     #[error("the cookie is {len} bytes long, but {} are the most", Cookie::LIMIT)]
     TooLong {
         /// Its length in bytes.
         len: usize,
     },
-    /// The name of the realm is invalid. It is part of the file name.
+    /// The realm name, which is part of the file name, is invalid.
     #[error(transparent)]
     Realm(#[from] RealmNameError),
-    /// The file could not be read or written, or other users may read it. It was not changed.
+    /// The file could not be read or written, or is readable by other users. It was not changed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The file contains no cookie. It was not changed.
+    /// The file contains no secret. It was not changed.
     #[error("`{}` holds no cookie: write one there, or remove it to have one made", path.display())]
     EmptyFile {
         /// The cookie file.
         path: PathBuf,
     },
-    /// The file cannot be used, and there is no other source of a cookie.
+    /// The file is unusable, and there is no other source for the secret.
     #[error(
         "{source}; set MACULA_COOKIE to the cookie, or MACULA_CONFIG_DIR to a directory that this user can \
          write to"
     )]
     NoPlace {
-        /// The error of the operating system.
+        /// The underlying OS error.
         source: FileError,
     },
-    /// The node is hidden, so it creates no cookie, and there is none.
+    /// No secret exists, and a hidden node does not create one.
     #[error(
         "there is no cookie of the realm `{realm}`: check its name, or set MACULA_COOKIE to the cookie of its \
          nodes, or copy their file to `{}`", path.display()
@@ -62,7 +62,7 @@ pub enum CookieError {
         /// The file that a node of this user would have created.
         path: PathBuf,
     },
-    /// There is neither a cookie nor a directory to keep one in.
+    /// No secret was given, and there is no directory to store one in.
     #[error(
         "no cookie is given and there is no directory to keep one in: set MACULA_COOKIE, \
          MACULA_CONFIG_DIR or HOME"
@@ -71,25 +71,26 @@ pub enum CookieError {
 }
 
 impl Cookie {
-    /// The most bytes a cookie has.
+    /// Maximum length of the secret in bytes.
     const LIMIT: usize = 4096;
-    /// The most bytes of its file, with the line end.
+    /// Maximum size of the cookie file in bytes, including the line ending.
     const FILE_LIMIT: usize = Self::LIMIT + 2;
 
-    /// Creates a cookie from these bytes, without trailing line ends.
+    /// Creates a cluster secret from `bytes`, trimming trailing line endings.
     ///
     /// # Errors
     ///
-    /// [`CookieError::Empty`] and [`CookieError::TooLong`], over 4096 bytes.
+    /// Returns [`CookieError::Empty`] if nothing remains, and [`CookieError::TooLong`] above 4096
+    /// bytes.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Result<Self, CookieError> {
         Self::trimmed(Zeroizing::new(bytes.into()))
     }
 
-    /// Creates a new cookie: 256 random bits of the operating system, as 64 hexadecimal digits.
+    /// Generates a cluster secret: 256 bits of OS randomness, as 64 hexadecimal digits.
     ///
     /// # Panics
     ///
-    /// Panics if the operating system returns no random numbers. No node can be secure there.
+    /// Panics if the OS random number generator fails, because no node can be secure without it.
     pub fn generate() -> Self {
         let mut random = Zeroizing::new([0u8; 32]);
         SysRng.try_fill_bytes(&mut *random).expect("the operating system gives randomness");
@@ -98,13 +99,13 @@ impl Cookie {
         Self(digits)
     }
 
-    /// Returns the cookie of the realm from the first of these sources that exists:
+    /// Returns the realm's cluster secret from the first of these sources that exists:
     ///
     /// 1. `explicit`, which the program passes;
     /// 2. `env`, the value of `MACULA_COOKIE`;
     /// 3. the file `<dir>/<realm>.cookie`, which only its owner may read (mode 0600);
-    /// 4. a new cookie, which is written to that file. Nodes that do this at the same time all get
-    ///    the same cookie.
+    /// 4. a newly generated secret, which is written to that file. Nodes that race to create the
+    ///    file all get the same secret.
     ///
     /// # Errors
     ///
@@ -131,8 +132,7 @@ impl Cookie {
         Self::of_file(path, line)
     }
 
-    /// Returns the cookie from the first of these sources that exists, like [`resolve`](Self::resolve), but
-    /// creates none.
+    /// Like [`resolve`](Self::resolve), but never generates a secret.
     pub(crate) fn find(
         explicit: Option<Cookie>,
         realm: &str,
@@ -153,7 +153,7 @@ impl Cookie {
         Ok(dir.ok_or(CookieError::NoDirectory)?.join(format!("{realm}.cookie")))
     }
 
-    /// Returns the cookie in this line of its file.
+    /// Parses the line read from a cookie file.
     fn of_file(
         path: PathBuf,
         line: Result<Zeroizing<Vec<u8>>, FileError>,
@@ -179,7 +179,7 @@ impl Cookie {
         })
     }
 
-    /// Returns whether the cookie is easy to guess: it has fewer than 16 bytes.
+    /// Returns whether the secret is shorter than 16 bytes, and so easy to guess.
     pub(crate) fn is_short(&self) -> bool {
         self.0.len() < 16
     }
@@ -212,13 +212,15 @@ impl fmt::Debug for Cookie {
     }
 }
 
-/// Returns the directory for the files of this user's nodes.
+/// Returns the current user's configuration directory.
 pub(crate) fn default_config_dir() -> Option<PathBuf> {
     config_dir(|name| env::var_os(name))
 }
 
-/// Returns the directory for the files of nodes whose environment has these variables: `$MACULA_CONFIG_DIR`, else
-/// `macula` in `$XDG_CONFIG_HOME`, else in `$HOME/.config`, else in `%USERPROFILE%\.config`.
+/// Returns the configuration directory for the environment that `var` reads.
+///
+/// This is `$MACULA_CONFIG_DIR`, else `macula` in `$XDG_CONFIG_HOME`, else in `$HOME/.config`, else
+/// in `%USERPROFILE%\.config`.
 ///
 /// ```
 /// let dir = macula::identity::config_dir(|name| std::env::var_os(name));
@@ -227,7 +229,8 @@ pub fn config_dir(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let var = |name| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     // The XDG base directory specification requires that relative paths are ignored.
     let xdg = || var("XDG_CONFIG_HOME").filter(|path| path.is_absolute());
-    // On Windows only shells like Git Bash set `HOME`, usually to the profile. So all shells have the same cookie.
+    // On Windows only shells like Git Bash set `HOME`, usually to the profile, so all shells share
+    // one secret.
     let home = || var("HOME").or_else(|| var("USERPROFILE")).map(|home| home.join(".config"));
     var("MACULA_CONFIG_DIR").or_else(|| Some(xdg().or_else(home)?.join("macula")))
 }

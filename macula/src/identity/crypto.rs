@@ -1,4 +1,4 @@
-//! Ed25519 signatures (RFC 8032), made and checked by the TLS provider.
+//! Ed25519 signing and verification (RFC 8032), using the TLS provider.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -11,15 +11,15 @@ use rustls::{CipherSuite, SignatureScheme};
 
 use super::NodeId;
 
-/// The bytes before the 32 bytes of a seed in PKCS #8 (RFC 8410, section 7).
+/// The PKCS #8 prefix of a 32-byte seed (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// The bytes before the 32 bytes of a public key in a SubjectPublicKeyInfo (RFC 8410, section 4).
+/// The `SubjectPublicKeyInfo` prefix of a 32-byte public key (RFC 8410, section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
-/// The keys of small order without their sign bit, in each encoding. With such a key, one signature fits
-/// many messages.
+/// Every encoding of the small-order keys, without the sign bit. With such a key, one signature is
+/// valid for many messages.
 const WEAK_KEYS: [[u8; 32]; 7] = [
     edges(0, 0, 0),
     edges(1, 0, 0),
@@ -63,11 +63,11 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
 compile_error!("macula needs a TLS provider: enable the feature `ring` or `aws-lc-rs`");
 
-/// Returns the provider that the features select. The default provider of the process belongs to
+/// Returns the provider selected by Cargo features. The process-wide default provider is left to
 /// the application.
 ///
-/// AES-128-GCM with SHA-256 is preferred. AES-256 with SHA-384, which rustls prefers, takes more time
-/// for each packet and each handshake, although the key exchange is not stronger than 128 bits.
+/// Prefers AES-128-GCM with SHA-256. The rustls default, AES-256 with SHA-384, costs more per
+/// packet and per handshake, while the key exchange offers only 128 bits of security.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
 }
@@ -102,8 +102,8 @@ pub(super) fn public_key(spki: &[u8]) -> Option<NodeId> {
     Some(NodeId::from_bytes(*bytes))
 }
 
-/// Returns whether the signature is that of the key for this message. No signature fits two messages:
-/// weak keys are refused, and so are signatures whose first half is one.
+/// Verifies `signature` over `message`. No signature is valid for two messages, because weak keys
+/// are rejected, as are signatures whose first half is a weak key.
 pub(super) fn verify(key: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
     let is_weak = signature.first_chunk().is_none_or(is_weak) || is_weak(key);
     !is_weak && ed25519().is_some_and(|it| it.verify_signature(key, message, signature).is_ok())

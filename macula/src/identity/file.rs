@@ -6,31 +6,30 @@ use zeroize::Zeroizing;
 
 use crate::disk;
 
-/// A small file that only its owner may access. It is created with mode 0600 in a directory with
-/// mode 0700. Other processes see the complete file or none.
+/// A small file that only its owner may access. It is created atomically, with mode 0600 in a
+/// directory with mode 0700.
 ///
-/// On Windows it has the access rights of its directory, which are not checked.
+/// On Windows the file inherits its directory's permissions, which are not checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PrivateFile<'a> {
     path: &'a Path,
 }
 
-/// The errors of a file that contains a secret, and of the generation file beside it.
+/// An error accessing a secret file or the generation file next to it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
-    /// The operating system returned an error. The file is complete, with its old or its new
-    /// content.
+    /// An I/O operation failed. The file is intact, with either its old or its new content.
     #[error("cannot {action} `{}`: {source}", path.display())]
     Access {
         /// The file or directory.
         path: PathBuf,
         /// The action that failed, as a verb.
         action: &'static str,
-        /// The error of the operating system.
+        /// The underlying OS error.
         source: io::Error,
     },
-    /// Other users may read the secret, so they may know it. Nothing was changed.
+    /// The secret is readable by other users and may have leaked. Nothing was changed.
     #[error(
         "`{}` is a secret that others may read (mode {mode:03o}): run `chmod 600 '{}'`",
         path.display(), path.display()
@@ -41,12 +40,12 @@ pub enum FileError {
         /// Its nine permission bits.
         mode: u32,
     },
-    /// The file is longer than a valid file can be. Nothing was changed.
+    /// The file exceeds the maximum valid size. Nothing was changed.
     #[error("`{}` is longer than {limit} bytes, so it is not the file it should be", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
-        /// The most bytes such a file may have.
+        /// The maximum size in bytes.
         limit: usize,
     },
 }
@@ -56,19 +55,18 @@ impl<'a> PrivateFile<'a> {
         Self { path }
     }
 
-    /// Reads the secret. Returns `None` if there is no file, and an error if all users may read it.
+    /// Reads the secret. Returns `None` if the file does not exist, and an error if it is
+    /// world-readable.
     pub(crate) fn read(self, limit: usize) -> Result<Option<Zeroizing<Vec<u8>>>, FileError> {
         let file = match File::open(self.path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("open", self.path, error)),
         };
-        // The metadata is that of the open file, so that it belongs to the bytes that are read
-        // below.
+        // Use the metadata of the open handle, so that it describes the file that is read below.
         let meta = file.metadata().map_err(|error| failed("inspect", self.path, error))?;
         check_mode(self.path, &meta)?;
-        // The capacity is sufficient from the start: a vector that grows leaves copies of the
-        // secret behind.
+        // Preallocate, because reallocation would leave copies of the secret in memory.
         let mut content = Zeroizing::new(Vec::with_capacity(limit + 1));
         file.take(limit as u64 + 1)
             .read_to_end(&mut content)
@@ -82,8 +80,7 @@ impl<'a> PrivateFile<'a> {
     /// Returns the content of the file. If there is no file, it is created with the result of
     /// `make`.
     ///
-    /// If several processes find no file at the same time, one of them creates it and all get its
-    /// bytes.
+    /// If several processes race to create the file, one wins and all get the winner's content.
     pub(crate) fn read_or_create(
         self,
         limit: usize,
@@ -113,8 +110,8 @@ impl<'a> PrivateFile<'a> {
         }
     }
 
-    /// Moves the temporary file into place on a volume without hard links, unless the file exists
-    /// by then. One process at a time does this, if the volume supports locks.
+    /// Renames the temporary file into place unless the target exists, for volumes without hard
+    /// links. A file lock serializes processes, if the volume supports locks.
     fn place_under_lock(self, temporary: &Path) -> io::Result<()> {
         let mut name = std::ffi::OsString::from(".");
         name.push(self.path.file_name().unwrap_or_default());
@@ -127,7 +124,7 @@ impl<'a> PrivateFile<'a> {
         }
     }
 
-    /// Replaces the content of the file. After a crash the file has the complete old or new
+    /// Atomically replaces the content: after a crash the file has either the old or the new
     /// content.
     pub(crate) fn replace(self, content: &[u8]) -> Result<(), FileError> {
         let temporary = self.write_temporary(content)?;
@@ -165,7 +162,7 @@ impl<'a> PrivateFile<'a> {
         Ok(temporary)
     }
 
-    /// Makes a new file name durable after a power failure.
+    /// Syncs the directory, so that a new entry survives a power failure.
     fn sync_directory(self) -> Result<(), FileError> {
         disk::sync_directory(self.directory())
             .map_err(|error| failed("sync", self.directory(), error))
@@ -185,16 +182,16 @@ pub(crate) fn create_private_dir(path: &Path) -> Result<(), FileError> {
 /// Encodes random bytes as a line of 64 hexadecimal digits, which is the format of these files.
 pub(crate) fn hex_line(bytes: &[u8; 32]) -> Zeroizing<Vec<u8>> {
     let digit = |value: u8| if value < 10 { b'0' + value } else { b'a' + value - 10 };
-    // The capacity is sufficient from the start, so that no copy of the secret is left behind.
+    // Preallocate, so that reallocation leaves no copy of the secret in memory.
     let mut line = Zeroizing::new(Vec::with_capacity(65));
     line.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
     line.push(b'\n');
     line
 }
 
-/// Refuses a secret that all users may read. A secret that its group may read is accepted, because
-/// Kubernetes mounts volumes so. If the file belongs to this user, who could change its mode, a
-/// warning is logged.
+/// Rejects a world-readable secret. A group-readable secret is accepted, because Kubernetes mounts
+/// volumes that way, but logs a warning if the current user owns the file and could change its
+/// mode.
 #[cfg(unix)]
 fn check_mode(path: &Path, meta: &fs::Metadata) -> Result<(), FileError> {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -228,7 +225,7 @@ pub(crate) fn user_id() -> Result<u32, FileError> {
     let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
     match ids.and_then(|ids| ids.split_whitespace().nth(1)?.parse().ok()) {
         Some(uid) => Ok(uid),
-        // Other systems do not have this file. Local discovery asks often, so the answer is kept.
+        // Other systems lack this file. Local discovery calls this often, so the result is cached.
         None => {
             static KNOWN: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
             if let Some(uid) = KNOWN.get() {
@@ -309,7 +306,7 @@ mod tests {
             assert!(matches!(error, FileError::Exposed { mode, .. } if mode == exposed));
             assert!(error.to_string().contains("chmod 600"), "{error}");
         }
-        // Volumes of Kubernetes with an `fsGroup` have these modes.
+        // Kubernetes volumes with an `fsGroup` have these modes.
         for of_group in [0o640, 0o660, 0o440] {
             fs::set_permissions(&path, fs::Permissions::from_mode(of_group)).unwrap();
             assert_eq!(**PrivateFile::new(&path).read(9).unwrap().as_ref().unwrap(), *b"x");

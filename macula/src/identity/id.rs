@@ -1,4 +1,4 @@
-//! The id of a node, and one run of it as a member.
+//! Node ids, and the member identity of one run of a node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,16 +6,16 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The id of a node: its Ed25519 public key. No other node can use it.
+/// A node's id: its Ed25519 public key, which no other node can impersonate.
 ///
-/// Written as 64 lower-case hexadecimal digits by `Display`, and as the first ten of them by
-/// `Debug`. On the wire it is 32 bytes.
+/// `Display` prints 64 lower-case hexadecimal digits, and `Debug` the first ten. The wire format is
+/// 32 bytes.
 #[derive(Clone, Copy, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct NodeId([u8; 32]);
 
 impl NodeId {
-    /// Creates an id from 32 bytes without a check. Whether they are a valid key is checked when a
-    /// peer proves that it has the secret key.
+    /// Creates an id from 32 bytes without validation. The key is validated when a peer proves
+    /// possession of the secret key.
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
@@ -44,7 +44,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// The text is not 64 hexadecimal digits.
+/// The string is not 64 hexadecimal digits.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{text}` is not a node id: 64 hexadecimal digits are expected")]
 pub struct ParseNodeIdError {
@@ -62,7 +62,8 @@ impl FromStr for NodeId {
     }
 }
 
-/// Reads 64 hexadecimal digits into the caller's memory, so that no copy of a secret is left behind.
+/// Decodes 64 hexadecimal digits into the caller's buffer, so that no copy of a secret is left in
+/// memory.
 pub(super) fn parse_hex(digits: &[u8], bytes: &mut [u8; 32]) -> Option<()> {
     if digits.len() != 64 {
         return None;

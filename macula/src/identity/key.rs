@@ -1,4 +1,4 @@
-//! The secret key of a node, its file, and the lock and the generation that belong to that file.
+//! A node's secret key, with its key file, file lock and generation counter.
 
 use std::fmt;
 use std::fs::{File, TryLockError};
@@ -19,21 +19,21 @@ use super::{NodeId, crypto};
 
 /// The secret key of a node: an Ed25519 key (RFC 8032).
 ///
-/// It is wiped from memory on drop and never printed: `Debug` shows the public key.
+/// The key is zeroized on drop and never printed: `Debug` shows the public key.
 #[derive(Clone)]
 pub struct SecretKey {
     seed: Zeroizing<[u8; 32]>,
     id: NodeId,
 }
 
-/// The errors of a node's key and of the generation file beside it.
+/// An error loading a node's key or the generation file next to it.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
     /// The file could not be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The key file contains something else. It was not changed.
+    /// The key file does not contain a valid key. It was not changed.
     #[error(
         "`{}` does not hold a key: one line of 64 hexadecimal digits is expected; \
          move it away to get a new identity", path.display()
@@ -51,7 +51,7 @@ pub enum KeyError {
         /// The key file.
         path: PathBuf,
     },
-    /// The environment variable is not set, or contains something else.
+    /// The environment variable is unset or does not contain a valid key.
     #[error(
         "the environment variable `{variable}` does not hold a key: 64 hexadecimal digits are expected"
     )]
@@ -59,8 +59,7 @@ pub enum KeyError {
         /// The name of the variable.
         variable: String,
     },
-    /// The generation file contains something else, or the highest possible generation. It was not
-    /// changed.
+    /// The generation file is malformed or holds the maximum generation. It was not changed.
     #[error(
         "`{}` does not hold a generation: one line with a whole number is expected; \
          remove it to begin again from the clock", path.display()
@@ -71,17 +70,17 @@ pub enum KeyError {
     },
 }
 
-/// 64 digits, and space for characters that editors add: a byte order mark, spaces and line ends.
+/// 64 digits, plus characters that editors add: a byte order mark, spaces and line endings.
 const KEY_FILE_LIMIT: usize = 80;
 /// The longest `u64` has 20 digits.
 const GENERATION_FILE_LIMIT: usize = 22;
 
 impl SecretKey {
-    /// Creates a new key from random numbers of the operating system.
+    /// Generates a key from OS randomness.
     ///
     /// # Panics
     ///
-    /// Panics if the operating system returns no random numbers. No node can be secure there.
+    /// Panics if the OS random number generator fails, because no node can be secure without it.
     pub fn generate() -> Self {
         let mut seed = Zeroizing::new([0; 32]);
         SysRng.try_fill_bytes(&mut *seed).expect("the operating system gives randomness");
@@ -96,7 +95,7 @@ impl SecretKey {
         Self { seed, id }
     }
 
-    /// Returns the key as the TLS provider uses it.
+    /// Returns the key in the TLS provider's representation.
     pub(super) fn signing(&self) -> Arc<dyn SigningKey> {
         crypto::signing_key(&self.seed)
     }
@@ -112,8 +111,7 @@ impl SecretKey {
         self.id
     }
 
-    /// Signs `message`. [`NodeId::verify`] accepts the signature. Equal messages have equal
-    /// signatures.
+    /// Signs `message` deterministically. Verify the signature with [`NodeId::verify`].
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         crypto::sign(&*self.signing(), message)
     }
@@ -121,12 +119,12 @@ impl SecretKey {
     /// Reads the key from the file at `path`: one line of 64 hexadecimal digits. If there is no
     /// file, a new key is created and written there, with mode 0600, in a directory with mode 0700.
     ///
-    /// Processes that create the file at the same time all get the same key.
+    /// Processes that race to create the file all get the same key.
     ///
     /// # Errors
     ///
-    /// Returns [`KeyError::File`] if the file cannot be used or other users may read it, and
-    /// [`KeyError::MalformedKey`] if it contains something else.
+    /// Returns [`KeyError::File`] if the file is unusable or readable by other users, and
+    /// [`KeyError::MalformedKey`] if it does not contain a valid key.
     pub fn load_or_create(path: &Path) -> Result<Self, KeyError> {
         let generate = || hex_line(&Self::generate().seed);
         let content = PrivateFile::new(path).read_or_create(KEY_FILE_LIMIT, generate);
@@ -157,8 +155,8 @@ impl fmt::Debug for SecretKey {
 impl NodeId {
     /// Returns whether `message` was signed with the secret key of this node.
     ///
-    /// The check is strict (RFC 8032, and small-order keys are refused), so that no signature is
-    /// valid for two messages. An id that is not a valid key accepts no signature.
+    /// Verification is strict (RFC 8032, with small-order keys rejected), so no signature is valid
+    /// for two messages. If the id is not a valid key, verification always fails.
     pub fn verify(&self, message: &[u8], signature: &[u8; 64]) -> bool {
         crypto::verify(self.as_bytes(), message, signature)
     }
@@ -167,13 +165,13 @@ impl NodeId {
 /// Returns the generation for the next start of the node whose key is at `path`. It is `now_ms`
 /// (milliseconds since 1970), or the last generation plus one if the clock has not advanced since.
 ///
-/// The generation is written to `<path>.generation` and is on the disk before this function
-/// returns. On a read-only volume, such as a mounted secret, only the clock distinguishes starts.
+/// The generation is written to `<path>.generation` and is durable before this function returns. On
+/// a read-only volume, such as a mounted secret, only the clock distinguishes starts.
 ///
 /// # Errors
 ///
-/// Returns [`KeyError::File`] if that file cannot be used, and [`KeyError::MalformedGeneration`] if
-/// it contains something else.
+/// Returns [`KeyError::File`] if the generation file is unusable, and
+/// [`KeyError::MalformedGeneration`] if its content is invalid.
 pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
     let mut name = path.as_os_str().to_owned();
     name.push(".generation");
@@ -181,8 +179,8 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
     let file = PrivateFile::new(&path);
 
     create_private_dir(file.directory())?;
-    // Starts at the same moment run one after the other. Where directories cannot be locked they do
-    // not, but two processes with one key are in conflict anyway.
+    // Serialize concurrent starts. This has no effect where directories cannot be locked, but two
+    // processes with one key conflict anyway.
     let turn = File::open(file.directory());
     let _turn = turn.inspect(|directory| drop(directory.lock()));
 
@@ -227,19 +225,20 @@ pub(crate) fn parse_seed(content: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     parse_hex(digits, &mut seed).map(|()| seed)
 }
 
-/// The time that a node waits for another one to release the key file, because that one may be
-/// about to end.
+/// How long to wait for the key file lock, whose holder may be about to exit.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two attempts to lock the file.
+/// Interval between attempts to lock the file.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Locks a key file until the returned file is dropped or the process ends, so that no other node on
-/// this machine uses it. Where that is not possible, as on some volumes, this does nothing.
+/// Locks a key file until the returned handle is dropped or the process exits, so that no other
+/// node on this machine uses the key. Does nothing where locking is unsupported, as on some
+/// volumes.
 ///
 /// # Errors
-/// Returns [`KeyError::InUse`] if another node has the lock and does not end within five seconds.
+/// Returns [`KeyError::InUse`] if another node holds the lock and does not exit within five
+/// seconds.
 pub(crate) async fn lock_key_file(path: &Path) -> Result<Option<File>, KeyError> {
-    // On Windows a locked file cannot be read, so an empty one beside it is locked.
+    // On Windows a locked file cannot be read, so lock an empty sibling file instead.
     let file = match cfg!(windows) {
         true => {
             let beside = path.with_added_extension("lock");
@@ -300,7 +299,7 @@ mod tests {
     fn invalid_and_weak_ids_verify_nothing() {
         let arbitrary = (0..=255).map(|i| NodeId::from_bytes([i; 32]));
         assert!(arbitrary.into_iter().all(|id| !id.verify(b"", &[0; 64])));
-        // The neutral element: with it, the signature (neutral, 0) fits every message.
+        // With the neutral element as key, the signature (neutral, 0) is valid for every message.
         let neutral = NodeId::from_bytes(std::array::from_fn(|i| u8::from(i == 0)));
         let signature = std::array::from_fn(|i| u8::from(i == 0));
         assert!(!neutral.verify(b"anything", &signature));

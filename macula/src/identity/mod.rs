@@ -1,5 +1,4 @@
-//! Contains the identity of a node: its key, its TLS identity, and the proof that it belongs to the
-//! realm.
+//! Node identity: the key, the TLS identity and the proof of realm membership.
 
 pub(crate) mod cookie;
 mod crypto;

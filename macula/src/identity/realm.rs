@@ -1,12 +1,12 @@
-//! Contains the realm, and the proof that a node belongs to it.
+//! Realms and the proof of realm membership.
 //!
-//! First, the connection proves the keys of both ends. Then each end proves that it has the cookie
-//! of the realm. It sends a keyed hash over its role, a secret exported from the TLS session, the
-//! name of the realm and both node ids. The proof is valid for one connection, direction and realm
-//! only, so it cannot be replayed, reflected or forwarded by a node in the middle.
+//! The connection first authenticates both peers' keys. Each peer then proves knowledge of the
+//! cluster secret (`cookie`) by sending a keyed hash over its role, a TLS exporter secret, the
+//! realm name and both node ids. The proof is bound to one connection, direction and realm, so it
+//! cannot be replayed, reflected or forwarded by a man in the middle.
 //!
-//! Limit: the receiver of a proof can test guesses of the cookie against it, so a cookie that a
-//! person invents can be found. A generated one cannot.
+//! Limit: the receiver of a proof can run an offline guessing attack, which can recover a
+//! human-chosen secret but not a generated one.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -18,14 +18,15 @@ use super::{Cookie, NodeId};
 /// The realm of nodes that do not set one.
 pub(crate) const DEFAULT_REALM: &str = "default";
 
-/// A group of nodes that can connect to each other: those with the same realm name and cookie.
+/// A group of nodes that can connect to each other because they share a realm name and cluster
+/// secret.
 #[derive(Clone, Debug)]
 pub struct Realm {
     name: String,
     cookie: Cookie,
 }
 
-/// The text is not a valid name of a realm. Nothing was changed.
+/// The string is not a valid realm name. Nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
     "`{name}` cannot name a realm: 1 to 64 letters, digits, `.`, `_` and `-` are expected, \
@@ -42,14 +43,14 @@ pub(crate) enum ConnectionRole {
     Listener,
 }
 
-/// Separates these hashes from those of other protocols.
+/// Context string for domain separation from other protocols.
 const TAG_CONTEXT: &str = "macula 2026-11 realm tag, version 1";
 #[cfg(feature = "lan")]
 const LAN_CONTEXT: &str = "macula 2026-12 realm in the local network, version 1";
 const PROOF_CONTEXT: &str = "macula 2026-11 realm admission proof, version 1";
 
 impl Realm {
-    /// Creates the realm with this name and this cookie.
+    /// Creates a realm from its name and cluster secret.
     ///
     /// # Errors
     ///
@@ -70,15 +71,16 @@ impl Realm {
         self.name == other.name || self.cookie.as_bytes() == other.cookie.as_bytes()
     }
 
-    /// Returns eight bytes that identify the name of the realm to peers that are not admitted. They
-    /// are neither a secret nor a proof.
+    /// Returns an eight-byte tag that identifies the realm name to peers before admission. The tag
+    /// is neither a secret nor a proof.
     pub(crate) fn tag(&self) -> [u8; 8] {
         let [a, b, c, d, e, f, g, h, ..] = blake3::derive_key(TAG_CONTEXT, self.name.as_bytes());
         [a, b, c, d, e, f, g, h]
     }
 
-    /// Returns the mark by which nodes in one local network recognize the realm on this day since 1970. Others cannot
-    /// tell what it belongs to, but can test guesses of the cookie against it.
+    /// Returns the marker that identifies the realm on the LAN on `day` (days since 1970).
+    /// Outsiders cannot tell which realm it belongs to, but can test guesses of the cluster secret
+    /// against it.
     #[cfg(feature = "lan")]
     pub(crate) fn lan_mark(&self, day: u64) -> String {
         let key = Zeroizing::new(blake3::derive_key(LAN_CONTEXT, self.cookie.as_bytes()));
@@ -123,7 +125,7 @@ impl Realm {
             ConnectionRole::Dialler => 1,
             ConnectionRole::Listener => 2,
         };
-        // The name is the only part of variable length, so its length is hashed before it.
+        // The name is the only variable-length part, so it is length-prefixed.
         blake3::Hasher::new_keyed(&key)
             .update(&[role])
             .update(exporter)
@@ -135,7 +137,7 @@ impl Realm {
     }
 }
 
-/// Checks whether the text is a valid name of a realm, and so a safe part of a file name.
+/// Validates a realm name, which also makes it safe to use in a file name.
 pub(crate) fn check_name(name: &str) -> Result<(), RealmNameError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=64).contains(&name.len()) && name.bytes().all(allowed) && !name.starts_with('.') {
@@ -192,8 +194,8 @@ mod tests {
         assert!(!other_name.verify(ConnectionRole::Dialler, &exporter, a, b, &proof), "name");
     }
 
-    /// A change of the proof separates new nodes from existing realms: raise the version in the
-    /// context.
+    /// Changing the proof locks new nodes out of existing realms: bump the version in the context
+    /// string.
     #[test]
     fn realm_proof_and_tag_equal_their_recorded_values() {
         let realm = realm("prod", "the cookie");

@@ -1,8 +1,8 @@
-//! Configures TLS 1.3 for QUIC. Each side proves that it has the secret key of its node id.
+//! TLS 1.3 for QUIC, with mutual authentication of node ids.
 //!
 //! Both sides present their Ed25519 key as an RFC 7250 raw public key. There are no certificates,
-//! no host names and no authorities. A client accepts one node id only, or any node if it dials a
-//! seed by its address. There is no 0-RTT and no resumption, so every connection proves its keys
+//! host names or CAs. A client pins one node id, or accepts any node when it dials a seed by
+//! address. 0-RTT and session resumption are disabled, so every connection authenticates the keys
 //! again.
 //!
 //! The verifier receives the expected id in the server name, because quinn passes nothing else to
@@ -30,11 +30,11 @@ use rustls::{
 use super::crypto::{is_weak, provider, public_key, spki};
 use super::{NodeId, SecretKey};
 
-/// The protocol and its version that both sides must support (ALPN).
+/// The ALPN protocol and version that both sides must support.
 const ALPN: &[u8] = b"macula/1";
 /// The ALPN protocol between a member and a hidden node. Nodes of 0.1.0-alpha do not support it.
 const HIDDEN_ALPN: &[u8] = b"macula-hidden/1";
-/// The domain of every server name, and the label for any node.
+/// The domain of every server name, and the label that matches any node.
 const DOMAIN: &str = "macula";
 const ANY: &str = "any";
 
@@ -44,14 +44,14 @@ pub(crate) struct TlsIdentity {
     is_hidden: bool,
 }
 
-/// The TLS library lacks a feature that the mesh needs. Nothing was started.
+/// The TLS library lacks a required feature. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// The provider does not support the key, or TLS 1.3.
     #[error("the TLS provider cannot serve Ed25519 keys over TLS 1.3: {0}")]
     Provider(#[from] rustls::Error),
-    /// The provider lacks the initial cipher of QUIC.
+    /// The provider lacks QUIC's initial cipher suite.
     #[error("the TLS provider lacks the first cipher of QUIC (AES-128-GCM with SHA-256): {0}")]
     Cipher(#[from] NoInitialCipherSuite),
 }
@@ -63,13 +63,12 @@ impl TlsIdentity {
         Self { certified, is_hidden: false }
     }
 
-    /// Sets whether the node is hidden: it connects to members and is none.
+    /// Sets whether the node is hidden: it connects to members without becoming a member.
     pub(crate) fn hidden(self, is_hidden: bool) -> Self {
         Self { is_hidden, ..self }
     }
 
-    /// Returns the configuration for incoming connections. Only peers that prove a key are
-    /// accepted.
+    /// Returns the configuration for incoming connections, which requires client authentication.
     pub(crate) fn server(&self) -> Result<QuicServerConfig, TlsError> {
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
@@ -112,7 +111,7 @@ impl fmt::Debug for TlsIdentity {
 /// `None`.
 pub(crate) fn server_name(expected: Option<NodeId>) -> String {
     match expected {
-        // A label of a name has 63 characters at most, and the id has 64.
+        // A DNS label has at most 63 characters, and the id has 64.
         Some(id) => {
             let digits = id.to_string();
             let (first, second) = digits.split_at(digits.len() / 2);
@@ -151,7 +150,7 @@ fn expected(name: &ServerName<'_>) -> Option<Option<NodeId>> {
     [first, second].concat().parse().ok().map(Some)
 }
 
-/// Returns the id in a SubjectPublicKeyInfo, or `None` unless it is a strong Ed25519 key.
+/// Returns the id in a `SubjectPublicKeyInfo`, or `None` unless it is a strong Ed25519 key.
 fn node_id(spki: &[u8]) -> Option<NodeId> {
     public_key(spki).filter(|id| !is_weak(id.as_bytes()))
 }
@@ -181,8 +180,7 @@ impl RawKeyVerifier {
         if signed.scheme != SignatureScheme::ED25519 {
             return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
         }
-        // The key itself was checked when it was presented. A strict verification refuses weak
-        // keys.
+        // The key was checked when it was presented. Strict verification rejects weak keys.
         let id = public_key(key).ok_or(CertificateError::BadEncoding)?;
         match signed.signature().try_into() {
             Ok(signature) if id.verify(message, signature) => {
@@ -193,7 +191,7 @@ impl RawKeyVerifier {
     }
 }
 
-/// The methods that the verifiers of both sides have in common.
+/// Methods shared by the client and server verifiers.
 macro_rules! signature_methods {
     () => {
         fn verify_tls12_signature(

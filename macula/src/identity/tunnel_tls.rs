@@ -1,6 +1,8 @@
-//! Configures the TLS of tunnels. It is there because firewalls let nothing else pass at port 443, and proves nothing:
-//! QUIC inside the tunnel does. So a relay makes up a certificate at its start, and nodes accept any, also that of a
-//! reverse proxy.
+//! Outer TLS for tunnels.
+//!
+//! This layer exists because firewalls allow only TLS on port 443. It authenticates nothing; the
+//! QUIC connection inside the tunnel does. So a relay generates a self-signed certificate at
+//! startup, and nodes accept any certificate, including a reverse proxy's.
 
 use std::sync::Arc;
 
@@ -40,7 +42,7 @@ pub(crate) fn client() -> Result<Arc<ClientConfig>, Error> {
     Ok(Arc::new(config))
 }
 
-/// A certificate that is signed with its own key, and never expires (RFC 5280, section 4.1).
+/// Builds a self-signed certificate that never expires (RFC 5280, section 4.1).
 fn certificate(key: &SecretKey) -> Vec<u8> {
     let sequence = |parts: &[&[u8]]| der(0x30, &parts.concat());
     let ed25519 = sequence(&[&der(0x06, &[0x2b, 0x65, 0x70])]);
@@ -54,7 +56,7 @@ fn certificate(key: &SecretKey) -> Vec<u8> {
     sequence(&[&signed, &ed25519, &signature])
 }
 
-/// A value of ASN.1 with fewer than 65,536 bytes (ITU-T X.690).
+/// DER-encodes an ASN.1 value of fewer than 65,536 bytes (ITU-T X.690).
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = match (content.len() as u16).to_be_bytes() {
         [0, low @ ..0x80] => vec![low],

@@ -1,15 +1,14 @@
-//! Admits, queues or refuses calls.
+//! Admission control: a concurrency limit with a bounded FIFO queue and load shedding.
 //!
-//! Promise: never more than so many calls run at once, never more than so many wait, and waiting
-//! calls start in the order of their arrival. Refusing costs a counter and nothing else, so that it
-//! stays cheap exactly when there is too much to do; what was refused has not run. A call that
-//! would have to wait, and is unlikely to finish before its deadline, is refused at once, so that
-//! no queue entry and no slot is wasted on it.
+//! Guarantee: running and queued calls are both bounded, and queued calls start in arrival order. A
+//! rejection costs only a counter update, so it stays cheap under overload, and a rejected call has
+//! not run. A call that would have to queue and is unlikely to meet its deadline is rejected
+//! immediately, so that it wastes neither a queue entry nor a slot.
 //!
-//! Limits: the time that calls hold their slots is an estimate, the mean of recent samples. One
-//! call in sixteen is sampled, and more while the estimate causes refusals or is outdated.
-//! `retry_after` is between a millisecond and ten seconds. A call whose turn has come begins,
-//! however little time it has left.
+//! Limits: the slot hold time is estimated as the mean of recent samples. One call in sixteen is
+//! sampled, and more while the estimate causes rejections or is stale. `retry_after` is between one
+//! millisecond and ten seconds. A queued call that gets a slot starts, however little time it has
+//! left.
 
 mod hold_time;
 mod slots;
@@ -26,16 +25,16 @@ use tokio::time::Instant;
 use hold_time::MeanHoldTime;
 use slots::{CallSlots, QueueOutcome};
 
-/// The largest number of calls that may run at once in one gate.
+/// Upper bound for a gate's concurrency limit.
 pub const MAX_CONCURRENT: usize = 1 << 20;
 
-/// Of each 256 calls, the last sixteen are timed, from this one on. Reading a clock costs about as
-/// much as entering.
+/// The last sixteen of every 256 calls are timed, starting at this index. Reading the clock costs
+/// about as much as entering the gate.
 const SAMPLED_FROM: u8 = 240;
 
-/// A bound on the calls that run at once, with a bounded queue before it.
+/// A concurrency limiter with a bounded wait queue.
 ///
-/// A gate may stand [`within`](Self::within) another one: then a call needs a slot in both.
+/// Gates can be nested with [`within`](Self::within); a call then needs a slot in both.
 pub struct Gate {
     outer: Option<Arc<Gate>>,
     max_concurrent: usize,
@@ -46,19 +45,21 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// A gate for `max_concurrent` running calls (1 to [`MAX_CONCURRENT`]; numbers outside are
-    /// taken to the nearer end) and `queue` waiting ones. A queue of zero refuses at once.
+    /// Creates a gate for `max_concurrent` running calls (clamped to the range 1 to
+    /// [`MAX_CONCURRENT`]) and `queue` waiting calls. With a `queue` of zero, excess calls are
+    /// rejected immediately.
     pub fn new(max_concurrent: usize, queue: usize) -> Arc<Self> {
         Self::behind(None, max_concurrent, queue)
     }
 
-    /// A gate behind `outer`, which bounds several gates together: a call runs when it has a slot
-    /// in both. It waits in one queue at a time, first in this one. A call that reaches `outer`
-    /// without having waited is refused if `outer` is full, or if this gate has no queue. A call
-    /// that has waited here always waits there too, so the queue of `outer` may exceed its bound by
-    /// the slots of this gate.
+    /// Creates a gate nested in `outer`, which sets a shared limit for several gates.
     ///
-    /// Only the bound of `outer` itself applies, not that of a gate that it stands behind.
+    /// A call runs when it has a slot in both gates. It waits in one queue at a time, starting with
+    /// this gate's. A call that reaches `outer` without having queued is rejected if `outer` is
+    /// full, or if this gate has no queue. A call that has queued here is always allowed to queue
+    /// there too, so the queue of `outer` may exceed its bound by this gate's slot count.
+    ///
+    /// Nesting is not transitive: the limit of a gate that encloses `outer` does not apply.
     pub fn within(outer: &Arc<Self>, max_concurrent: usize, queue: usize) -> Arc<Self> {
         Self::behind(Some(Arc::clone(outer)), max_concurrent, queue)
     }
@@ -79,14 +80,15 @@ impl Gate {
         self.enter_if(|_, _| true)
     }
 
-    /// Requests a slot for a call with this much time `left`, which is evaluated only if the call
-    /// would have to wait. The call is refused if the sum of its expected wait, a quarter of that
-    /// wait, and the mean time that calls hold their slots is longer. Where that mean alone is
-    /// longer, only the wait counts: the handler may extend the deadline once it runs, and not
-    /// before.
+    /// Requests a slot for a call with a deadline.
     ///
-    /// No call is refused on the basis of fewer than eight samples, nor if no time is left at all,
-    /// which the caller must detect.
+    /// `left` returns the remaining time, and is evaluated only if the call would have to queue.
+    /// The call is rejected if the expected wait, plus a 25% margin on that wait, plus the mean
+    /// slot hold time exceeds `left`. If the mean hold time alone exceeds `left`, only the wait
+    /// counts, because the handler may extend the deadline, but only once it runs.
+    ///
+    /// The estimate rejects no call while it has fewer than eight samples, nor a call with no time
+    /// left, which the caller must detect.
     pub fn enter_for(self: &Arc<Self>, left: impl Fn() -> Duration) -> Entry {
         self.enter_if(|wait, held| {
             let left = left();
@@ -118,8 +120,8 @@ impl Gate {
         )
     }
 
-    /// Takes a slot if one is free, here and in the outer gate; otherwise nothing happens. For
-    /// calls that may finish in place: it does not clone the gate.
+    /// Takes a slot in this gate and the outer gate if both have one free, and otherwise does
+    /// nothing. Avoids cloning the gate, for calls that may complete inline.
     #[inline]
     pub fn pass(self: &Arc<Self>) -> Option<Pass<'_>> {
         let taken = self.slots.take_counted()?;
@@ -132,7 +134,8 @@ impl Gate {
         Some(Pass { gate: self, since: sampled(taken), kept: false })
     }
 
-    /// Frees a slot here and in the outer gate, held since `since` if sampled.
+    /// Releases a slot in this gate and the outer gate. `since` is the start time of a sampled
+    /// call.
     #[inline]
     fn leave(self: &Arc<Self>, since: Option<Instant>) {
         if let Some(since) = since {
@@ -199,7 +202,7 @@ impl Gate {
         self.slots.join(self.max_queued)
     }
 
-    /// Like `take_or_join`, for a call that has waited before: it is not refused.
+    /// Like `take_or_join`, but never rejects. For a call that has already queued once.
     fn take_or_join_anyway(&self) -> QueueOutcome<ReservedSlot> {
         if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX) }
     }
@@ -218,13 +221,12 @@ impl Gate {
         self.slots.running()
     }
 
-    /// The number of calls that wait for one.
+    /// The number of calls waiting for a slot.
     pub fn queued(&self) -> usize {
         self.slots.waiting()
     }
 
-    /// Waits until no call holds a slot or waits for one. Calls that enter meanwhile are waited
-    /// for, too.
+    /// Waits until no call is running or queued, including calls that enter in the meantime.
     pub async fn idle(&self) {
         self.slots.idle().await;
     }
@@ -241,13 +243,13 @@ impl fmt::Debug for Gate {
     }
 }
 
-/// The decision of a gate about one call.
+/// A gate's admission decision for one call.
 pub enum Entry {
-    /// It may run, as long as it holds the permit.
+    /// The call may run for as long as it holds the permit.
     Admitted(Permit),
     /// The call is queued, and leaves the queue when the future is dropped.
     Queued(BoxFuture<'static, Permit>),
-    /// The call is refused, and may be retried later.
+    /// The call is rejected, and may be retried later.
     Refused {
         /// When a slot is likely to be free.
         retry_after: Duration,
@@ -266,7 +268,7 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// A slot in a gate and in its outer gate, freed when dropped.
+/// A slot in a gate and in its outer gate, released on drop.
 pub struct Permit {
     gate: Arc<Gate>,
     since: Option<Instant>,
@@ -305,7 +307,7 @@ fn sampled(taken: u8) -> Option<Instant> {
 }
 
 impl Pass<'_> {
-    /// The permit for the same slot.
+    /// Converts the pass into an owned permit for the same slot.
     pub fn keep(mut self) -> Permit {
         self.kept = true;
         Permit { gate: Arc::clone(self.gate), since: self.since }
@@ -352,7 +354,7 @@ impl Drop for QueuedCall {
     }
 }
 
-/// A slot that has no permit yet: freed when dropped.
+/// A slot that has no permit yet, released on drop.
 struct ReservedSlot {
     gate: Arc<Gate>,
     kept: bool,
@@ -363,14 +365,14 @@ impl ReservedSlot {
         Self { gate: Arc::clone(gate), kept: false }
     }
 
-    /// The permit for this slot, and for one in the gate around it that is taken already.
+    /// Converts this slot, and an already acquired slot in the outer gate, into a permit.
     fn permit(self) -> Permit {
         let permit = Permit::new(Arc::clone(&self.gate));
         self.keep();
         permit
     }
 
-    /// Leaves the slot taken.
+    /// Consumes the guard without releasing the slot.
     fn keep(mut self) {
         self.kept = true;
     }
@@ -384,7 +386,7 @@ impl Drop for ReservedSlot {
     }
 }
 
-/// After this many calls without a sample, the estimate is outdated and refuses no calls.
+/// After this many calls without a sample, the estimate is stale and rejects no calls.
 const STALE_AFTER: u8 = 64;
 
 /// The assumed duration of calls before the first sample.
@@ -409,21 +411,21 @@ impl Gate {
             fits(turn.saturating_add(beyond), held) || cfg!(mutant = "all_wait")
         });
         if in_time != Some(true) {
-            // The estimate refuses a call, or is not reliable enough to do so: take more samples.
+            // The estimate rejects a call, or is not reliable enough to do so: take more samples.
             inner.into_iter().chain([self]).for_each(|gate| gate.slots.recount(SAMPLED_FROM));
         }
         in_time.unwrap_or(true)
     }
 
-    /// The expected wait of another call, as far as it is known.
+    /// The expected wait of a new call, if there is an estimate.
     fn wait(&self) -> Duration {
         let full = self.running() >= self.max_concurrent;
         let held = self.held.reliable_mean().filter(|_| full).unwrap_or_default();
         hold_time::turn(held, self.queued(), self.max_concurrent)
     }
 
-    /// The time after which another call is likely to find a free slot: the hold time of the queued
-    /// calls and its own, divided by the number of slots.
+    /// The estimated time until a new call finds a free slot: the total hold time of the queued
+    /// calls and the new call, divided by the number of slots.
     fn retry_after(&self) -> Duration {
         let held = self.held.mean().unwrap_or(UNMEASURED);
         hold_time::turn(held, self.queued(), self.max_concurrent).clamp(RETRY_MIN, RETRY_MAX)

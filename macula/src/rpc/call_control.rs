@@ -15,44 +15,47 @@ use crate::transport::link::PeerLink;
 use crate::wire::Message;
 use crate::wire::headers::{HeaderError, Headers};
 
-/// The lifetime of a running call: its deadline, which the handler may extend, its cancellation,
-/// and the headers of its reply. All clones belong to one call.
+/// Handle to a running call: its extensible deadline, its cancellation and its reply headers.
+/// Clones share the same call.
 #[derive(Clone)]
 pub struct CallControl(Arc<CallControlInner>);
 
 struct CallControlInner {
-    /// The deadline at first, and by how many microseconds it has moved since: the deadline is
-    /// read without the lock.
+    /// The initial deadline and its extension in microseconds, so that the deadline can be read
+    /// without the lock.
     first: Instant,
     moved: AtomicU64,
     state: Mutex<CallLifecycle>,
-    /// The call takes or returns items.
+    /// The call has an input or output stream.
     has_items: AtomicBool,
-    /// Created on demand: most calls end without any task that waits for it.
+    /// Created lazily, because most calls finish without any task waiting on the token.
     token: OnceLock<CancellationToken>,
-    /// Cancelled at the end of the call, too. Created on demand.
+    /// Also cancelled when the call finishes. Created lazily.
     over: OnceLock<CancellationToken>,
-    /// The link on which the caller waits, and the number of the call there.
+    /// The caller's link, and the call id on that link.
     caller: Option<(Weak<PeerLink>, u64)>,
 }
 
-/// Why a node has stopped a handler that had begun.
+/// Why a node stopped a running handler.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum StopReason {
-    /// Its service closes.
+    /// The service is closing.
     Closing,
-    /// An item of its input cannot be read, for this reason.
+    /// An item of the input stream could not be read, for the given reason.
     Input(String),
-    /// Its caller has not read its items, or it has not read its input, for too long.
+    /// For too long, the caller has not read the output stream or the handler has not read the
+    /// input stream.
     Idle,
-    /// It has passed the call on to another node, where it failed so. The caller gets the same error. If that
-    /// describes the connection to the other node, it gets [`RpcError::Draining`] for a call that has not run,
-    /// and [`RpcError::OutcomeUnknown`] for one that may have.
+    /// The handler forwarded the call to another node, where it failed with this error.
+    ///
+    /// The caller gets the same error, unless the error concerns the connection to the other node.
+    /// In that case the caller gets [`RpcError::Draining`] if the call has not run, and
+    /// [`RpcError::OutcomeUnknown`] if it may have.
     PassedOn(RpcError),
 }
 
-/// What changes while a call runs, under one lock.
+/// The mutable state of a running call, under one lock.
 struct CallLifecycle {
     term: DeadlineBudget,
     stop_reason: Option<StopReason>,
@@ -60,17 +63,17 @@ struct CallLifecycle {
     reply_headers: ReplyHeaderCollector,
     ended: bool,
     cancelled: bool,
-    /// The result of the call are items, which have a stream of their own.
+    /// The response is streamed, on a dedicated stream.
     replies_with_items: bool,
 }
 
 impl CallControl {
-    /// Creates the control of a call within this process.
+    /// Creates the handle for an in-process call.
     pub fn new(term: DeadlineBudget) -> Self {
         Self::with_caller(term, None, true)
     }
 
-    /// Creates the control of a request of a peer.
+    /// Creates the handle for a peer's request.
     pub(crate) fn remote(term: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
         Self::with_caller(term, Some((Arc::downgrade(link), id)), link.takes_long_headers())
     }
@@ -114,7 +117,7 @@ impl CallControl {
         if let Some(token) = self.0.token.get() {
             return token;
         }
-        // Under the lock, so that a cancellation at this moment finds the token or is found here.
+        // Hold the lock, so that a concurrent cancellation either sees the token or is seen here.
         let state = self.0.state.lock();
         let token = self.0.token.get_or_init(CancellationToken::new);
         if state.cancelled {
@@ -138,7 +141,7 @@ impl CallControl {
         over
     }
 
-    /// Cancels the call: the caller no longer waits, or no more work must be done for it.
+    /// Cancels the call, because the caller has stopped waiting or work on the call must stop.
     pub fn cancel(&self) {
         let token = {
             self.0.state.lock().cancelled = true;
@@ -157,12 +160,13 @@ impl CallControl {
         }
     }
 
-    /// Moves the deadline later by as much of `by` as the caller allows, notifies the caller, and
-    /// returns by how much.
+    /// Extends the deadline by as much of `by` as the caller allows, notifies the caller, and
+    /// returns the granted duration.
     ///
     /// # Errors
     ///
-    /// The call has ended or was cancelled, or all extensions that its caller allows are used.
+    /// Fails if the call has finished or was cancelled, or if the caller's extension budget is
+    /// exhausted.
     pub fn extend(&self, by: Duration) -> Result<Duration, NotExtended> {
         let is_cancelled = self.is_cancelled();
         let mut state = self.0.state.lock();
@@ -181,7 +185,7 @@ impl CallControl {
         Ok(granted)
     }
 
-    /// Lifts the deadline: the call may take any time from now on.
+    /// Removes the deadline, so that the call may run indefinitely.
     pub fn lift_deadline(&self) {
         let mut state = self.0.state.lock();
         state.term.lift();
@@ -190,8 +194,8 @@ impl CallControl {
         self.0.moved.store(micros, Ordering::Release);
     }
 
-    /// Sets why the handler is stopped. Its caller gets this reason in place of the error that the
-    /// handler then returns.
+    /// Records why the handler is being stopped. The caller gets this reason instead of the error
+    /// that the handler returns.
     pub fn set_stop_reason(&self, reason: StopReason) {
         self.0.state.lock().stop_reason = Some(reason);
     }
@@ -200,14 +204,14 @@ impl CallControl {
         self.0.state.lock().stop_reason.take()
     }
 
-    /// Whether the deadline is [lifted](Self::lift_deadline).
+    /// Whether the deadline has been [removed](Self::lift_deadline).
     pub fn has_no_deadline(&self) -> bool {
         // No deadline can be set that far ahead.
         self.deadline().saturating_duration_since(Instant::now()) > 2 * MAX_TIME_LEFT
     }
 
-    /// The items that the caller sends as input of the call. It sends none before the first poll.
-    /// `None` if the caller is in this process.
+    /// Returns the call's input stream, or `None` for an in-process caller. The caller sends no
+    /// items before the first poll.
     pub fn input_items(&self) -> Option<ItemReader> {
         let (link, id) = self.0.caller.as_ref()?;
         let items = ItemReader::of_input(link.upgrade()?, *id);
@@ -215,13 +219,14 @@ impl CallControl {
         Some(items)
     }
 
-    /// Lifts the deadline, and sends items as the result of the call, with the reply headers so far. If
-    /// the handler ends without an error afterwards, nothing else is sent, so it must
-    /// [finish](ItemWriter::finish) the items first.
+    /// Removes the deadline and starts a streaming response with the reply headers set so far.
+    ///
+    /// If the handler then returns successfully, nothing else is sent, so it must
+    /// [finish](ItemWriter::finish) the stream first.
     ///
     /// # Errors
     ///
-    /// The caller is gone, or in this process.
+    /// Fails if the caller has disconnected or is in this process.
     pub fn reply_items(&self) -> Result<ItemWriter, ItemsError> {
         let link = self.0.caller.as_ref().and_then(|(link, id)| Some((link.upgrade()?, *id)));
         let (link, id) = link.ok_or(ItemsError::Lost)?;
@@ -232,43 +237,42 @@ impl CallControl {
         Ok(items)
     }
 
-    /// Whether the call takes or returns items. It may go on for long, so that its polls say little about
-    /// other calls of the method.
+    /// Whether the call has an input or output stream. Such a call may be long-lived, so its poll
+    /// times say little about other calls of the method.
     pub(super) fn has_items(&self) -> bool {
         self.0.has_items.load(Ordering::Acquire)
     }
 
-    /// Whether items are the result of the call.
+    /// Whether the response is streamed.
     pub(super) fn replies_with_items(&self) -> bool {
         self.0.state.lock().replies_with_items
     }
 
-    /// Inserts a header of the reply, in place of another one under its key. Returns false if the
-    /// call has ended or was cancelled, so that no reply can carry the header.
+    /// Inserts a reply header, replacing any with the same key. Returns `false` if the call has
+    /// finished or was cancelled, so that no reply can carry the header.
     ///
     /// The header reaches the caller if [`reply_headers`](Self::reply_headers) are put into the
     /// [`Answer`](super::Answer).
     ///
     /// # Errors
     ///
-    /// As those of [`Headers::insert`]: nothing has changed then.
+    /// Same as [`Headers::insert`]. The headers are left unchanged.
     pub fn reply_header(&self, key: &str, value: &str) -> Result<bool, HeaderError> {
         self.set_reply_header(|reply_headers| reply_headers.insert(key, value).map(|()| true))
     }
 
-    /// Inserts a header of the reply that comes from the body of the call. The body may be
-    /// [abandoned](Self::give_up_body) during the call; this returns false from then on, too.
+    /// Inserts a reply header on behalf of the call's body. Also returns `false` once the body has
+    /// been [abandoned](Self::give_up_body), which can happen during the call.
     ///
     /// # Errors
     ///
-    /// As those of [`Headers::insert`]: nothing has changed then.
+    /// Same as [`Headers::insert`]. The headers are left unchanged.
     pub fn reply_header_of_body(&self, key: &str, value: &str) -> Result<bool, HeaderError> {
         self.set_reply_header(|reply_headers| reply_headers.insert_of_body(key, value))
     }
 
-    /// Abandons the body while the call continues: the headers of [the
-    /// body](Self::reply_header_of_body) are removed, so that those of [others](Self::reply_header)
-    /// apply again.
+    /// Abandons the body while the call continues. The [body's headers](Self::reply_header_of_body)
+    /// are removed, so that the [other headers](Self::reply_header) apply again.
     pub fn give_up_body(&self) {
         self.0.state.lock().reply_headers.give_up_body();
     }
@@ -282,13 +286,13 @@ impl CallControl {
         if state.ended || is_cancelled { Ok(false) } else { set(&mut state.reply_headers) }
     }
 
-    /// The headers of the reply so far.
+    /// The reply headers set so far.
     pub fn reply_headers(&self) -> Headers {
         self.0.state.lock().reply_headers.all().clone()
     }
 
-    /// Ends the call: it cannot be extended any more, and the returned headers of its reply are
-    /// final.
+    /// Marks the call as finished and returns its final reply headers. The deadline can no longer
+    /// be extended.
     pub fn end(&self) -> Headers {
         let headers = {
             let mut state = self.0.state.lock();
@@ -301,7 +305,7 @@ impl CallControl {
         headers
     }
 
-    /// Ends the call if its deadline has passed, and returns whether it had.
+    /// Marks the call as finished if its deadline has passed, and returns whether it has passed.
     pub fn expire(&self) -> bool {
         let mut state = self.0.state.lock();
         let over = Instant::now() >= state.term.deadline();
@@ -309,7 +313,7 @@ impl CallControl {
         over
     }
 
-    /// Resolves when the deadline has passed, wherever it has moved by then.
+    /// Resolves when the deadline, including any extensions, has passed.
     pub async fn expired(&self) {
         loop {
             sleep_until(self.deadline()).await;
@@ -326,20 +330,21 @@ impl fmt::Debug for CallControl {
     }
 }
 
-/// The duration by which the deadline of a request has been extended, for a caller that waits for
-/// several requests at once. All clones belong to one request.
+/// Tracks a request's deadline extension, for a caller that awaits several requests concurrently.
+/// Clones share the same request.
 #[derive(Clone, Debug, Default)]
 pub struct DeadlineExtension(Arc<SharedExtension>);
 
 #[derive(Debug, Default)]
 struct SharedExtension {
     micros: AtomicU64,
-    /// The call that the request passes on.
+    /// The incoming call that the request forwards.
     outer: Option<CallControl>,
 }
 
 impl DeadlineExtension {
-    /// For a request that passes the call of `outer` on: that call is extended whenever the request is.
+    /// Creates the tracker for a request that forwards the call `outer`. Extending the request also
+    /// extends `outer`.
     pub fn passed_to(outer: CallControl) -> Self {
         Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), outer: Some(outer) }))
     }
@@ -353,19 +358,19 @@ impl DeadlineExtension {
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
         self.0.micros.fetch_add(micros, Ordering::AcqRel);
         if let Some(outer) = &self.0.outer {
-            // If that call is over, its end cancels the request.
+            // If the outer call has finished, that cancels the request anyway.
             let _ = outer.extend(granted);
         }
     }
 }
 
-/// Whether a request has been sent, for a caller that abandons it. All clones belong to one
+/// Tracks whether a request has been sent, for a caller that abandons it. Clones share the same
 /// request.
 #[derive(Clone, Debug, Default)]
 pub struct SentFlag(Arc<AtomicBool>);
 
 impl SentFlag {
-    /// Whether any of it may have been sent.
+    /// Whether any part of the request may have been sent.
     pub fn yet(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }

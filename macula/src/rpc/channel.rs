@@ -1,7 +1,7 @@
-//! Contains [`Channel`], one connection with its calls in both directions.
+//! [`Channel`] multiplexes calls in both directions over one connection.
 //!
-//! A [`Channel`] needs a transport link and the [`RpcServer`] of its node, and nothing else of the
-//! node. Messages that belong to no call go to a [`ControlMessageHandler`].
+//! A [`Channel`] depends only on a transport link and the node's [`RpcServer`]. Messages that
+//! belong to no call go to a [`ControlMessageHandler`].
 
 mod call_table;
 mod go_away;
@@ -39,10 +39,10 @@ use crate::wire::{FrameDecoder, Message, ReplyStatus};
 pub(crate) struct Channel {
     pub(crate) link: Arc<PeerLink>,
     pub(super) server: Arc<RpcServer>,
-    /// Requests of this node.
+    /// Outgoing requests.
     calls: Mutex<CallTable<PendingCall, EndedCall>>,
     deadlines: DeadlineTimer,
-    /// Requests of the peer.
+    /// Incoming requests.
     pub(super) running: IncomingCalls,
     silence: PeerHealth,
     go_away: GracefulClose,
@@ -51,7 +51,8 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    /// Takes over a link, and starts the tasks that read and write it. They end with it.
+    /// Takes ownership of a link and spawns its reader and writer tasks, which exit when the link
+    /// closes.
     pub(crate) fn start(
         (link, stream): (Arc<PeerLink>, LaneStream),
         server: Arc<RpcServer>,
@@ -79,7 +80,7 @@ impl Channel {
         self.calls.lock()
     }
 
-    /// The number of requests that wait for their reply, and of replies that came too late.
+    /// The number of requests in flight, and the number of late replies.
     pub(crate) fn in_flight(&self) -> (usize, u64) {
         let calls = self.calls();
         (calls.len(), calls.unclaimed())
@@ -125,21 +126,20 @@ impl Channel {
         self.link.close_violated();
     }
 
-    /// Decides whether a line of this kind may be logged about the peer now. Returns how many
-    /// similar lines were omitted before it.
+    /// Rate-limits log lines of this kind about the peer. If a line may be logged now, returns how
+    /// many similar lines were suppressed before it.
     fn may_log(&self, kind: LogTopic) -> Option<u64> {
         self.server.log.may_log(kind, LogSubject::Node(self.link.peer.id), Instant::now())
     }
 }
 
-/// Receives the messages of a channel that belong to no call: those of membership and of the
-/// directory.
+/// Handles a channel's control-plane messages: membership and directory traffic.
 pub(crate) trait ControlMessageHandler: Send + Sync + 'static {
     /// A message was received.
     fn message(&self, channel: &Arc<Channel>, message: Message);
     /// A datagram was received.
     fn datagram(&self, channel: &Arc<Channel>, datagram: Bytes);
-    /// The connection has ended, and so have its calls.
+    /// The connection has closed, and its calls have terminated.
     fn closed(&self, channel: &Arc<Channel>);
 }
 
@@ -173,7 +173,8 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
         self.channel.server.limits.max_body.max(DIRECTORY_BODY) + FRAME_OVERHEAD
     }
 
-    /// Rejects a request that exceeds the limit of this node, and fails the call of such a reply.
+    /// Rejects a request that exceeds this node's size limit, and fails the call of an oversized
+    /// reply.
     fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation> {
         let (channel, limit) = (&self.channel, self.channel.server.limits.max_body);
         let Some(call) = head.too_long_call(limit + FRAME_OVERHEAD) else { return Ok(false) };

@@ -18,11 +18,11 @@ pub(crate) trait ChannelProvider: Send + Sync + 'static {
     /// The channel to this node, if there is one.
     fn channel(&self, node: &NodeId) -> Option<Arc<Channel>>;
 
-    /// Makes a channel to this node.
+    /// Opens a channel to this node.
     fn connect(self: Arc<Self>, node: NodeId)
     -> BoxFuture<'static, Result<Arc<Channel>, RpcError>>;
 
-    /// The longest arguments that are sent, in bytes.
+    /// Maximum size of outgoing arguments, in bytes.
     fn max_body(&self) -> usize;
 }
 
@@ -81,7 +81,7 @@ impl Channel {
         }
     }
 
-    /// Extends the deadline of a pending call as the peer has done.
+    /// Applies the peer's deadline extension to a pending call.
     pub(super) fn on_extend(&self, id: u64, by: Duration) {
         let now = Instant::now();
         let extended = self.calls().find(id).map(|call| call.extend(by, now));

@@ -1,15 +1,15 @@
-//! Calls between nodes: one request, one reply, by a deadline.
+//! Request/reply RPC between nodes, with deadlines.
 //!
-//! Promise: a call ends by its deadline with the reply, or with a [`RpcError`] that contains whether
-//! the handler ran: `No`, `Yes`, or `Unknown`, never a guess. A caller that stops waiting cancels
-//! the handler at its next await. A handler runs at most once per request.
+//! Guarantee: a call completes by its deadline, with either the reply or an [`RpcError`] that says
+//! whether the handler ran: `No`, `Yes` or `Unknown`, never a guess. A caller that stops waiting
+//! cancels the handler at its next await point. A handler runs at most once per request.
 //!
-//! Protocol: a request carries the remaining time, never a point in time, so clocks need not be
-//! synchronized. The server admits it through the [`Gate`](admission::Gate) of the method, polls
-//! the handler once in place and spawns it only if it is pending. Every reply carries the load of
-//! its node. A request contains how often and by how much its deadline may be extended. The handler
-//! extends it through its [`CallControl`], which notifies the caller. Both sides compute the new deadline
-//! with the same [`DeadlineBudget`].
+//! Protocol: a request carries a relative timeout, never a timestamp, so clocks need not be
+//! synchronized. The server admits the request through the method's [`Gate`](admission::Gate),
+//! polls the handler once inline, and spawns it only if it is pending. Every reply carries the
+//! server's load. A request also states how often and by how much its deadline may be extended. The
+//! handler extends the deadline through its [`CallControl`], which notifies the caller, and both
+//! sides compute the new deadline with the same [`DeadlineBudget`].
 
 // A `Channel` is one connection with its calls, `RpcServer` handles the requests of peers, and a
 // `ChannelProvider` finds or opens the channel to a node. None of them needs a mesh.
@@ -69,7 +69,7 @@ pub type Failure = RpcError;
 /// A request to one node.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// The wire id of the method: a hash of the names of its service and its own.
+    /// The method's wire id: a hash of the service name and the method name.
     pub method: u64,
     /// The hash of the method's signature as the caller knows it.
     pub key: [u8; 8],
@@ -79,13 +79,16 @@ pub struct Request {
     pub headers: Headers,
     /// The deadline of the call, and how far it may be extended.
     pub term: DeadlineBudget,
-    /// Receives by how much the deadline has been extended, while the call is in progress.
+    /// Tracks the deadline extension while the call is in flight.
     pub moved: Option<DeadlineExtension>,
-    /// Is set when the request is sent.
+    /// Set when the request is sent.
     pub sent: Option<SentFlag>,
-    /// End the call with [`RpcError::Silent`] when the node stops answering, instead of waiting for
-    /// the deadline: after half a second or four round trips without any message, and within a
-    /// second if it was silent before. For calls that may be retried on another node, or by another way.
+    /// Fail with [`RpcError::Silent`] when the node becomes unresponsive, instead of waiting for
+    /// the deadline.
+    ///
+    /// This happens after half a second or four RTTs without any message, or within a second if the
+    /// node was already unresponsive. Intended for calls that may be retried on another node or
+    /// path.
     pub leave_if_silent: bool,
 }
 
@@ -98,6 +101,6 @@ pub struct Response {
     pub headers: Headers,
     /// The number of calls that the node was running and queueing when it replied.
     pub load: Option<u16>,
-    /// The term of the request at its end: the time that is left for a retry.
+    /// The request's deadline budget at completion, which is the time left for a retry.
     pub term: DeadlineBudget,
 }

@@ -16,23 +16,23 @@ use crate::wire::{ItemStreamId, Message};
 
 // Written by hand to keep the future small: with an open channel and a body that fits the lane, it
 // only waits for the reply.
-/// A request to one node. It is sent at the first poll, and cancelled if this is dropped before the
-/// reply has come.
+/// The response to a request to one node. The request is sent on the first poll, and cancelled if
+/// the future is dropped before the reply arrives.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct ResponseFuture(ResponseStage);
 
 enum ResponseStage {
     Start(Arc<dyn ChannelProvider>, NodeId, Request),
     Waits(SentRequest),
-    /// A connection must be opened first, or the body is sent on a stream of its own.
+    /// A connection must be opened first, or the body is sent on a dedicated stream.
     Longer(BoxFuture<'static, Response>),
-    /// A call with streams.
+    /// A streaming call.
     Opening(BoxFuture<'static, (Response, Option<ReplyItems>)>),
-    /// The handler has begun to send items.
+    /// The handler has started streaming its response.
     Items(Box<ReplyItems>),
-    /// It could not be sent.
+    /// The request could not be sent.
     Unsent(Response),
-    /// The call has ended. Contains the arrival time of the reply, if there was one.
+    /// The call has completed. Contains the arrival time of the reply, if there was one.
     Over(Option<Instant>),
 }
 
@@ -50,7 +50,8 @@ impl ResponseFuture {
         Self(ResponseStage::Opening(Box::pin(open(connector, node, request, input))))
     }
 
-    /// The items with which the handler replies, once this has resolved, if it does.
+    /// Takes the response stream, if the future has resolved and the handler is streaming its
+    /// response.
     pub fn take_items(&mut self) -> Option<Box<ReplyItems>> {
         if !matches!(self.0, ResponseStage::Items(_)) {
             return None;
@@ -61,20 +62,20 @@ impl ResponseFuture {
         }
     }
 
-    /// Whether it is sent, and the waker that it was given will be woken at its end: until then
-    /// there is nothing to poll for.
+    /// Whether the request has been sent and its waker registered. The future then needs no polling
+    /// until the waker is woken on completion.
     pub fn is_sent(&self) -> bool {
         matches!(self.0, ResponseStage::Waits(_))
     }
 
-    /// Whether it [is sent](Self::is_sent) to a node that has not fallen silent. While a node is
-    /// silent, the tasks of its calls are woken once a second.
+    /// Whether the request [has been sent](Self::is_sent) and the node is responsive. While a node
+    /// is unresponsive, the tasks of its calls are woken once per second.
     pub fn is_node_answering(&self) -> bool {
         matches!(&self.0, ResponseStage::Waits(sent) if !sent.channel.is_silent())
     }
 
-    /// The current deadline, which the handler may have extended; none if the request has not been
-    /// sent or has ended.
+    /// The current deadline, which the handler may have extended. `None` if the request has not
+    /// been sent or has completed.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.0 {
             ResponseStage::Waits(sent) => {
@@ -85,8 +86,8 @@ impl ResponseFuture {
         }
     }
 
-    /// The arrival time of the reply, once the reply has been returned. None if the reply came on a
-    /// stream of its own, or there was none.
+    /// The arrival time of the reply, once the future has returned it. `None` if there was no
+    /// reply, or if it came on a dedicated stream.
     pub fn replied(&self) -> Option<Instant> {
         match self.0 {
             ResponseStage::Over(replied) => replied,
@@ -94,8 +95,8 @@ impl ResponseFuture {
         }
     }
 
-    /// Creates a call and sends it at once if possible. `now` is the current time. `waker` is woken
-    /// when the call must be polled.
+    /// Creates a call and sends it immediately if possible. `now` is the current time. `waker` is
+    /// woken when the call must be polled.
     pub(crate) fn sent<C: ChannelProvider + ?Sized>(
         connector: &Arc<C>,
         node: NodeId,
@@ -162,7 +163,7 @@ pub(super) fn failed(failure: RpcError, term: DeadlineBudget) -> Response {
     Response { result: Err(failure), headers: Headers::new(), load: None, term }
 }
 
-/// Sends the request if that is possible at once.
+/// Sends the request if that is possible without waiting.
 fn begin<C: ChannelProvider + ?Sized>(
     connector: &Arc<C>,
     node: NodeId,
@@ -210,8 +211,8 @@ pub(super) fn gone() -> RpcError {
     RpcError::Unreachable("the connection has just closed".into())
 }
 
-/// Adds a request to the pending ones of this channel. It is to be sent next: on the lane if it
-/// counts as handed over, else on a stream of its own.
+/// Registers a request as pending on this channel. The request must be sent next: on the lane if
+/// `handed_over` is set, otherwise on a dedicated stream.
 #[inline]
 pub(super) fn register(
     channel: Arc<Channel>,
@@ -246,20 +247,19 @@ pub(super) fn register(
 pub(super) struct SentRequest {
     pub(super) channel: Arc<Channel>,
     pub(super) id: u64,
-    /// As it was when the request was sent.
+    /// The budget at the time the request was sent.
     pub(super) term: DeadlineBudget,
     /// The peer may have received the request. A request that was not sent completely is dropped
     /// with its stream, and there is nothing to cancel.
     pub(super) handed_over: bool,
-    /// Its reply has been returned.
+    /// The reply has been returned.
     ended: bool,
-    /// The call may have streams of items, which end with it.
+    /// The call may have item streams, which close with it.
     pub(super) has_items: bool,
 }
 
 impl SentRequest {
-    /// Resolves when the request has ended, at its deadline at the latest: the channel enforces
-    /// that.
+    /// Resolves when the request completes. The channel enforces that this happens by the deadline.
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<EndedCall> {
         let ended = ready!(self.channel.calls().poll(self.id, cx.waker()));
         self.ended = true;
@@ -282,14 +282,14 @@ impl SentRequest {
         poll_fn(|cx| self.poll(cx)).await.response
     }
 
-    /// Ends the request, for which no reply comes.
+    /// Unregisters a request that will get no reply.
     pub(super) fn forget(&mut self) {
         if !std::mem::replace(&mut self.ended, true) {
             self.channel.calls().forget(self.id);
         }
     }
 
-    /// Cancels the request on the peer, if the peer has it.
+    /// Cancels the request on the peer, if the peer may have received it.
     fn cancel(&self) {
         if self.handed_over && !cfg!(mutant = "cancel_forgotten") {
             // On a closed link there is nothing left to cancel.

@@ -7,47 +7,47 @@ use crate::text::Safe;
 /// Whether the handler of a call has run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Executed {
-    /// It certainly has not, and never will.
+    /// The handler has not run, and never will.
     No,
-    /// It certainly has, or has at least begun.
+    /// The handler has run, or has at least started.
     Yes,
     /// The request was sent, and its outcome is unknown.
     Unknown,
 }
 
-/// How far a call had come.
+/// How far a call progressed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Phase {
     /// Connecting to the node.
     Dial,
-    /// Waiting in the queue of the node.
+    /// Waiting in the node's queue.
     Queue,
-    /// Sent, and perhaps running.
+    /// Sent, and possibly running.
     Run,
-    /// Ran; its reply was on the way.
+    /// The handler ran, and its reply was in transit.
     Reply,
 }
 
-/// Why a request has no result.
+/// Why a request failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RpcError {
-    /// No connection could be made. Not executed.
+    /// No connection could be established. Not executed.
     #[error("the node cannot be reached: {}", Safe(.0))]
     Unreachable(String),
-    /// The connection ended after the request was handed to it. Unknown.
+    /// The connection closed after the request was handed to it. Outcome unknown.
     #[error("the connection was lost while the call was under way")]
     Disconnected,
-    /// The node stopped answering. Unknown.
+    /// The node became unresponsive. Outcome unknown.
     #[error("the node stopped answering")]
     Silent,
-    /// The deadline passed: in `Dial` and `Queue` not executed, in `Run` unknown.
+    /// The deadline passed. Not executed in `Dial` and `Queue`; outcome unknown in `Run`.
     #[error("the deadline passed")]
     Deadline {
-        /// Where the call was.
+        /// The phase that the call had reached.
         phase: Phase,
     },
-    /// Too many calls run and wait there. Not executed.
+    /// The node has too many running and queued calls. Not executed.
     #[error("too many calls are running and waiting there")]
     Overloaded {
         /// The time after which a retry is likely to be admitted.
@@ -56,27 +56,32 @@ pub enum RpcError {
     /// The node does not serve the method. Not executed.
     #[error("the node does not serve this method")]
     UnknownMethod,
-    /// The method has another shape there. Not executed.
+    /// The method has a different signature on the remote node. Not executed.
     #[error("the method has another shape there")]
     Incompatible {
-        /// The shape there.
+        /// The remote node's signature hash.
         theirs: [u8; 8],
     },
-    /// The node is about to stop, or the service takes no calls now. Not executed.
+    /// The node is shutting down, or the service is not accepting calls. Not executed.
     #[error("the node is draining")]
     Draining,
-    /// The node has given up the connection on which the call came: for another one, or since it
-    /// held this node for dead, which it unlearns as soon as it is dialled. Not executed.
+    /// The remote node has abandoned the connection that carried the call. Not executed.
+    ///
+    /// Either another connection replaced it, or the remote node considered this node dead, which
+    /// it corrects as soon as it is dialled.
     #[error("{}", parted(.held_for_dead))]
     Parted {
-        /// The node held this one for dead.
+        /// The remote node considered this node dead.
         held_for_dead: bool,
     },
-    /// The caller may not call this. Not executed. The bytes are the value of the handler's
-    /// [`HandlerError::Denied`](super::HandlerError::Denied), as they are; at most 4 KiB, possibly none.
+    /// The caller is not authorized. Not executed.
+    ///
+    /// Contains the unmodified bytes of the handler's
+    /// [`HandlerError::Denied`](super::HandlerError::Denied): at most 4 KiB, possibly empty.
     #[error("the node denies this call")]
     Denied(Bytes),
-    /// The arguments did not decode there, or the release of the node does not take the headers. Not executed.
+    /// The remote node could not decode the arguments, or its release does not support the headers.
+    /// Not executed.
     #[error("the node could not decode the arguments: {}", Safe(.0))]
     Malformed(String),
     /// The arguments are longer than `limit` bytes. Not executed.
@@ -94,23 +99,24 @@ pub enum RpcError {
     /// The handler panicked. Executed.
     #[error("the handler panicked: {}", Safe(.0))]
     Panicked(String),
-    /// The result refuses to be written. Executed.
+    /// The result could not be serialized. Executed.
     #[error("the reply cannot be written: {}", Safe(.0))]
     ReplyUnwritable(String),
-    /// The handler was stopped before it returned. It began.
+    /// The handler started, and was aborted before it returned.
     #[error("the handler was stopped before it returned")]
     Aborted,
-    /// The input of the call, a stream, has failed: on this side, or since an item cannot be read
-    /// there. The handler began.
+    /// The call's input stream failed, either locally or because the remote node could not read an
+    /// item. The handler started.
     #[error("the input of the call has failed: {}", Safe(.0))]
     Input(String),
-    /// Nothing has moved on a stream of the call for longer than it may be silent. The handler began.
+    /// A stream of the call made no progress for longer than its idle timeout. The handler started.
     #[error("nothing has moved on the stream for too long")]
     Idle,
-    /// The handler was stopped, since it took longer than it may there. It began.
+    /// The handler started, and was aborted because it exceeded the remote node's time limit.
     #[error("the handler took longer than it may there, and was stopped")]
     Overran,
-    /// The node passed the call on to another one, and got no reply, for this reason. Unknown.
+    /// The node forwarded the call to another node and got no reply, for the given reason. Outcome
+    /// unknown.
     #[error("the node passed the call on, and does not know its outcome: {}", Safe(.0))]
     OutcomeUnknown(String),
 }
@@ -143,7 +149,7 @@ impl RpcError {
         }
     }
 
-    /// How far the call had come.
+    /// How far the call progressed.
     pub fn phase(&self) -> Phase {
         match self {
             Self::Unreachable(_) | Self::RequestTooLarge { .. } => Phase::Dial,

@@ -1,5 +1,5 @@
-//! Admits or rejects the requests of peers, and counts the rejections by reason. The server is shared
-//! by all connections, and needs no mesh.
+//! Admits or rejects incoming requests, and counts rejections by reason. The server is shared by
+//! all connections, and does not depend on a mesh.
 
 mod call;
 mod error_reply;
@@ -32,24 +32,24 @@ use crate::transport::link::ProtocolViolation;
 use crate::util::log_throttle::LogThrottle;
 use crate::wire::{Message, ReplyStatus};
 
-/// Serves the requests of all peers of a node: its services, its limits and its counters.
+/// Serves incoming requests from all peers. Holds the node's services, limits and counters.
 pub(crate) struct RpcServer {
     pub(crate) limits: Limits,
-    /// A replaced table may hold the last reference to a handler of the application, so it must be
-    /// dropped when nothing is locked.
+    /// A replaced table may hold the last reference to an application's handler, so it must be
+    /// dropped while no lock is held.
     pub(crate) services: ArcSwap<ServiceTable>,
     pub(crate) rejections: RejectionCounters,
-    /// The number of requests that were refused before their method was known.
+    /// The number of requests rejected before their method was known.
     pub(crate) refused: AtomicU64,
-    /// Limits what is logged about peers.
+    /// Rate-limits log lines about peers.
     pub(super) log: Arc<LogThrottle>,
     executor: CallSpawner,
     /// Running and queued requests of peers.
     serving: AtomicUsize,
-    /// Notified when the last request has ended.
+    /// Notified when the last request finishes.
     idle: Notify,
     draining: AtomicBool,
-    /// Cancelled when `draining` is set, for the requests that wait.
+    /// Cancelled when `draining` is set, to wake queued requests.
     drains: CancellationToken,
 }
 
@@ -74,12 +74,12 @@ impl RpcServer {
         }
     }
 
-    /// The number of requests of peers that run or wait here.
+    /// The number of running and queued incoming requests.
     pub(crate) fn serving(&self) -> usize {
         self.serving.load(Ordering::SeqCst)
     }
 
-    /// Waits until no request of a peer runs or waits here.
+    /// Waits until no incoming request is running or queued.
     pub(crate) async fn idle(&self) {
         loop {
             let idle = self.idle.notified();
@@ -102,7 +102,7 @@ impl RpcServer {
         self.draining.load(Ordering::SeqCst)
     }
 
-    /// Counts a request that is refused before its handler runs.
+    /// Counts a request that is rejected before its handler runs.
     pub(super) fn note_refused(&self, status: ReplyStatus, method: Option<&Method>) {
         match method {
             Some(method) => method.counters.note_refused(),
@@ -123,7 +123,7 @@ impl fmt::Debug for RpcServer {
     }
 }
 
-/// The retry delay for a peer that has too many calls here.
+/// The retry delay for a peer that exceeds the per-peer call limit.
 const PEER_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Channel {
@@ -177,19 +177,19 @@ impl Channel {
             }
             entry => entry,
         };
-        // The deadline is computed with the local clock, and an excessive timeout is reduced.
+        // The deadline is computed with the local clock, and an excessive timeout is capped.
         let deadline = *now + remaining.min(MAX_TIME_LEFT);
         let control =
             CallControl::remote(DeadlineBudget::new(deadline, room, extensions), &self.link, id);
         let caller = Caller { node: self.link.peer.id };
-        // A short body shares the memory of the whole read, which must not be kept while a call
-        // waits.
+        // A small body shares the whole read buffer, which must not stay alive while the call is
+        // queued.
         let waits = matches!(entry, Entry::Queued(_)) && body.len() <= LANE_THRESHOLD;
         let body = if waits { Bytes::copy_from_slice(&body) } else { body };
         let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
         let call = IncomingCall::new(self.clone(), id, key, control);
         if let Some(status) = self.draining_status(method.id) {
-            // The node or the connection began to drain while this call was not counted yet.
+            // The node or the connection started draining before this call was counted.
             call.refuse(status, Some(method));
             return Ok(());
         }
@@ -200,7 +200,7 @@ impl Channel {
         }
     }
 
-    /// Rejects a request before it begins.
+    /// Rejects a request before it starts.
     pub(super) fn reject(
         &self,
         id: u64,
@@ -215,7 +215,8 @@ impl Channel {
         self.link.answer(&answer.reply(id, self.server.load(), status))
     }
 
-    /// The status with which new requests of this method on this channel are rejected, if they are.
+    /// The rejection status for new requests to this method on this channel, if they are being
+    /// rejected.
     fn draining_status(&self, method: u64) -> Option<ReplyStatus> {
         let drains = self.server.is_draining() && !cfg!(mutant = "draining_node_begins_calls");
         match drains && !self.outlasts_drain(method) {
@@ -231,13 +232,13 @@ impl Channel {
     }
 }
 
-/// The other key of a method; none if the handler panics.
+/// The method's alternative signature hash, or `None` if the handler panics.
 fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
     catch_unwind(AssertUnwindSafe(|| service.handler.types_key(method))).unwrap_or(None)
 }
 
-/// The fault with which the service rejects calls of this method now, if it does. If the handler
-/// panics, the calls are rejected.
+/// The error with which the service currently rejects calls to this method, if any. If the handler
+/// panics, calls are rejected.
 fn refusal(service: &Service, method: usize) -> Option<HandlerError> {
     let asked = catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)));
     let fault = asked.unwrap_or(Some(HandlerError::Draining));

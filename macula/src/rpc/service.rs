@@ -1,4 +1,4 @@
-//! What a node offers: a service, its methods, and the handler that answers their calls.
+//! Service definitions: a service, its methods, and the handler for their calls.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -21,24 +21,23 @@ use crate::wire::{Message, ReplyStatus};
 /// A service that this node offers to the cluster.
 #[derive(Clone)]
 pub struct Service {
-    /// Its name, the same on every node that serves it.
+    /// The service name, which is the same on every node that serves it.
     pub name: String,
-    /// Its version, for people and for version requirements.
+    /// The service version, for display and for version requirements.
     pub version: String,
-    /// The kind of the service, for people: at most 64 bytes.
+    /// A human-readable service category, at most 64 bytes.
     pub class: String,
-    /// When it started, in milliseconds since the Unix epoch; zero stands for the time at which the
-    /// node registers it.
+    /// The start time in milliseconds since the Unix epoch. Zero means the time of registration.
     pub started: u64,
-    /// Additional metadata, for people and for selectors: at most 16 pairs, keys of 1 to 64 bytes
-    /// and values of at most 256.
+    /// Additional metadata for display and for selectors: at most 16 pairs, with keys of 1 to 64
+    /// bytes and values of at most 256.
     pub metadata: BTreeMap<String, String>,
-    /// Its methods. The handler receives the position of a method in this list.
+    /// The service's methods. The handler identifies a method by its index in this list.
     pub methods: Vec<Method>,
     /// The handler of the methods.
     pub handler: Arc<dyn Handler>,
-    /// Whether the record of the node contains the service, so that other nodes find it. Calls that
-    /// arrive nevertheless are admitted and handled.
+    /// Whether the service is listed in the node's record, so that other nodes can discover it.
+    /// Incoming calls are admitted and handled either way.
     pub advertised: bool,
 }
 
@@ -61,34 +60,34 @@ impl Service {
         }
     }
 
-    /// Its version, at most [`MAX_VERSION_BYTES`](crate::directory::MAX_VERSION_BYTES) bytes.
+    /// Sets the version, at most [`MAX_VERSION_BYTES`](crate::directory::MAX_VERSION_BYTES) bytes.
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.version = version.into();
         self
     }
 
-    /// The kind of the service, at most [`MAX_CLASS_BYTES`](crate::directory::MAX_CLASS_BYTES)
+    /// Sets the service category, at most [`MAX_CLASS_BYTES`](crate::directory::MAX_CLASS_BYTES)
     /// bytes.
     pub fn class(mut self, class: impl Into<String>) -> Self {
         self.class = class.into();
         self
     }
 
-    /// When it started, in milliseconds since the Unix epoch: by default, the time at which the
-    /// node registers it.
+    /// Sets the start time, in milliseconds since the Unix epoch. Defaults to the time of
+    /// registration.
     pub fn started(mut self, started: u64) -> Self {
         self.started = started;
         self
     }
 
-    /// One more pair of its metadata, or another value for its key. At most
+    /// Adds a metadata pair, replacing any value with the same key. A service has at most
     /// [`MAX_METADATA`](crate::directory::MAX_METADATA) pairs.
     pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.metadata.insert(key.into(), value.into());
         self
     }
 
-    /// Whether the record of the node contains the service. True by default.
+    /// Sets whether the service is listed in the node's record. Defaults to `true`.
     pub fn advertised(mut self, advertised: bool) -> Self {
         self.advertised = advertised;
         self
@@ -107,7 +106,7 @@ impl Service {
         }
     }
 
-    /// The record, in which methods with additional keys are listed again for each of them.
+    /// The record, with each method listed again for each of its additional signature hashes.
     pub(super) fn record_with_more_keys(&self) -> ServiceRecord {
         let mut record = self.record();
         let more = self
@@ -136,27 +135,27 @@ impl std::fmt::Debug for Service {
 /// One method of a service.
 #[derive(Clone, Debug)]
 pub struct Method {
-    /// Its name within the service.
+    /// The method's name within its service.
     pub name: String,
-    /// Its wire id.
+    /// The method's wire id.
     pub id: u64,
-    /// The hash of its shape.
+    /// The hash of the method's signature.
     pub key: [u8; 8],
-    /// The hashes of more shapes in which its callers may ask for it.
+    /// Additional signature hashes that callers may use.
     pub more_keys: Vec<[u8; 8]>,
     /// Limits the running and queued calls of the method.
     pub gate: Arc<Gate>,
-    /// Never run any part of it on the task that reads from the network, and let other tasks go on
-    /// beside it, since it may block its thread.
+    /// The method may block its thread: never poll it on the network reader task, and keep other
+    /// tasks running alongside it.
     pub spawn: bool,
-    /// The polls of its handlers that blocked, as the server has seen them.
+    /// The blocking polls that the server has observed.
     pub(crate) polls: Arc<BlockingHistory>,
-    /// The calls of other nodes that have ended.
+    /// Counters of finished calls from other nodes.
     pub(crate) counters: Arc<CallCounters>,
 }
 
 impl Method {
-    /// A method that is admitted through `gate`.
+    /// Creates a method whose calls are admitted through `gate`.
     pub fn new(name: impl Into<String>, id: u64, key: [u8; 8], gate: Arc<Gate>) -> Self {
         let (name, more_keys, polls) = (name.into(), Vec::new(), Arc::default());
         Self { name, id, key, more_keys, gate, spawn: false, polls, counters: Arc::default() }
@@ -166,14 +165,14 @@ impl Method {
         MethodRecord { name: self.name.clone(), id: self.id, key }
     }
 
-    /// Callers may ask for it under these keys, too. Other nodes learn them if there is room in the
-    /// record of the node.
+    /// Sets additional signature hashes that callers may use. They are advertised only if they fit
+    /// in the node's record.
     pub fn more_keys(mut self, keys: impl IntoIterator<Item = [u8; 8]>) -> Self {
         self.more_keys = keys.into_iter().collect();
         self
     }
 
-    /// Whether the method must never run on the task that reads from the network.
+    /// Sets whether the method must never run on the network reader task.
     pub fn spawned(mut self, spawn: bool) -> Self {
         self.spawn = spawn;
         self
@@ -187,8 +186,7 @@ pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<Answer, HandlerError
 pub enum Handled {
     /// The handler has returned.
     Done(Result<Answer, HandlerError>),
-    /// The handler is pending. The future is polled again at once, by the task that continues the
-    /// call.
+    /// The handler is pending. The task that continues the call polls the future again immediately.
     Running(HandlerFuture),
 }
 
@@ -203,12 +201,14 @@ impl std::fmt::Debug for Handled {
 
 /// Runs the calls of one service.
 pub trait Handler: Send + Sync + 'static {
-    /// Begins a call. The future is dropped when the caller no longer waits.
+    /// Starts a call. The future is dropped when the caller stops waiting.
     fn handle(&self, call: Incoming) -> HandlerFuture;
 
-    /// Begins a call and polls it once. A handler whose calls mostly end at once saves a future by
-    /// writing this itself. `key` is the one that the caller has asked with: one of the method, or
-    /// the one of its [types](Self::types_key).
+    /// Starts a call and polls it once.
+    ///
+    /// A handler whose calls usually complete immediately can override this to avoid creating a
+    /// future. `key` is the signature hash that the caller sent: one of the method's own, or its
+    /// [types hash](Self::types_key).
     fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
         let _ = key;
         let mut running = self.handle(call);
@@ -220,38 +220,44 @@ pub trait Handler: Send + Sync + 'static {
         }
     }
 
-    /// Another key with which the method at this position of [`Service::methods`] may be asked for:
-    /// one that stands for its types in every detail. A call with neither key is refused as
-    /// incompatible, and its caller receives this key.
+    /// An alternative signature hash for the method at this index in [`Service::methods`], covering
+    /// its types in full detail.
+    ///
+    /// A call that matches neither hash is rejected as incompatible, and its caller receives this
+    /// hash.
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {
         let _ = method;
         None
     }
 
-    /// Whether the handler passes its calls on to other nodes, which compare the keys. It then gets calls
-    /// with any key, and must end each at its deadline, as a request with the same deadline does. This method must
-    /// not wait or panic.
+    /// Whether the handler forwards its calls to other nodes, which check the signature hashes.
+    ///
+    /// Such a handler receives calls with any hash, and must finish each call by its deadline, as a
+    /// forwarded request with the same deadline does. This method must not block or panic.
     fn passes_calls_on(&self) -> bool {
         false
     }
 
-    /// The fault with which calls of the method at this position of [`Service::methods`] are
-    /// rejected now, if they are: the service is paused, or about to stop. Called for each call
-    /// before its admission, on the task that reads from the network, so it must not wait. The
-    /// fault must be one that guarantees that the body was not run.
+    /// The error with which to reject calls to the method at this index in [`Service::methods`], if
+    /// the service is paused or stopping.
+    ///
+    /// Called on the network reader task before each call is admitted, so it must not block. The
+    /// error must be a variant that guarantees that the body was not run.
     fn refuses(&self, method: usize) -> Option<HandlerError> {
         let _ = method;
         None
     }
 
-    /// Whether the service belongs to the library that uses this crate, and not to an application. Nobody can
-    /// change such a service when it holds its thread, so the log has no warning.
+    /// Whether the service belongs to the library built on this crate rather than to an
+    /// application. Users cannot fix such a service, so no warning is logged when it blocks its
+    /// thread.
     fn is_internal(&self) -> bool {
         false
     }
 
-    /// Whether it is still called while its node [drains](crate::Mesh::drain), so that others can ask about work that
-    /// ends there. Its calls must end at once, or they delay the shutdown.
+    /// Whether the service still accepts calls while its node [drains](crate::Mesh::drain), so that
+    /// other nodes can query work that is finishing there. Its calls must complete immediately, or
+    /// they delay the shutdown.
     fn outlasts_drain(&self) -> bool {
         false
     }
@@ -268,7 +274,7 @@ pub(super) fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
 /// A call that has been admitted.
 #[derive(Clone, Debug)]
 pub struct Incoming {
-    /// The position of the method in [`Service::methods`].
+    /// The index of the method in [`Service::methods`].
     pub method: usize,
     /// The encoded arguments.
     pub body: Bytes,
@@ -283,36 +289,37 @@ pub struct Incoming {
 /// The verified identity of a calling node.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// The key that it proved to hold.
+    /// The caller's authenticated public key.
     pub node: NodeId,
 }
 
-/// Why a handler has no result.
+/// Why a handler failed to produce a result.
 ///
-/// `Malformed`, `Denied`, `Overloaded`, `Expired` and `Draining` promise that the body was not run,
-/// and the caller receives this guarantee.
+/// `Malformed`, `Denied`, `Overloaded`, `Expired` and `Draining` guarantee that the method body was
+/// not run, and this guarantee is reported to the caller.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum HandlerError {
-    /// The arguments do not decode; the body was not run.
+    /// The arguments could not be decoded; the body was not run.
     Malformed(String),
     /// The body panicked.
     Panicked(String),
-    /// The body returned, and its result refuses to be written.
+    /// The body returned, but its result could not be serialized.
     Unwritable(String),
-    /// The caller may not call this; the body was not run. The bytes contain the reason in a form
-    /// that the caller knows, and are passed to it unchanged: at most
-    /// [`MAX_DENIED_BYTES`](super::MAX_DENIED_BYTES), longer ones are left out.
+    /// The caller is not authorized; the body was not run.
+    ///
+    /// The bytes encode the reason in a format that the caller understands, and are passed through
+    /// unchanged. They are omitted if longer than [`MAX_DENIED_BYTES`](super::MAX_DENIED_BYTES).
     Denied(Bytes),
-    /// Too much is going on; the body was not run.
+    /// The service is overloaded; the body was not run.
     Overloaded {
         /// The time after which a retry is likely to be admitted.
         retry_after: Duration,
     },
-    /// There was no time left; the body was not run.
+    /// The deadline had passed; the body was not run.
     Expired,
-    /// The service takes no calls now; the body was not run. The caller may ask another node.
+    /// The service is not accepting calls; the body was not run. The caller may try another node.
     Draining,
-    /// The body began and was stopped, since it took longer than the service allows.
+    /// The body started, and was aborted because it exceeded the service's time limit.
     Overran,
 }
 
@@ -326,7 +333,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The reply to the request of this number, with the load of this node.
+    /// Builds the reply to request `id`, with this node's load.
     pub(crate) fn reply(self, id: u64, load: u16, status: ReplyStatus) -> Message {
         Message::Reply { id, load, status, headers: self.headers, body: self.body }
     }

@@ -1,10 +1,10 @@
-//! Calls with streams: of input, or of items as the result.
+//! Streaming calls: client streaming (input) and server streaming (response items).
 //!
-//! Protocol: the request is an ordinary one. The caller sends input once the other node has granted
-//! credit for it, which proves that the handler reads it. A handler that replies with items sends the
-//! first ones in a message of their own, and the others on a stream. Their end is the end of the call.
-//! If the items stop without it, an ordinary reply has the reason. So a node of a release without
-//! streams is never sent anything but a request, which it refuses.
+//! Protocol: the request is an ordinary request. The caller sends input once the server has granted
+//! credit, which proves that the handler is reading. A streaming handler sends its first items in a
+//! separate message, and the rest on a stream. The end-of-stream marker completes the call. If the
+//! stream stops without that marker, an ordinary reply carries the reason. So a node whose release
+//! lacks streaming only ever receives a request, which it rejects.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -24,14 +24,14 @@ use crate::identity::NodeId;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError};
 use crate::wire::{ItemStreamId, Message};
 
-/// The retry delay for a node to which there are too many streams.
+/// The retry delay when the stream limit for a node is reached.
 const STREAM_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Is given the input of a call once its request is sent.
+/// Callback that receives a call's input stream once the request is sent.
 pub type StartInput = Box<dyn FnOnce(CallInput) + Send>;
 
-/// Sends a request whose reply may be items. Resolves when the handler replies or begins to send
-/// items. Dropping the future cancels the call.
+/// Sends a request whose response may be streamed. Resolves when the handler replies or starts
+/// streaming. Dropping the future cancels the call.
 pub(super) async fn open(
     connector: Arc<dyn ChannelProvider>,
     node: NodeId,
@@ -71,7 +71,7 @@ async fn begin(
     Ok((call, message))
 }
 
-/// Sends the request, and waits until the handler replies or begins to send items.
+/// Sends the request, and waits until the handler replies or starts streaming.
 async fn send(call: &mut SentRequest, message: Message) -> (Response, Option<Box<ItemReader>>) {
     let link = Arc::clone(&call.channel.link);
     if !call.handed_over {
@@ -91,11 +91,11 @@ async fn send(call: &mut SentRequest, message: Message) -> (Response, Option<Box
 }
 
 impl SentRequest {
-    /// Resolves when the handler has replied, or has begun to send items.
+    /// Resolves when the handler has replied or started streaming.
     fn poll_opened(&mut self, cx: &Context<'_>) -> Poll<(Response, Option<Box<ItemReader>>)> {
         let (id, items) = (self.id, &self.channel.link.items);
         let stream = ItemStreamId { call: id, is_input: false };
-        // If the connection is lost, the call has ended, too.
+        // A lost connection also completes the call.
         if let Poll::Ready(Ok(mut first)) = items.poll_first(stream, cx) {
             let mut term = self.term;
             if let Some(call) = self.channel.calls().find(id) {
@@ -115,18 +115,18 @@ impl SentRequest {
     }
 }
 
-/// The items with which a handler on another node replies. Dropping it cancels the call.
+/// The response stream of a remote handler. Dropping it cancels the call.
 pub struct ReplyItems {
     reader: Box<ItemReader>,
     call: SentRequest,
 }
 
 impl ReplyItems {
-    /// The next item; none once the handler has sent all of them.
+    /// Polls for the next item. Returns `None` at the end of the stream.
     ///
     /// # Errors
     ///
-    /// The call has failed.
+    /// Returns an error if the call has failed.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, RpcError>> {
         match ready!(self.reader.poll_next(cx)) {
             Ok(None) => {
@@ -151,30 +151,31 @@ impl fmt::Debug for ReplyItems {
     }
 }
 
-/// The input of a call to another node, which is sent as a stream.
+/// The input stream of a call to another node.
 #[derive(Debug)]
 pub struct CallInput {
-    /// Writes the items. It is [wanted](ItemWriter::poll_wanted) when the handler reads them.
+    /// The item writer. [`poll_wanted`](ItemWriter::poll_wanted) resolves when the handler starts
+    /// reading.
     pub writer: ItemWriter,
     channel: Arc<Channel>,
     call: u64,
 }
 
 impl CallInput {
-    /// Lifts the deadline of the call, since the handler reads what is sent.
+    /// Removes the call's deadline, because the handler is reading the input.
     pub fn begin(&self) {
         if let Some(call) = self.channel.calls().find(self.call) {
             call.term.lift();
         }
     }
 
-    /// Whether the handler has neither replied nor begun to send items.
+    /// Whether the handler has neither replied nor started streaming.
     pub fn awaits_reply(&self) -> bool {
         self.channel.link.items.is_awaited(ItemStreamId { call: self.call, is_input: false })
     }
 
-    /// Sets the time for the reply, once the handler has read the end of the input or reads no more. It
-    /// does not hold for a handler that has begun to send items.
+    /// Sets the reply timeout, once the handler has read all input or stopped reading. Has no
+    /// effect if the handler has started streaming.
     pub fn limit_reply(&self, timeout: Duration) {
         if !self.awaits_reply() {
             return;
@@ -186,7 +187,7 @@ impl CallInput {
         self.channel.end_calls_at(deadline);
     }
 
-    /// Ends the call with this error.
+    /// Fails the call with this error.
     pub fn fail(self, failure: RpcError) {
         let waker = self.channel.calls().complete(self.call, |call| call.end(Err(failure)));
         if let Some(waker) = waker {

@@ -1,13 +1,13 @@
 //! Authenticates two connected peers as members of the same realm.
 //!
-//! The dialler opens the one stream it may open and sends `Hello` with its proof; the listener
-//! checks it, answers `Welcome` with its own, and introduces itself; then the dialler does. The
-//! proofs are keyed by the cookie and bound to the TLS session, so that they cannot be relayed. The
-//! listener sends nothing to a dialler whose proof is invalid: it closes the connection with a bare
-//! code, and only logs the reason.
+//! The dialler opens its single permitted stream and sends `Hello` with its proof. The listener
+//! verifies the proof, answers `Welcome` with its own proof and sends its introduction; then the
+//! dialler sends its introduction. Proofs are keyed by the cluster secret and bound to the TLS
+//! session, so they cannot be relayed. If the dialler's proof is invalid, the listener sends
+//! nothing: it closes the connection with a bare error code, and only logs the reason.
 //!
-//! A peer may turn out to have this node's own key. That is this node itself, dialled at another of
-//! its addresses, or another node with a copy of the key. The addresses in their introductions
+//! A peer may present this node's own key. It is then either this node, dialled at another of its
+//! addresses, or another node with a copy of the key. The addresses in the introductions
 //! distinguish the two cases.
 
 use std::net::SocketAddr;
@@ -22,14 +22,14 @@ use crate::identity::tls::peer_id;
 use crate::limits;
 use crate::wire::{Hello, Introduction, VERSIONS, Welcome, WireError, common_version, put_frame};
 
-/// The QUIC codes of a node that closes, and of one that accepts no connections.
+/// The QUIC error codes of a node that is closing, and of a node that accepts no connections.
 const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ERROR;
 const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_REFUSED;
-/// The alert `no_application_protocol` of TLS. All members support the protocol of members.
+/// The TLS alert `no_application_protocol`. All members support the member protocol.
 const NO_PROTOCOL: u8 = 120;
-/// The alert `bad_certificate`, of a dialler that has expected another key.
+/// The TLS alert `bad_certificate`, sent by a dialler that expected a different key.
 const BAD_CERTIFICATE: u8 = 42;
-/// The label under which both sides derive the value that their proofs are bound to.
+/// The TLS exporter label for the value that the proofs are bound to.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
 
 /// The reason why a peer was not admitted, or did not admit this node.
@@ -69,7 +69,7 @@ pub(crate) enum AdmissionError {
     TooSlow,
 }
 
-/// The description of a code of QUIC tells less than the reason beside it.
+/// Omits the description of a QUIC error code, which is less informative than the reason phrase.
 fn without_code(error: &ConnectionError) -> String {
     match error {
         ConnectionError::TransportError(error) if !error.reason.is_empty() => error.reason.clone(),
@@ -81,7 +81,7 @@ fn without_code(error: &ConnectionError) -> String {
 #[derive(Debug)]
 pub(crate) struct AdmittedPeer {
     pub(crate) introduction: Introduction,
-    /// The version of the protocol that both speak.
+    /// The negotiated protocol version.
     pub(crate) version: u16,
     /// This node requested the member table of the peer.
     pub(crate) requested_members: bool,
@@ -91,7 +91,8 @@ pub(crate) struct AdmittedPeer {
     pub(crate) lane: (SendStream, RecvStream),
 }
 
-/// Authenticates this node to the node that it dialled, and then that node.
+/// Runs the dialler's side of the handshake: proves this node's membership, then verifies the
+/// peer's.
 pub(crate) async fn dial(
     connection: &Connection,
     realm: &Realm,
@@ -100,7 +101,8 @@ pub(crate) async fn dial(
     discarding_datagrams(connection, prove_first(connection, realm, me)).await
 }
 
-/// Authenticates the node that dialled, and then this node to it.
+/// Runs the listener's side of the handshake: verifies the peer's membership, then proves this
+/// node's.
 pub(crate) async fn listen(
     connection: &Connection,
     realm: &Realm,
@@ -129,7 +131,7 @@ async fn prove_first(
         return Err(AdmissionError::WrongCookie);
     }
     let introduction = introduced(connection, &mut recv, peer).await?;
-    // It is sent together with the next messages: a greeting, and mostly a request.
+    // The introduction is sent together with the next messages: a greeting, and usually a request.
     let mut first = Vec::new();
     put_frame(&mut first, |out| me.encode(out));
     if peer == ours {
@@ -184,13 +186,13 @@ async fn prove_second(
     })
 }
 
-/// The version to speak with a peer that speaks these.
+/// Negotiates the protocol version, given the peer's supported range.
 fn agree(theirs: (u16, u16)) -> Result<u16, AdmissionError> {
     common_version(theirs).ok_or(AdmissionError::Version(theirs.0, theirs.1))
 }
 
-/// Discards datagrams that arrive before the peer is admitted. Each buffered one would hold the
-/// whole packet in which it arrived, which may be a thousand times as long.
+/// Discards datagrams that arrive before the peer is admitted. A buffered datagram would keep its
+/// whole packet alive, which may be a thousand times larger.
 async fn discarding_datagrams<T>(connection: &Connection, admission: impl Future<Output = T>) -> T {
     let discard = async {
         while connection.read_datagram().await.is_ok() {}
@@ -241,7 +243,7 @@ async fn write(
     stream.write_all(frames).await.map_err(|_| ended(connection))
 }
 
-/// Reads one frame, and not a byte beyond it.
+/// Reads exactly one frame, without reading ahead.
 async fn read(
     connection: &Connection,
     stream: &mut RecvStream,
@@ -258,7 +260,7 @@ async fn read(
     Ok(content.into())
 }
 
-/// The reason why the connection has ended.
+/// The reason why the connection closed.
 fn ended(connection: &Connection) -> AdmissionError {
     connection.close_reason().map_or(AdmissionError::ClosedByPeer, AdmissionError::from)
 }

@@ -1,9 +1,9 @@
-//! Limits the bytes in flight to a peer.
+//! CUBIC congestion control with a capped window, to avoid bufferbloat.
 //!
-//! Cubic sends more until packets are lost, and on a short path that means until the buffers of the
-//! system overflow: megabytes are then queued before all later data, on any stream, so that a short
-//! request waits for most of a long body. This controller keeps no more in flight than a fast
-//! network carries in one round trip. The rest waits where short messages can overtake it.
+//! CUBIC grows its window until packets are lost, which on a low-latency path means until the OS
+//! buffers overflow. Megabytes are then queued ahead of all later data on any stream, so a small
+//! request waits for most of a large body. This controller caps the bytes in flight at the
+//! bandwidth-delay product of a fast network. The rest waits where small messages can overtake it.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -14,12 +14,11 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// The smallest limit, in bytes: with less, acknowledgements that are delayed by 25 ms stop the
-/// flow.
+/// Lower bound for the cap, in bytes. With less, ACKs delayed by 25 ms stall the flow.
 const MIN_WINDOW: u64 = 1 << 20;
 /// The bandwidth of the fastest supported network: ten gigabits a second.
 const BYTES_PER_MICRO: u64 = 1250;
-/// The period for which the shortest round trip is used, at least; at most twice as long.
+/// A minimum RTT sample is used for at least this long, and at most twice as long.
 const MIN_RTT_PERIOD: Duration = Duration::from_secs(5);
 
 /// Creates [`BoundedCubic`] controllers.
@@ -103,12 +102,12 @@ impl Controller for BoundedCubic {
     }
 }
 
-/// The shortest recent round trip: a longer one may be caused by the data in flight itself.
+/// Windowed minimum RTT. Larger samples may be inflated by the connection's own data in flight.
 #[derive(Clone, Copy, Debug, Default)]
 struct MinRtt {
-    /// The shortest round trip of the previous period.
+    /// The minimum RTT of the previous period.
     before: Option<Duration>,
-    /// The start of the current period, and the shortest round trip in it.
+    /// The start of the current period, and its minimum RTT.
     now: Option<(Instant, Duration)>,
 }
 
@@ -125,7 +124,7 @@ impl MinRtt {
         }
     }
 
-    /// The number of bytes that a fast network carries in the shortest round trip.
+    /// The bandwidth-delay product of a fast network at the minimum RTT, in bytes.
     fn bytes(&self) -> u64 {
         let now = self.now.map(|(_, min_rtt)| min_rtt);
         let Some(min_rtt) = self.before.into_iter().chain(now).min() else { return u64::MAX };
@@ -149,7 +148,7 @@ mod tests {
         assert_eq!(min_rtt.bytes(), MIN_WINDOW);
         min_rtt.measured(start + MIN_RTT_PERIOD - MS, 50 * MS);
         assert_eq!(min_rtt.bytes(), MIN_WINDOW);
-        // The path is another one.
+        // The path has changed.
         min_rtt.measured(start + MIN_RTT_PERIOD, 50 * MS);
         assert_eq!(min_rtt.bytes(), MIN_WINDOW);
         min_rtt.measured(start + 2 * MIN_RTT_PERIOD, 50 * MS);

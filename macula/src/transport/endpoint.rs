@@ -1,9 +1,9 @@
 //! The QUIC endpoint of a node, and [`PortProbe`], which detects whether a process listens at a port.
 //!
-//! A killed process does not close its connections, and QUIC waits for it. But its system answers a
-//! datagram to a closed port with "port unreachable" (RFC 1122, section 4.1.3.1). Only a socket
-//! that is connected to that port receives this error. Nodes ignore the datagram of a probe, since
-//! it is no valid packet.
+//! A killed process does not close its connections, so QUIC keeps waiting for it. But its OS
+//! answers a datagram to a closed port with ICMP "port unreachable" (RFC 1122, section 4.1.3.1),
+//! which only a socket connected to that port receives. Live nodes ignore a probe, because it is
+//! not a valid packet.
 
 use std::io;
 use std::io::ErrorKind;
@@ -29,20 +29,22 @@ use crate::identity::NodeId;
 use crate::identity::tls::{TlsIdentity, server_name};
 use crate::limits::{self, Limits};
 
-/// Kernel buffers of the UDP socket; the system may give less.
+/// Requested size of the UDP socket's kernel buffers; the OS may grant less.
 const SOCKET_BUFFER: usize = 4 << 20;
 
-/// The largest packets to remote peers until larger ones have been confirmed, in bytes: the size
-/// that every path of QUIC carries.
+/// The MTU for remote peers until a larger one is confirmed, in bytes. Every QUIC path supports
+/// this size.
 const INITIAL_MTU: u16 = 1200;
-/// The largest packets to remote peers, in bytes: the payload of an Ethernet frame.
+/// The maximum MTU for remote peers, in bytes: the payload of an Ethernet frame.
 const REMOTE_MTU: u16 = 1452;
-/// The largest packets to peers on this machine, in bytes. Ten of them, which leave at once, must
-/// not exceed what the system takes in one piece, 65 507. They are that large from the start: to
-/// probe for their size costs both ends of a new connection as much as to prove their keys.
+/// The MTU for peers on this machine, in bytes.
+///
+/// A batch of ten packets must not exceed the OS limit of 65 507 bytes per send. This MTU applies
+/// from the start, because discovering it would cost both ends of a new connection as much as
+/// authenticating their keys.
 const LOOPBACK_MTU: u16 = 6500;
 
-/// The packet size that every path of QUIC carries, in bytes.
+/// The packet size that every QUIC path supports, in bytes.
 const MIN_MTU: u16 = 1200;
 
 /// One QUIC endpoint that both dials and accepts, on one socket.
@@ -51,11 +53,11 @@ pub(crate) struct Endpoint {
     quinn: quinn::Endpoint,
     client: ConfigByPath<ClientConfig>,
     server: ConfigByPath<Arc<ServerConfig>>,
-    /// Packets travel over UDP, and not over a network in memory.
+    /// Packets travel over UDP rather than an in-memory network.
     pub(crate) is_udp: bool,
-    /// None if this node uses no relays and is none.
+    /// `None` if this node neither uses relays nor is a relay.
     pub(crate) relays: Option<Arc<RelaySocket>>,
-    /// The socket below that of the relays.
+    /// The socket underneath the relay socket.
     pub(crate) tunnels: Option<Arc<TunnelSocket>>,
 }
 
@@ -63,12 +65,11 @@ pub(crate) struct Endpoint {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RelayConfig {
     pub(crate) me: NodeIdPrefix,
-    /// The bytes per second that this node forwards for each other one, if it is a relay.
+    /// The per-node forwarding rate limit in bytes per second, if this node is a relay.
     pub(crate) bytes_per_second: Option<u64>,
 }
 
-/// Values that differ between peers on this machine, whose packets cross no network, peers behind relays or tunnels,
-/// and all others.
+/// One value per kind of path: loopback, relayed, tunnelled, and all others.
 #[derive(Clone, Debug)]
 struct ConfigByPath<T> {
     loopback: T,
@@ -99,7 +100,7 @@ impl<T> ConfigByPath<T> {
 }
 
 impl Endpoint {
-    /// Listens at an address of this network in memory, or else of UDP.
+    /// Binds to `addr` on the given in-memory network, or on UDP if there is none.
     pub(crate) fn bind(
         addr: SocketAddr,
         memory: Option<&MemoryNetwork>,
@@ -107,12 +108,12 @@ impl Endpoint {
         limits: &Limits,
         relays: Option<RelayConfig>,
     ) -> Result<Self, StartError> {
-        // The relay adds some bytes to each packet. A connection through it rarely lasts, so it is not worth a search for
-        // larger ones.
+        // The relay adds overhead to each packet. Relayed connections are usually short-lived, so
+        // MTU discovery is not worthwhile.
         let mut relayed = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
         relayed.mtu_discovery_config(None);
-        // A tunnel writes many packets at once, so larger packets and segmentation offload gain little. The latter would
-        // keep a buffer of 12 KB for each connection of a relay.
+        // A tunnel batches its writes, so larger packets and segmentation offload gain little.
+        // Offload would also keep a 12 KB buffer for each of a relay's connections.
         let mut tunnelled = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
         tunnelled.mtu_discovery_config(None).enable_segmentation_offload(false);
         let transport = ConfigByPath {
@@ -137,7 +138,7 @@ impl Endpoint {
             Arc::new(server)
         });
         let mut config = EndpointConfig::default();
-        // The size that is offered to peers, and that of the receive buffer.
+        // The size advertised to peers, and the size of the receive buffer.
         let _ = config.max_udp_payload_size(LOOPBACK_MTU);
         let runtime: Arc<dyn quinn::Runtime> = match memory {
             None => Arc::new(quinn::TokioRuntime),
@@ -161,7 +162,8 @@ impl Endpoint {
         let relays = match relays.zip(tunnels.clone()) {
             None => None,
             Some((RelayConfig { me, bytes_per_second }, tunnels)) => {
-                // All packets of peers have a bit then that the frames for relays have not.
+                // QUIC packets then always have the fixed bit set, which distinguishes them from
+                // relay frames.
                 config.grease_quic_bit(false);
                 let socket = RelaySocket::new(tunnels, me, bytes_per_second);
                 Some(Arc::new(socket.map_err(bind)?))
@@ -181,8 +183,8 @@ impl Endpoint {
         Ok(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
     }
 
-    /// The reason why no packet of this node can reach the address, and how to fix it, if there is
-    /// one.
+    /// Explains why this node cannot reach the address and how to fix that, or returns `None` if
+    /// there is no such reason.
     pub(crate) fn unreachable_reason(&self, addr: SocketAddr) -> Option<String> {
         if NodeIdPrefix::at(&addr).is_some() {
             let is_off = self.relays.is_none();
@@ -194,14 +196,16 @@ impl Endpoint {
         unreachable_reason(own, addr)
     }
 
-    /// Where packets come from, as people know it: for a tunnel, the other end of its TCP connection.
+    /// The source address to show to users. For a tunnel, this is the remote end of its TCP
+    /// connection.
     pub(crate) fn origin(&self, addr: SocketAddr) -> SocketAddr {
         let addr = self.tunnels.as_ref().and_then(|socket| socket.peer_at(addr)).unwrap_or(addr);
         // A dual-stack socket returns IPv4 addresses as mapped IPv6 addresses.
         SocketAddr::new(addr.ip().to_canonical(), addr.port())
     }
 
-    /// Starts a dial; `expected` is the node that must answer, or none if anyone of the realm may.
+    /// Starts connecting. `expected` is the node that must answer, or `None` for any node of the
+    /// realm.
     pub(crate) fn connect(
         &self,
         addr: SocketAddr,
@@ -218,7 +222,7 @@ impl Endpoint {
         }
     }
 
-    /// The next incoming connection; none once the endpoint is closed.
+    /// The next incoming connection, or `None` once the endpoint is closed.
     pub(crate) async fn accept(&self) -> Option<quinn::Incoming> {
         self.quinn.accept().await
     }
@@ -243,8 +247,8 @@ impl Endpoint {
     }
 }
 
-/// A socket for addresses of one family sends to none of the other. One for all addresses of IPv6
-/// is for both.
+/// A socket of one address family cannot send to the other, except that the IPv6 wildcard address
+/// is dual-stack.
 fn unreachable_reason(own: SocketAddr, addr: SocketAddr) -> Option<String> {
     let is_v4 = |addr: SocketAddr| addr.ip().to_canonical().is_ipv4();
     let any = own.is_ipv6() && own.ip().is_unspecified();
@@ -259,8 +263,8 @@ fn unreachable_reason(own: SocketAddr, addr: SocketAddr) -> Option<String> {
     })
 }
 
-/// The clock for the age of tokens. It follows the clock of the runtime, so that a change of the
-/// system clock does not expire them, nor a test with paused time.
+/// The clock for token ages. It follows the runtime's clock, so that neither a wall clock change
+/// nor a test with paused time expires tokens.
 struct TokenAgeClock {
     started: SystemTime,
     since: Instant,
@@ -287,11 +291,11 @@ fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
     if let SocketAddr::V6(addr) = addr
         && addr.ip().is_unspecified()
     {
-        // Systems differ in whether this is all addresses, or those of IPv6; where it cannot be
-        // all, it is the latter.
+        // The dual-stack default differs between systems. Where dual-stack is unavailable, the
+        // socket stays IPv6-only.
         let _ = socket.set_only_v6(false);
     }
-    // Larger buffers only make bursts cheaper; a system that refuses them still works.
+    // Larger buffers only make bursts cheaper, so failing to set them is harmless.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
     if let Ok(given) = socket.recv_buffer_size()
@@ -309,15 +313,17 @@ fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// Before its admission, a peer may open one stream, on which this node buffers 16 KiB, and have 64
-/// KiB of datagrams buffered; admission raises the former. Packets have at most `first` bytes until
-/// larger ones are confirmed, and then at most `most`. If packets of `first` bytes do not pass,
-/// QUIC detects that and falls back to 1200.
+/// Builds the QUIC transport configuration.
+///
+/// Before admission, a peer may open one stream with 16 KiB of buffer, and have 64 KiB of datagrams
+/// buffered; admission raises the stream limits. The MTU starts at `first` and can grow to `most`.
+/// If packets of `first` bytes do not get through, QUIC detects that and falls back to 1200.
 fn transport_config(limits: &Limits, first: u16, most: u16) -> TransportConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.upper_bound(most);
-    // Half of the way and then all of it, each of which takes a packet of that size: a search for
-    // the last twenty bytes takes twice as many, and connections of large clusters do not last.
+    // Probe the midpoint and then the maximum, at one packet of that size each. Searching down to
+    // the last twenty bytes takes twice as many probes, and connections in large clusters are
+    // short-lived.
     discovery.minimum_change((most - MIN_MTU) * 2 / 5);
     let mut transport = TransportConfig::default();
     transport.initial_mtu(first);
@@ -333,10 +339,10 @@ fn transport_config(limits: &Limits, first: u16, most: u16) -> TransportConfig {
     transport
 }
 
-/// The content of a probe: too short for a packet of QUIC.
+/// The probe payload, too short to be a QUIC packet.
 const PROBE: [u8; 1] = [0];
-/// The time in which a peer elsewhere may still answer a dial after its port has refused a probe: a firewall
-/// may refuse the one and let the other pass.
+/// How long a remote peer may still answer a dial after its port refused a probe, because a
+/// firewall may block the probe but allow the connection.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// A datagram that was sent to a port to see whether it is refused.
@@ -350,7 +356,7 @@ impl PortProbe {
     /// Sends a probe.
     ///
     /// # Errors
-    /// The system has no socket left, or no way to the address.
+    /// Fails if the OS is out of sockets or has no route to the address.
     pub(crate) fn send(addr: SocketAddr) -> io::Result<Self> {
         let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
         let any: IpAddr = match addr {
@@ -361,19 +367,18 @@ impl PortProbe {
         socket.set_nonblocking(true)?;
         socket.connect(addr)?;
         socket.send(&PROBE)?;
-        // Towards an address of its own a machine sends from that address.
+        // A machine that sends to one of its own addresses uses that address as the source.
         let is_local = addr.ip().is_loopback() || socket.local_addr()?.ip() == addr.ip();
         Ok(Self { socket, is_local })
     }
 
-    /// Whether the port is one of this machine, which answers at once and whose answers cross no
-    /// network.
+    /// Whether the port is on this machine, so that refusals are immediate and cross no network.
     pub(crate) const fn is_local(&self) -> bool {
         self.is_local
     }
 
-    /// Whether the system has reported the port as closed. An error is reported only once, so this
-    /// must be called only once.
+    /// Whether the OS has reported the port as closed. The error is reported only once, so call
+    /// this only once.
     pub(crate) fn is_refused(&self) -> bool {
         self.socket.recv(&mut [0]).is_err_and(|error| is_refusal(&error))
     }
@@ -383,8 +388,8 @@ impl PortProbe {
         self.socket.send(&PROBE).is_err_and(|error| is_refusal(&error))
     }
 
-    /// Resolves when the port refuses a probe. Otherwise, or if no error is reported, it never
-    /// does.
+    /// Resolves when the port refuses a probe. Never resolves if the port is open or no error is
+    /// reported.
     pub(crate) async fn until_refused(addr: SocketAddr) {
         if let Ok(Self { socket, is_local }) = Self::send(addr)
             && let Ok(socket) = tokio::net::UdpSocket::from_std(socket)
@@ -399,7 +404,7 @@ impl PortProbe {
     }
 }
 
-/// Windows calls it a reset.
+/// Windows reports a refusal as a connection reset.
 fn is_refusal(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset)
 }

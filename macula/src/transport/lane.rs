@@ -17,33 +17,33 @@ const MIN_CAPACITY: usize = 512;
 /// The capacity that a used lane keeps, as a multiple of its longest batch.
 const CAPACITY_FACTOR: usize = 4;
 
-/// The sending half of a lane: callers append messages to a buffer, and one task writes the buffer
-/// in batches.
+/// The sending half of a lane, the shared stream for a connection's small messages. Callers append
+/// to a buffer, and one task writes the buffer in batches.
 #[derive(Debug, Default)]
 pub(crate) struct LaneSender {
     buffer: Mutex<LaneBuffer>,
-    /// Closed, or so full that callers wait. Changes under the lock of the buffer, and is read
-    /// without it.
+    /// The lane is closed, or so full that callers must wait. Written under the buffer's lock, and
+    /// read without it.
     crowded: AtomicBool,
-    /// A lane on which callers waited has room, or was closed.
+    /// Notified when a full lane has capacity again or is closed.
     emptied: Notify,
-    /// The peer does not read, so nothing more is written.
+    /// Cancelled when the peer has stopped reading, so that nothing more is written.
     overflowed: CancellationToken,
 }
 
 #[derive(Debug, Default)]
 struct LaneBuffer {
     bytes: Vec<u8>,
-    /// The room for the next batch, while none is written.
+    /// The allocation for the next batch, while no batch is being written.
     spare: Vec<u8>,
     /// The longest batch since the last [`trim`](LaneSender::trim), in bytes.
     longest: usize,
     closed: bool,
-    /// Wakes the task that writes, if that waits for something to write.
+    /// Wakes the writer task if it is waiting for data.
     writer: Option<Waker>,
 }
 
-/// The lane is closed: the connection ended, or its peer does not read.
+/// The lane is closed, because the connection closed or the peer stopped reading.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct LaneClosed;
 
@@ -54,7 +54,7 @@ impl LaneSender {
         Self { buffer, ..Self::default() }
     }
 
-    /// Appends a message at once, whatever is waiting already; a lane that overflows is closed.
+    /// Appends a message immediately, ignoring backpressure. Closes the lane if it overflows.
     pub(crate) fn push(&self, message: &Message) -> Result<(), LaneClosed> {
         let mut buffer = self.buffer.lock();
         if buffer.closed {
@@ -63,7 +63,7 @@ impl LaneSender {
         let before = buffer.bytes.len();
         put_frame(&mut buffer.bytes, |out| message.encode(out));
         if buffer.bytes.len() > limits::LANE_CAPACITY {
-            // A refused message is not sent.
+            // A rejected message is not sent.
             buffer.bytes.truncate(before);
             drop(buffer);
             self.close();
@@ -81,17 +81,17 @@ impl LaneSender {
         Ok(())
     }
 
-    /// The peer has stopped reading.
+    /// Whether the lane overflowed because the peer stopped reading.
     pub(crate) fn overflowed(&self) -> bool {
         self.overflowed.is_cancelled()
     }
 
-    /// Whether the lane is open and not crowded. Takes no lock.
+    /// Whether the lane is open and has capacity. Takes no lock.
     pub(crate) fn has_room(&self) -> bool {
         !self.crowded.load(Ordering::Relaxed)
     }
 
-    /// Waits until the lane is not crowded.
+    /// Waits until the lane has capacity.
     pub(crate) async fn ready(&self) -> Result<(), LaneClosed> {
         loop {
             let emptied = self.emptied.notified();
@@ -108,7 +108,7 @@ impl LaneSender {
         }
     }
 
-    /// Refuses further messages; what was appended before may still be written.
+    /// Rejects further messages. Messages already appended may still be written.
     pub(crate) fn close(&self) {
         let writer = {
             let mut buffer = self.buffer.lock();
@@ -122,14 +122,14 @@ impl LaneSender {
         self.emptied.notify_waiters();
     }
 
-    /// The task that writes is running, and will look for messages again before it waits: those
-    /// that are pushed until then need not wake it.
+    /// Signals that the writer task is running and will check for messages before it waits, so
+    /// pushes need not wake it until then.
     pub(super) fn writes_next(&self) {
         self.buffer.lock().writer = None;
     }
 
-    /// Frees capacity that was not needed since the last call: a batch of records, or of calls long
-    /// ago, must not occupy memory for good.
+    /// Frees capacity that was not needed since the last trim, so that a past burst of records or
+    /// calls does not hold memory permanently.
     pub(crate) fn trim(&self) {
         let mut buffer = self.buffer.lock();
         let buffer = &mut *buffer;
@@ -144,8 +144,8 @@ impl LaneSender {
         }
     }
 
-    /// Writes what is appended until the lane or the stream is closed. `more` returns whether other
-    /// tasks are likely to append at this moment.
+    /// Writes appended messages until the lane or the stream is closed. `more` returns whether
+    /// other tasks are about to append.
     pub(crate) async fn drive(
         &self,
         mut stream: quinn::SendStream,
@@ -154,8 +154,9 @@ impl LaneSender {
         let mut batch = Vec::new();
         while poll_fn(|cx| self.poll_filled(&mut batch, cx)).await {
             if more() {
-                // The first of many tasks that one read has woken wakes this task, which would run
-                // before the others. They append first, so that all messages leave in one batch.
+                // When one read wakes many tasks, the first of them wakes this task, which would
+                // run before the rest. Yield to let them append, so that all messages go out in one
+                // batch.
                 tokio::task::yield_now().await;
             }
             self.take(&mut batch);
@@ -169,9 +170,8 @@ impl LaneSender {
         finish(stream).await
     }
 
-    /// Resolves with true when there is something to write, and with false when there is nothing
-    /// and the lane is closed. Leaves the room of the last `batch` to the next one if it has to
-    /// wait.
+    /// Resolves to `true` when there is data to write, and to `false` when the lane is empty and
+    /// closed. If it has to wait, it keeps the allocation of `batch` for the next batch.
     fn poll_filled(&self, batch: &mut Vec<u8>, cx: &Context<'_>) -> Poll<bool> {
         let mut buffer = self.buffer.lock();
         if !buffer.bytes.is_empty() {
@@ -190,7 +190,7 @@ impl LaneSender {
         Poll::Pending
     }
 
-    /// Takes what waits into `batch`, which is empty.
+    /// Moves the buffered bytes into the empty `batch`.
     fn take(&self, batch: &mut Vec<u8>) {
         let mut buffer = self.buffer.lock();
         if batch.capacity() == 0 {
@@ -206,11 +206,11 @@ impl LaneSender {
     }
 }
 
-/// Ends the stream, and waits until the peer has all of it: closing the connection at once would
-/// take back what is still on its way.
+/// Finishes the stream and waits until the peer has received all of it, because closing the
+/// connection immediately would discard data in flight.
 async fn finish(mut stream: quinn::SendStream) -> Result<(), quinn::WriteError> {
     if stream.finish().is_ok() {
-        // After the timeout the close goes on.
+        // After the timeout, close anyway.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.stopped()).await;
     }
     Ok(())

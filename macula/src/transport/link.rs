@@ -1,5 +1,7 @@
-//! A connection to an admitted peer: a lane for short messages, streams for long ones, and
-//! datagrams. A [`LinkHandler`] handles the messages.
+//! A connection to an admitted peer.
+//!
+//! A link has one shared stream for small messages (the *lane*), a dedicated stream for each large
+//! message, and datagrams. A [`LinkHandler`] handles the messages.
 
 mod lane_budget;
 mod liveness;
@@ -34,17 +36,17 @@ use crate::wire::{
     FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION, WireError,
 };
 
-/// The label under which both ends derive the token of a link.
+/// The TLS exporter label from which both ends derive the link's token.
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";
-/// The priority of the lane. Streams with long bodies have priority 0.
+/// The lane's stream priority. Streams with large bodies have priority 0.
 const LANE_PRIORITY: i32 = 1;
-/// The number of digests, tables and batches of records that a peer may request at once: twice as
-/// many as are needed to pull a directory of the greatest size.
+/// The number of digests, tables and record batches that a peer may request concurrently: twice
+/// what pulling a maximum-size directory needs.
 const MAX_TRANSFERS: usize = 32;
-/// The number of messages of one read that share one reading of the clock. Most take less than a
-/// microsecond; handlers that run in place read it again.
+/// The number of messages from one read that share a timestamp. Most take less than a microsecond;
+/// handlers that run inline refresh the timestamp.
 const MESSAGES_PER_CLOCK_READ: u32 = 16;
-/// After so many messages, replies are written before more is read.
+/// After this many messages, replies are written before reading continues.
 const MESSAGES_PER_YIELD: u32 = 256;
 
 /// An admitted connection to a peer.
@@ -53,8 +55,8 @@ pub(crate) struct PeerLink {
     pub(crate) peer: Member,
     /// This node dialled; otherwise the peer did.
     pub(crate) dialled: bool,
-    /// A token that is equal at both ends and different for each connection. It decides which of
-    /// two connections is kept.
+    /// A token that is equal at both ends and unique per connection. It is the tie-breaker between
+    /// duplicate connections.
     pub(crate) token: [u8; 8],
     /// The time at which the link was created.
     pub(crate) since: Instant,
@@ -64,12 +66,12 @@ pub(crate) struct PeerLink {
     pub(crate) items: ItemStreams,
     /// The transfers that the peer has requested and that are in progress.
     pub(crate) transfers: Arc<Semaphore>,
-    /// Cancelled when the connection has ended and nothing more is read from it.
+    /// Cancelled when the connection has closed and reading has finished.
     pub(crate) closed: CancellationToken,
     /// The state of `closed`, which can be read without a lock.
     is_closed: AtomicBool,
     connection: Connection,
-    /// The connection uses UDP, and not a network in memory.
+    /// The connection uses UDP rather than an in-memory network.
     is_udp: bool,
     /// The packets go through a relay.
     pub(crate) is_relayed: bool,
@@ -77,43 +79,42 @@ pub(crate) struct PeerLink {
     pub(crate) is_tunnelled: bool,
     /// One of the two nodes is hidden.
     pub(crate) has_hidden_node: bool,
-    /// The version of the protocol that both nodes speak.
+    /// The negotiated protocol version.
     version: u16,
     /// Something was received from the peer since the last check.
     heard: AtomicBool,
     /// The time at which that was last noticed, in milliseconds since the link was created.
     heard_at: AtomicU64,
-    /// Long messages of the peer that are on their way.
+    /// The number of large incoming messages in flight.
     arriving: AtomicUsize,
-    /// The last round trip that was looked up, in microseconds: asking the connection takes its
-    /// lock.
+    /// The cached RTT in microseconds, because querying the connection takes its lock.
     trip_us: AtomicU64,
 }
 
 /// The two halves of the stream that carries the lane of a link.
 pub(crate) type LaneStream = (SendStream, RecvStream);
 
-/// Receives the messages of a link. Its methods must not block: each delays the rest of the lane.
+/// Handles the messages of a link. Its methods must not block, because that stalls the lane.
 pub(crate) trait LinkHandler: Send + Sync + 'static {
     /// Handles a message. `now` is the current time, for this message and those that arrived with
     /// it.
     fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation>;
     /// Handles a datagram.
     fn datagram(&self, datagram: Bytes);
-    /// The longest frame that is accepted on a stream of its own, in bytes.
+    /// Maximum accepted frame size on a dedicated stream, in bytes.
     fn max_frame(&self) -> usize;
-    /// Handles the head of a long message. Returns true if the message is rejected: the rest of it
-    /// is not read then.
+    /// Inspects the head of a large message. Returns `true` to reject the message without reading
+    /// the rest.
     fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation>;
-    /// Whether other tasks are likely to push messages at this moment, so that it pays to let them
-    /// run before the lane is written.
+    /// Whether other tasks are about to push messages, so that it pays to yield to them before
+    /// writing the lane.
     fn is_busy(&self) -> bool;
-    /// Whether the peer has announced that it sends nothing more. Data that has arrived on streams
-    /// when the connection ends is then read to its end.
+    /// Whether the peer has announced that it will send nothing more. If so, stream data that has
+    /// already arrived is drained when the connection closes.
     fn is_complete(&self) -> bool;
 }
 
-/// A peer broke the protocol; its connection is closed.
+/// A protocol violation by a peer, which closes its connection.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum ProtocolViolation {
     #[error("{0}")]
@@ -126,8 +127,8 @@ pub(crate) enum ProtocolViolation {
 }
 
 impl PeerLink {
-    /// Takes over an admitted connection, over UDP or over a network in memory. Nothing is read or
-    /// written until [`run`](Self::run) is called with the stream.
+    /// Takes ownership of an admitted UDP or in-memory connection. Nothing is read or written until
+    /// [`run`](Self::run) is called with the stream.
     pub(crate) fn new(
         connection: Connection,
         admitted: AdmittedPeer,
@@ -135,10 +136,11 @@ impl PeerLink {
         is_udp: bool,
     ) -> (Arc<Self>, LaneStream) {
         let mut token = [0; 8];
-        // The connection is established, so there is keying material; if not, the token settles
-        // nothing.
+        // The connection is established, so keying material exists; otherwise the token breaks no
+        // ties.
         let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
-        // Short messages go before whatever is waiting of long ones. The stream is not closed.
+        // Small messages take priority over queued data of large ones. This cannot fail, because
+        // the stream is open.
         let _ = admitted.lane.0.set_priority(LANE_PRIORITY);
         let link = Arc::new(Self {
             peer: admitted.introduction.member,
@@ -166,8 +168,8 @@ impl PeerLink {
         (link, admitted.lane)
     }
 
-    /// Reads and writes until the connection ends. Returns what the peer did wrong, if that ended
-    /// it.
+    /// Drives the link until the connection closes. Returns the peer's protocol violation, if that
+    /// was the cause.
     pub(crate) async fn run<R: LinkHandler>(
         self: &Arc<Self>,
         lane: LaneStream,
@@ -177,8 +179,8 @@ impl PeerLink {
         self.items.set_limit(receiver.max_frame());
         let streams = TaskTracker::new();
         let violation = tokio::select! {
-            // The end of the connection is noticed on the lane, and only after what has arrived:
-            // the last messages of a peer that leaves may come together with it.
+            // The close is detected on the lane, and only after received data is processed, because
+            // a departing peer's last messages may arrive together with the close.
             biased;
             violation = self.read_streams(&streams, receiver) => Some(violation),
             () = self.read_datagrams(&**receiver) => None,
@@ -192,11 +194,11 @@ impl PeerLink {
         self.lane.close();
         self.connection.close(CLOSE_DONE, b"");
         if receiver.is_complete() {
-            // The long messages of the peer arrived before its announcement that there are no more.
+            // The peer's large messages arrived before its announcement that no more will follow.
             let _ = self.read_streams(&streams, receiver).now_or_never();
         }
         self.items.close();
-        // Nothing more arrives, so the streams end at once, with the data that is there.
+        // Nothing more arrives, so the streams finish immediately with their buffered data.
         streams.close();
         streams.wait().await;
         self.is_closed.store(true, Ordering::SeqCst);
@@ -204,39 +206,42 @@ impl PeerLink {
         violation
     }
 
-    /// The time to the peer and back, as measured.
+    /// The current RTT estimate.
     pub(crate) fn round_trip(&self) -> Duration {
         let trip = self.connection.rtt();
         self.trip_us.store(micros(trip), Ordering::Relaxed);
         trip
     }
 
-    /// The round trip as it was when it was last measured. Takes no lock.
+    /// The cached RTT from the last lookup. Takes no lock.
     pub(crate) fn last_round_trip(&self) -> Duration {
         Duration::from_micros(self.trip_us.load(Ordering::Relaxed))
     }
 
-    /// The number of packets that have come, mere acknowledgements included.
+    /// The number of packets received, including ACK-only packets.
     pub(crate) fn packets_received(&self) -> u64 {
         self.connection.stats().udp_rx.datagrams
     }
 
-    /// Where the packets of the peer come from. If they come through a relay, it is the address of the node.
+    /// The source address of the peer's packets. For a relayed link, this is the node's address
+    /// rather than the relay's.
     pub(crate) fn remote_addr(&self) -> SocketAddr {
         self.connection.remote_address()
     }
 
-    /// The address of the peer, and the one of this node that the peer knows.
+    /// The peer's address, and the local address that the peer uses.
     pub(crate) fn peer_addr(&self) -> PeerAddr {
         PeerAddr { remote: self.remote_addr(), local: self.connection.local_ip() }
     }
 
-    /// Whether the peer takes [long](Headers::is_long) headers. Others close the connection at them.
+    /// Whether the peer supports [long](Headers::is_long) headers. Older peers close the connection
+    /// on receiving them.
     pub(crate) fn takes_long_headers(&self) -> bool {
         self.version >= LONG_HEADERS_VERSION || cfg!(mutant = "long_headers_for_old_nodes")
     }
 
-    /// Whether the peer knows the status of an unknown outcome. Others close the connection at it.
+    /// Whether the peer supports the unknown-outcome status. Older peers close the connection on
+    /// receiving it.
     pub(crate) fn takes_unknown_outcome(&self) -> bool {
         self.version >= UNKNOWN_OUTCOME_VERSION
     }
@@ -246,8 +251,8 @@ impl PeerLink {
         self.takes_long_headers() || !headers.is_long()
     }
 
-    /// Whether a probe of the peer's port can show that its process has ended: the packets come over UDP, and no relay
-    /// or NAT is in between.
+    /// Whether a port probe can show that the peer's process has exited. This requires UDP with no
+    /// relay or NAT in between.
     pub(crate) fn accepts_port_probes(&self) -> bool {
         self.is_udp
             && !self.is_relayed
@@ -263,8 +268,8 @@ impl PeerLink {
         }
     }
 
-    /// Sends a message: on the lane if it is short, else on a stream of its own. Of long ones only
-    /// so many are under way at once; what comes on top is not sent, and is asked for again.
+    /// Sends a small message on the lane, and a large one on a dedicated stream. The number of
+    /// large messages in flight is limited; excess messages are dropped and requested again.
     pub(crate) fn send(self: &Arc<Self>, message: Message) -> Result<(), LaneClosed> {
         if message.body_len() <= limits::LANE_THRESHOLD || matches!(message, Message::Record(_)) {
             return self.lane.push(&message);
@@ -291,7 +296,7 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Sends a datagram; lost if the connection cannot take it.
+    /// Sends a datagram, or drops it if the connection cannot accept it.
     pub(crate) fn send_datagram(&self, datagram: Bytes) {
         if let Err(error) = self.connection.send_datagram(datagram) {
             tracing::trace!(
@@ -303,17 +308,17 @@ impl PeerLink {
         }
     }
 
-    /// Whether the connection has ended, and nothing more is read from it.
+    /// Whether the connection has closed and reading has finished.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Ends the connection.
+    /// Closes the connection.
     pub(crate) fn close(&self) {
         self.connection.close(CLOSE_DONE, b"");
     }
 
-    /// Ends the connection with a peer that broke the protocol.
+    /// Closes the connection because the peer violated the protocol.
     pub(crate) fn close_violated(&self) {
         self.connection.close(CLOSE_VIOLATION, b"");
     }
@@ -370,7 +375,7 @@ impl PeerLink {
                 self.items.begin(call, state, headers, Bytes::copy_from_slice(&items));
                 Ok(())
             }
-            // An answer to a ping that asked for any sign of life.
+            // The answer to a liveness ping, for which any message would do.
             Message::Pong(0) => Ok(()),
             Message::Pong(number) => {
                 self.pings.answer(number);

@@ -1,16 +1,16 @@
-//! A network of datagram sockets inside one process, for tests and simulations.
+//! An in-memory datagram network with fault injection, for tests and simulations.
 //!
-//! Sockets are bound to addresses that mean nothing outside the network; an unspecified address
-//! (`0.0.0.0`) is an address like any other. A datagram arrives whole, once, in order, and at once,
-//! unless a fault changes that. Faults belong to a direction between two addresses, apply to what
-//! is sent from then on, and may change at any time.
+//! Addresses have no meaning outside the network, and the unspecified address (`0.0.0.0`) is not
+//! special. Without faults, a datagram arrives intact, exactly once, in order and immediately.
+//! Faults are set per direction between two addresses, apply to datagrams sent afterwards, and may
+//! change at any time.
 //!
-//! Delays use tokio's clock, so they take no real time where it is paused. Random decisions derive
-//! from the seed, for each direction in the order of sending.
+//! Delays use tokio's clock, so they take no real time when it is paused. Random decisions are
+//! derived from the seed, per direction and in send order.
 //!
-//! Limits: 4096 datagrams wait at a socket, on their way included; more are dropped, as a full
-//! kernel buffer would. Datagrams to an address without a socket are dropped, too. The network
-//! remembers every pair of addresses between which something was sent.
+//! Limits: a socket queues at most 4096 datagrams, including those in flight; more are dropped, as
+//! by a full kernel buffer. Datagrams to an unbound address are also dropped. The network keeps
+//! state for every pair of addresses that has carried traffic.
 
 mod delivery;
 mod fault;
@@ -42,17 +42,17 @@ pub(crate) use self::streams::MemoryListener;
 use crate::reports::TrafficCount;
 use crate::sync::Mutex;
 
-/// The first port that is assigned for port 0, from the dynamic range of IANA.
+/// The first port assigned when binding port 0, from the IANA dynamic range.
 const FIRST_FREE_PORT: u16 = 49152;
 /// The number of datagrams that quinn may send in one call.
 const TRANSMIT_SEGMENTS: usize = 10;
 
-/// From one address to another.
+/// A source and a destination address.
 type LinkDirection = (SocketAddr, SocketAddr);
 
-/// A network of datagram sockets inside one process, with faults at will.
+/// An in-memory datagram network with fault injection.
 ///
-/// Clones are the same network.
+/// Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
     state: Arc<Mutex<MemoryNetworkState>>,
@@ -66,18 +66,20 @@ struct MemoryNetworkState {
     cuts: BTreeSet<LinkDirection>,
     without_udp: BTreeSet<SocketAddr>,
     listeners: BTreeMap<SocketAddr, ListenerEntry>,
-    /// Ends the present TCP connections.
+    /// Resets the current TCP connections.
     tcp_reset: CancellationToken,
     faults: Faults,
-    /// The faults of directions that have their own.
+    /// Per-direction overrides of `faults`.
     link_faults: BTreeMap<LinkDirection, Faults>,
     paths: BTreeMap<LinkDirection, SimulatedPath>,
     sent: TrafficCount,
 }
 
 impl MemoryNetwork {
-    /// A network without sockets or faults. Equal seeds lose, delay and repeat the same datagrams
-    /// of a direction, as long as equally many are sent there, under the same faults.
+    /// Creates a network without sockets or faults.
+    ///
+    /// With the same seed, the same datagrams of a direction are lost, delayed and duplicated,
+    /// provided that the same number is sent in that direction under the same faults.
     pub fn new(seed: u64) -> Self {
         let state = MemoryNetworkState {
             seed,
@@ -96,11 +98,12 @@ impl MemoryNetwork {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// A socket at `addr`, until it is dropped. Port 0 stands for a free one.
+    /// Binds a socket to `addr` until the socket is dropped. Port 0 selects a free port.
     ///
     /// # Errors
     ///
-    /// [`io::ErrorKind::AddrInUse`] when the address is taken, or with port 0, when all are.
+    /// Returns [`io::ErrorKind::AddrInUse`] if the address is taken or, for port 0, if no port is
+    /// free.
     pub fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let mut state = self.state.lock();
         let addr = if addr.port() == 0 { state.free_addr(addr)? } else { addr };
@@ -112,8 +115,8 @@ impl MemoryNetwork {
         Ok(Arc::new(MemorySocket { network: self.clone(), addr, inbox }))
     }
 
-    /// Places the addresses `inside` behind a NAT whose own address is `outside`. They reach each other directly, and all
-    /// others through the NAT.
+    /// Places the `inside` addresses behind a NAT with the external address `outside`. They reach
+    /// each other directly, and all other addresses through the NAT.
     ///
     /// ```
     /// use macula::{MemoryNetwork, NatMapping};
@@ -126,53 +129,54 @@ impl MemoryNetwork {
         self.state.lock().nats.push(Nat::new(outside, inside, mapping));
     }
 
-    /// Places this address behind a firewall, which lets packets in only from where one has gone out to.
+    /// Places this address behind a stateful firewall, which accepts packets only from addresses
+    /// that it has sent to.
     pub fn add_firewall(&self, inside: SocketAddr) {
         self.state.lock().nats.push(Nat::firewall(inside));
     }
 
-    /// Lets the NAT with this address forget all mappings, as after a restart.
+    /// Clears all mappings of the NAT with this address, as a restart would.
     pub fn restart_nat(&self, outside: IpAddr) {
         self.state.lock().nats.iter_mut().filter(|nat| nat.is_at(outside)).for_each(Nat::restart);
     }
 
-    /// Lets nothing pass between `a` and `b`, in either direction, until [`heal`](Self::heal).
+    /// Drops all traffic between `a` and `b`, in both directions, until [`heal`](Self::heal).
     pub fn partition(&self, a: SocketAddr, b: SocketAddr) {
         self.state.lock().cuts.extend([(a, b), (b, a)]);
     }
 
-    /// Lets nothing pass from `from` to `to` until [`heal`](Self::heal). The way back stays open.
+    /// Drops all traffic from `from` to `to` until [`heal`](Self::heal). The reverse direction is
+    /// unaffected.
     pub fn cut(&self, from: SocketAddr, to: SocketAddr) {
         self.state.lock().cuts.insert((from, to));
     }
 
-    /// Takes back every [`partition`](Self::partition), [`cut`](Self::cut) and [`block_udp`](Self::block_udp). Other
-    /// faults stay.
+    /// Reverts every [`partition`](Self::partition), [`cut`](Self::cut) and
+    /// [`block_udp`](Self::block_udp). Other faults remain.
     pub fn heal(&self) {
         let mut state = self.state.lock();
         state.cuts.clear();
         state.without_udp.clear();
     }
 
-    /// Drops this share of all datagrams, in place of every share set before, for single
-    /// directions too. 0 is none and 1 is all of them; what lies outside counts as the nearer end.
+    /// Sets the loss rate of all directions, replacing earlier rates, including per-direction ones.
+    /// `share` is clamped to the range from 0 (no loss) to 1 (total loss).
     pub fn loss(&self, share: f64) {
         self.state.lock().change_all(|faults| faults.loss(share));
     }
 
-    /// Drops this share of the datagrams from `from` to `to`, until [`loss`](Self::loss) is set.
+    /// Sets the loss rate from `from` to `to`, until [`loss`](Self::loss) replaces it.
     pub fn link_loss(&self, from: SocketAddr, to: SocketAddr, share: f64) {
         self.state.lock().change((from, to), |faults| faults.loss(share));
     }
 
-    /// Delivers every datagram this much later, in place of every delay set before, for single
-    /// directions too. A round trip takes twice as long.
+    /// Sets the one-way delay of all directions, replacing earlier delays, including per-direction
+    /// ones. A round trip takes twice as long.
     pub fn delay(&self, delay: Duration) {
         self.state.lock().change_all(|faults| faults.delay(delay));
     }
 
-    /// Delivers the datagrams from `from` to `to` this much later, until [`delay`](Self::delay) is
-    /// set.
+    /// Sets the delay from `from` to `to`, until [`delay`](Self::delay) replaces it.
     pub fn link_delay(&self, from: SocketAddr, to: SocketAddr, delay: Duration) {
         self.state.lock().change((from, to), |faults| faults.delay(delay));
     }
@@ -183,8 +187,8 @@ impl MemoryNetwork {
         self.state.lock().change_all(change);
     }
 
-    /// Changes the faults from `from` to `to`. They start as those of [`faults`](Self::faults);
-    /// from now on this direction has faults of its own.
+    /// Changes the faults from `from` to `to`. The direction gets its own fault settings, initially
+    /// copied from the global [`faults`](Self::faults).
     pub fn link_faults(
         &self,
         from: SocketAddr,
@@ -194,32 +198,33 @@ impl MemoryNetwork {
         self.state.lock().change((from, to), change);
     }
 
-    /// Silences the socket at `addr` until [`resume`](Self::resume): what it sends is lost, and
-    /// what comes waits in its queue, as with a process that was stopped. Does nothing if there is
-    /// no socket. [`heal`](Self::heal) does not take it back.
+    /// Freezes the socket at `addr` until [`resume`](Self::resume), like a suspended process.
+    ///
+    /// Outgoing datagrams are lost, and incoming datagrams are queued. Does nothing if there is no
+    /// socket. [`heal`](Self::heal) does not revert a pause.
     pub fn pause(&self, addr: SocketAddr) {
         if let Some(inbox) = self.state.lock().inboxes.get(&addr) {
             inbox.hold(true);
         }
     }
 
-    /// Ends a [`pause`](Self::pause); what has come meanwhile is delivered.
+    /// Reverts a [`pause`](Self::pause), and delivers the queued datagrams.
     pub fn resume(&self, addr: SocketAddr) {
         if let Some(inbox) = self.state.lock().inboxes.get(&addr) {
             inbox.hold(false);
         }
     }
 
-    /// Ends the socket at `addr` as a crash of its process would: what it still sends is lost, it
-    /// receives nothing any more, and the address is free at once.
+    /// Disconnects the socket at `addr`, like a process crash: its outgoing datagrams are lost, it
+    /// receives nothing more, and the address is freed immediately.
     pub fn unplug(&self, addr: SocketAddr) {
         if let Some(inbox) = self.state.lock().inboxes.remove(&addr) {
             inbox.hold(true);
         }
     }
 
-    /// Whether something sent from `from` to `to` can arrive: there are sockets at both addresses,
-    /// neither is paused, and the way is not cut and does not lose everything.
+    /// Whether a datagram from `from` can reach `to`: both sockets exist, neither is paused, and
+    /// the path is neither cut nor has total loss.
     pub fn is_open(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let state = self.state.lock();
         let up = |addr| state.inboxes.get(addr).is_some_and(|inbox| !inbox.is_held());
@@ -228,8 +233,10 @@ impl MemoryNetwork {
         up(&from) && up(&to) && !state.cuts.contains(&direction) && !total
     }
 
-    /// All that the sockets have sent so far, QUIC's part of it included, and what was lost too:
-    /// the messages are datagrams. What UDP and IP add is not counted, 28 bytes each with IPv4.
+    /// The total traffic sent so far, including QUIC overhead and lost datagrams.
+    ///
+    /// Each datagram counts as one message. UDP and IP headers (28 bytes per datagram with IPv4)
+    /// are not counted.
     pub fn sent(&self) -> TrafficCount {
         self.state.lock().sent
     }
@@ -274,7 +281,7 @@ impl MemoryNetworkState {
         }
     }
 
-    /// Where the next datagram of a direction, which has `bytes` bytes, seems to come from, its destination, and its
+    /// Routes a datagram of `bytes` bytes. Returns its apparent source, its destination and its
     /// arrival times.
     fn route(
         &mut self,
@@ -314,7 +321,7 @@ impl fmt::Debug for MemorySocket {
 impl Drop for MemorySocket {
     fn drop(&mut self) {
         let mut state = self.network.state.lock();
-        // An unplugged socket has no address any more, and another socket may have it.
+        // An unplugged socket no longer owns its address, which another socket may have bound.
         if state.inboxes.get(&self.addr).is_some_and(|inbox| Arc::ptr_eq(inbox, &self.inbox)) {
             state.inboxes.remove(&self.addr);
         }
@@ -387,7 +394,7 @@ impl AsyncUdpSocket for MemorySocket {
     }
 }
 
-/// Sending never waits: what finds no room is dropped.
+/// Sending never blocks: datagrams that do not fit are dropped.
 #[derive(Debug)]
 struct AlwaysWritablePoller;
 

@@ -1,5 +1,5 @@
-//! Sends messages over QUIC on UDP, or on a network in memory with the same QUIC and TLS above it.
-//! One connection per pair of peers carries everything. This module does not interpret calls.
+//! Message transport over QUIC, on UDP or on an in-memory network with the same QUIC and TLS stack.
+//! One connection per pair of peers carries all traffic. This module does not interpret calls.
 
 pub(crate) mod admission;
 mod congestion;
@@ -30,7 +30,7 @@ pub(crate) const CLOSE_DONE: VarInt = VarInt::from_u32(0);
 pub(crate) const CLOSE_REFUSED: VarInt = VarInt::from_u32(1);
 /// The close code for a peer that violated the protocol.
 pub(crate) const CLOSE_VIOLATION: VarInt = VarInt::from_u32(2);
-/// The close code of a dialler that has waited too long.
+/// The close code of a dialler that has timed out.
 pub(crate) const CLOSE_GAVE_UP: VarInt = VarInt::from_u32(3);
 
 /// The reason why a connection to a peer failed.
@@ -59,7 +59,7 @@ pub(crate) enum DialError {
 }
 
 impl DialError {
-    /// Whether a node has answered, so that another way to it would end the same.
+    /// Whether a node answered, so that trying another path to it would give the same result.
     pub(crate) const fn has_reached_a_node(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::OwnAddress)
     }

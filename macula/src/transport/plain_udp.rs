@@ -1,8 +1,8 @@
-//! The UDP socket of a node on other systems than Linux: that of quinn, or a plain one if the system refuses its
-//! options, as Wine does.
+//! The UDP socket on systems other than Linux: quinn's socket, or a plain fallback if the OS
+//! rejects quinn's socket options, as Wine does.
 //!
-//! The plain one sends and receives one packet at a time, without marks of congestion (ECN), and QUIC does not search for
-//! larger packets. The system chooses the address from which a packet is sent.
+//! The fallback sends and receives one packet at a time, without ECN or MTU discovery. The OS
+//! chooses the source address.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -19,7 +19,8 @@ use tokio::net::UdpSocket;
 
 use crate::sync::Mutex;
 
-/// Returns quinn's own socket if the system has its options, and else a plain one. Must be called within a runtime.
+/// Returns quinn's socket if the OS supports its options, and the plain fallback otherwise. Must be
+/// called within a runtime.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     match quinn::udp::UdpSocketState::new((&socket).into()) {
@@ -53,7 +54,7 @@ impl AsyncUdpSocket for PlainSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         match self.0.try_send_to(transmit.contents, transmit.destination) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),
-            // After another error the packet is lost, which QUIC notices.
+            // Any other error loses the packet, which QUIC detects.
             _ => Ok(()),
         }
     }
@@ -67,7 +68,8 @@ impl AsyncUdpSocket for PlainSocket {
         let ([buf, ..], [meta, ..]) = (bufs, meta) else { return Poll::Ready(Ok(0)) };
         loop {
             ready!(self.0.poll_recv_ready(cx))?;
-            // An error concerns one packet, and would end the endpoint.
+            // Ignore errors: each concerns one packet, and returning it would shut down the
+            // endpoint.
             if let Ok((len, addr)) = self.0.try_recv_from(buf) {
                 *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
                 return Poll::Ready(Ok(1));
@@ -80,10 +82,11 @@ impl AsyncUdpSocket for PlainSocket {
     }
 }
 
-/// Lets one connection wait while the socket is full. `poll_send_ready` would wake only the last one that asked.
+/// Per-connection wait for the socket to become writable. `poll_send_ready` would wake only the
+/// most recent waiter.
 struct WritablePoller {
     socket: Arc<PlainSocket>,
-    /// The lock makes it `Sync`.
+    /// The mutex makes the poller `Sync`.
     waiting: Mutex<Option<BoxFuture<'static, io::Result<()>>>>,
 }
 

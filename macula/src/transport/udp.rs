@@ -1,9 +1,9 @@
 //! The UDP socket of a node on Linux.
 //!
-//! quinn's own socket is always watched for room, which the kernel reports after each packet that
-//! has left, and it reads until the kernel says that nothing is left. Each costs a system call for
-//! each message. This one is watched for room only while it is full, and takes a read that does not
-//! fill its buffers as the last one.
+//! quinn's socket is always registered for write readiness, which the kernel reports after every
+//! sent packet, and it reads until `WouldBlock`. Each of these costs a system call per message.
+//! This socket registers for write readiness only while it is full, and treats a read that does not
+//! fill its buffers as the last.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -22,14 +22,14 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
-/// The pause after which a full socket is tried again if it cannot be watched.
+/// Retry interval for a full socket that cannot be registered for write readiness.
 const RETRY: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(super) struct LinuxSocket {
     io: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// The system has refused a packet, and a task waits for room.
+    /// A send would have blocked, and a task is waiting for write readiness.
     is_full: Arc<AtomicBool>,
     has_room: Arc<Notify>,
     runtime: Handle,
@@ -38,7 +38,7 @@ pub(super) struct LinuxSocket {
 impl LinuxSocket {
     /// Must be called within a runtime.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
-        // This also makes it non-blocking.
+        // This also makes the socket non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
         #[expect(deprecated, reason = "unsound only for types that change their file descriptor")]
         let io = AsyncFd::with_interest(socket, Interest::READABLE)?;
@@ -46,7 +46,7 @@ impl LinuxSocket {
         Ok(Self { io, state, is_full, has_room, runtime: Handle::current() })
     }
 
-    /// Makes senders wait until the system has room again.
+    /// Makes senders wait until the socket is writable again.
     fn wait_for_room(&self) {
         if self.is_full.swap(true, Ordering::SeqCst) {
             return;
@@ -71,7 +71,7 @@ impl AsyncUdpSocket for LinuxSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // It fails only if it would block.
+        // The send fails only if it would block.
         self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.wait_for_room())
     }
 
@@ -86,13 +86,14 @@ impl AsyncUdpSocket for LinuxSocket {
             match self.state.recv(self.io.get_ref().into(), bufs, meta) {
                 Ok(read) => {
                     if read < bufs.len().min(BATCH_SIZE) {
-                        // A packet that has arrived since the read makes it readable again.
+                        // A packet that arrived since the read makes the socket readable again.
                         readable.clear_ready();
                     }
                     return Poll::Ready(Ok(read));
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => readable.clear_ready(),
-                // It concerns one packet, and would end the endpoint.
+                // Ignore errors: each concerns one packet, and returning it would shut down the
+                // endpoint.
                 Err(_) => {}
             }
         }
@@ -115,7 +116,7 @@ impl AsyncUdpSocket for LinuxSocket {
     }
 }
 
-/// Lets one connection wait while the socket is full.
+/// Per-connection wait for the socket to become writable.
 #[derive(Debug)]
 struct RoomPoller {
     socket: Arc<LinuxSocket>,
@@ -126,7 +127,7 @@ impl UdpPoller for RoomPoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.socket.is_full.load(Ordering::SeqCst) {
             match &mut self.waiting {
-                // The flag is read again, since the notification may have come before this.
+                // Check the flag again, because the notification may already have fired.
                 None => {
                     self.waiting = Some(Box::pin(self.socket.has_room.clone().notified_owned()));
                 }
@@ -179,7 +180,7 @@ mod tests {
     async fn all_senders_wait_while_the_socket_is_full_and_go_on_when_it_has_room() {
         let socket = bind();
         for _ in 0..2 {
-            // Loopback never refuses a packet.
+            // A send on loopback never blocks.
             socket.wait_for_room();
             let senders = [(); 3].map(|()| {
                 let mut poller = socket.clone().create_io_poller();

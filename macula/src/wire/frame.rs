@@ -1,4 +1,4 @@
-//! Cuts a stream of bytes into frames, and a frame into fields.
+//! Splits a byte stream into frames, and a frame into fields.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{Message, WireError};
 
 const PREFIX: usize = 4;
-/// The kind of a message and the number of its call.
+/// The size of a message's kind and call id.
 const HEAD: usize = 11;
-/// The room that a frame gets in advance, as a multiple of what has come of it.
+/// Limit on the capacity reserved for a frame, as a multiple of the bytes received so far.
 const ROOM_FACTOR: usize = 16;
 
-/// Cuts a stream of bytes into frames.
+/// Splits a byte stream into frames.
 #[derive(Debug)]
 pub(crate) struct FrameDecoder {
-    /// The frame that has begun to arrive, if it did not come in one piece.
+    /// A partial frame that spans several reads.
     begun: BytesMut,
     /// The bytes that follow it.
     rest: Bytes,
@@ -23,24 +23,25 @@ pub(crate) struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    /// A buffer that refuses frames of more than `limit` bytes as soon as their length is read.
+    /// Creates a decoder that rejects a frame longer than `limit` bytes as soon as its length is
+    /// read.
     pub(crate) fn new(limit: usize) -> Self {
         Self { begun: BytesMut::new(), rest: Bytes::new(), limit }
     }
 
-    /// Takes bytes as they arrived. The caller takes all frames out before it pushes more, so the
-    /// buffer never holds more than one frame and one read.
+    /// Appends received bytes. The caller drains all frames before pushing more, so the buffer
+    /// never holds more than one frame and one read.
     pub(crate) fn push(&mut self, bytes: Bytes) {
         self.begun.extend_from_slice(&self.rest);
         self.rest = bytes;
     }
 
-    /// The number of bytes that are not yet a frame.
+    /// The number of buffered bytes not yet returned as a frame.
     pub(crate) fn len(&self) -> usize {
         self.begun.len() + self.rest.len()
     }
 
-    /// Takes what is not yet a frame.
+    /// Takes the buffered bytes not yet returned as a frame.
     pub(crate) fn take_rest(&mut self) -> Bytes {
         if self.begun.is_empty() {
             return std::mem::take(&mut self.rest);
@@ -49,8 +50,8 @@ impl FrameDecoder {
         std::mem::take(&mut self.begun).freeze()
     }
 
-    /// The number of the call whose message has begun to arrive, if its frame is longer than
-    /// `limit`: `Ok` of a request, `Err` of a reply.
+    /// The call id of the partially received message, if its frame is longer than `limit`: `Ok` for
+    /// a request, `Err` for a reply.
     pub(crate) fn too_long_call(&mut self, limit: usize) -> Option<Result<u64, u64>> {
         self.gather(PREFIX + HEAD);
         let length = u32::from_le_bytes(*self.begun.first_chunk::<PREFIX>()?) as usize;
@@ -58,8 +59,7 @@ impl FrameDecoder {
         Message::peek_call(head)
     }
 
-    /// The next whole frame, if there is one. It shares the memory of what was pushed, unless it
-    /// came in pieces.
+    /// The next complete frame, if any. Zero-copy unless the frame spans several reads.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
         if self.begun.is_empty() {
             let Some(prefix) = self.rest.first_chunk::<PREFIX>() else { return Ok(None) };
@@ -74,7 +74,7 @@ impl FrameDecoder {
         let Some(prefix) = self.begun.first_chunk::<PREFIX>() else { return Ok(None) };
         let length = self.length(*prefix)?;
         if self.len() < PREFIX + length {
-            // Room for the rest, but not for much more than a peer has really sent.
+            // Reserve capacity for the rest, but not much more than the peer has actually sent.
             let missing = PREFIX + length - self.begun.len();
             self.begun.reserve(missing.min(ROOM_FACTOR * self.len()));
             return Ok(None);
@@ -97,14 +97,14 @@ impl FrameDecoder {
         }
     }
 
-    /// Moves bytes into the begun frame until it has `bytes` bytes, if they are available.
+    /// Fills the partial frame up to `bytes` bytes, as far as data is available.
     fn gather(&mut self, bytes: usize) {
         let lacks = bytes.saturating_sub(self.begun.len()).min(self.rest.len());
         self.begun.extend_from_slice(&self.rest.split_to(lacks));
     }
 }
 
-/// Appends a frame whose content `write` appends, and gives the length of the whole.
+/// Appends a frame whose content `write` produces, and returns its total length.
 pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
     let start = out.len();
     out.put_u32_le(0);
@@ -117,7 +117,7 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> 
     whole
 }
 
-/// Reads fields off the front of a message, each checked for being there.
+/// Bounds-checked reader for the fields of a message.
 #[derive(Debug)]
 pub(super) struct FieldReader(Bytes);
 
@@ -146,7 +146,7 @@ impl FieldReader {
 
     /// A LEB128 number of at most ten bytes.
     pub(super) fn varint(&mut self) -> Result<u64, WireError> {
-        // Most are short.
+        // Fast path for single-byte values.
         if let Some(&byte) = self.0.first()
             && byte < 0x80
         {
@@ -176,17 +176,17 @@ impl FieldReader {
         }
     }
 
-    /// A length of time, in microseconds.
+    /// A duration in microseconds.
     pub(super) fn micros(&mut self) -> Result<Duration, WireError> {
         self.varint().map(Duration::from_micros)
     }
 
-    /// All that is left.
+    /// The remaining bytes.
     pub(super) fn rest(self) -> Bytes {
         self.0
     }
 
-    /// Refuses what is left, if anything is.
+    /// Fails if there are trailing bytes.
     pub(super) fn end(self) -> Result<(), WireError> {
         if self.0.is_empty() { Ok(()) } else { Err(WireError::Trailing) }
     }

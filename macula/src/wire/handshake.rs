@@ -5,31 +5,32 @@ use super::WireError;
 use super::frame::FieldReader;
 use crate::identity::Member;
 
-/// The oldest and the newest version of the protocol that this library speaks.
+/// The oldest and newest supported protocol versions.
 pub(crate) const VERSIONS: (u16, u16) = (1, UNKNOWN_OUTCOME_VERSION);
-/// The version from which on headers may be [long](super::Headers::is_long).
+/// The first version that supports [long](super::Headers::is_long) headers.
 pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
-/// The version from which on a reply may say that the [outcome is unknown](super::ReplyStatus::OutcomeUnknown).
+/// The first version that supports the [unknown outcome](super::ReplyStatus::OutcomeUnknown)
+/// status.
 pub(crate) const UNKNOWN_OUTCOME_VERSION: u16 = 3;
 const MAGIC: [u8; 6] = *b"macula";
 
-/// The newest version that this node has in common with one that speaks these.
+/// The newest version supported by both this node and a peer with the given range.
 pub(crate) fn common_version((oldest, newest): (u16, u16)) -> Option<u16> {
     Some(newest.min(VERSIONS.1)).filter(|version| *version >= oldest.max(VERSIONS.0))
 }
 
-/// The dialler's first frame: what it speaks, and its proof of the realm.
+/// The dialler's first frame: its supported versions and its proof of realm membership.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Hello {
-    /// The oldest and the newest version of the protocol that the dialler speaks.
+    /// The oldest and newest protocol versions that the dialler supports.
     pub(crate) versions: (u16, u16),
     pub(crate) realm: [u8; 8],
     pub(crate) proof: [u8; 32],
 }
 
 impl Hello {
-    /// The length of an encoded `Hello`, in bytes; nothing longer is read from a peer that has
-    /// proved nothing.
+    /// The length of an encoded `Hello`, in bytes. Nothing longer is read from an unauthenticated
+    /// peer.
     pub(crate) const LENGTH: usize = 6 + 4 + 8 + 32;
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -52,7 +53,7 @@ impl Hello {
     }
 }
 
-/// The listener's answer: the version to speak, and its own proof.
+/// The listener's answer: the negotiated version and the listener's proof.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Welcome {
     pub(crate) version: u16,
@@ -76,7 +77,7 @@ impl Welcome {
     }
 }
 
-/// The introduction of each side, once both have proved that they know the cookie.
+/// Sent by each side once both have proved knowledge of the cluster secret.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Introduction {
     pub(crate) member: Member,
@@ -85,11 +86,11 @@ pub(crate) struct Introduction {
 }
 
 impl Introduction {
-    /// The longest encoded introduction, in bytes.
+    /// Maximum length of an encoded introduction, in bytes.
     pub(crate) const LENGTH: usize = 256;
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        // Writing into memory fails for no value of this type.
+        // Serializing this type to memory cannot fail.
         if let Ok(bytes) = postcard::to_allocvec(self) {
             out.extend_from_slice(&bytes);
         }

@@ -1,47 +1,47 @@
-//! Contains the headers of requests and replies.
+//! Request and reply headers.
 //!
-//! Protocol: the block of a message that has headers is a run of entries in the order of their
-//! keys. An entry is the length of the key in one byte, that of the value in two, the lower seven
-//! bits first, then the key and the value. Each byte of a length is below 128, so that a block is
-//! text as a whole. [Long](Headers::is_long) headers are sent from version 2 of the protocol on.
+//! Protocol: a header block is a sequence of entries sorted by key. An entry consists of the key
+//! length (one byte), the value length (two bytes, low seven bits first), the key and the value.
+//! Every length byte is below 128, so the whole block is valid UTF-8. [Long](Headers::is_long)
+//! headers require protocol version 2.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// Headers of one message at most.
+/// Maximum number of headers per message.
 pub const MAX_HEADERS: usize = 32;
-/// Bytes of a key at most; it has at least one.
+/// Maximum length of a header key in bytes. Keys must not be empty.
 pub const MAX_HEADER_KEY_BYTES: usize = 64;
-/// Bytes of a value that nodes of every release take; it may be empty.
+/// Maximum length in bytes of a header value that every release accepts. Values may be empty.
 pub const MAX_HEADER_VALUE_BYTES: usize = 1024;
-/// Bytes of all headers of one message that nodes of every release take, each with three more than
-/// its key and its value.
+/// Maximum total size in bytes of a message's headers that every release accepts. Each header
+/// counts as its key and value plus three bytes.
 pub const MAX_HEADERS_BYTES: usize = 4096;
-/// Bytes of a value at most, among [long](Headers::is_long) headers.
+/// Maximum length in bytes of a value in [long](Headers::is_long) headers.
 pub const MAX_LONG_HEADER_VALUE_BYTES: usize = 8 << 10;
-/// Bytes of all headers of one message at most, if they are [long](Headers::is_long).
+/// Maximum total size in bytes of a message's [long](Headers::is_long) headers.
 pub const MAX_LONG_HEADERS_BYTES: usize = 16 << 10;
 
-/// The lengths before a key and its value.
+/// The size of an entry's length fields.
 const LENGTHS: usize = 3;
 
-/// Small texts by name that travel with a call, such as `traceparent`: at most [`MAX_HEADERS`], in
-/// [`MAX_LONG_HEADERS_BYTES`] in all.
+/// String key-value metadata sent with a call, such as `traceparent`. Limited to [`MAX_HEADERS`]
+/// entries and [`MAX_LONG_HEADERS_BYTES`] in total.
 ///
-/// Keys are tokens of RFC 9110 without upper-case letters, of at most [`MAX_HEADER_KEY_BYTES`]
-/// bytes; values are any text of at most [`MAX_LONG_HEADER_VALUE_BYTES`]. Each key is there once,
-/// and they are kept in their order. A clone is cheap, and none at all allocates nothing.
+/// Keys are lower-case RFC 9110 tokens of at most [`MAX_HEADER_KEY_BYTES`] bytes. Values are
+/// arbitrary strings of at most [`MAX_LONG_HEADER_VALUE_BYTES`] bytes. Keys are unique and sorted.
+/// Cloning is cheap, and empty headers do not allocate.
 // Most calls have no headers but carry this field, so it is one word.
 #[derive(Clone, Default, Eq, PartialEq)]
 pub struct Headers(Option<Arc<Box<str>>>);
 
 impl Headers {
-    /// None at all.
+    /// Creates empty headers.
     pub const fn new() -> Self {
         Self(None)
     }
 
-    /// Whether there are none.
+    /// Returns `true` if there are no headers.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -51,27 +51,28 @@ impl Headers {
         self.iter().count()
     }
 
-    /// The value of a key, which is found as it is written: in lower case.
+    /// Returns the value of `key`. The lookup is case-sensitive, so `key` must be lower-case.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
     }
 
-    /// All keys and values, in the order of the keys.
+    /// Iterates over the keys and values, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         HeaderBlockIter(self.block())
     }
 
-    /// Whether they exceed [`MAX_HEADER_VALUE_BYTES`] or [`MAX_HEADERS_BYTES`]. Such headers are not
-    /// sent to nodes of 0.1.0-alpha and 0.1.0-beta: a call of one fails and does not run.
+    /// Whether the headers exceed [`MAX_HEADER_VALUE_BYTES`] or [`MAX_HEADERS_BYTES`]. Long headers
+    /// are not sent to 0.1.0-alpha or 0.1.0-beta nodes: such a call fails without running.
     pub fn is_long(&self) -> bool {
         self.block().len() > MAX_HEADERS_BYTES
             || self.iter().any(|(_, value)| value.len() > MAX_HEADER_VALUE_BYTES)
     }
 
-    /// Puts a value under a key, in the place of the one before.
+    /// Inserts a header, replacing any previous value.
     ///
     /// # Errors
-    /// The key is no lower-case token, or a limit is exceeded: nothing has changed then.
+    /// Fails if the key is not a lower-case token or a limit is exceeded. The headers are left
+    /// unchanged.
     pub fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         check(key, value)?;
         let size = |key: &str, value: &str| LENGTHS + key.len() + value.len();
@@ -101,13 +102,13 @@ impl Headers {
         Ok(())
     }
 
-    /// Inserts a header that a call can do without, such as its trace. Returns false, and changes
-    /// nothing, if it is invalid, has no room, or would make the headers [long](Self::is_long).
+    /// Inserts a non-essential header, such as trace context. Returns `false` and changes nothing
+    /// if the header is invalid, does not fit, or would make the headers [long](Self::is_long).
     pub fn insert_optional(&mut self, key: &str, value: &str) -> bool {
         self.insert_for(self.is_long(), key, value).is_ok()
     }
 
-    /// Inserts a header for a node that takes long headers, or does not.
+    /// Inserts a header. `takes_long` is whether the receiving node supports long headers.
     pub(crate) fn insert_for(
         &mut self,
         takes_long: bool,
@@ -123,7 +124,7 @@ impl Headers {
         Ok(())
     }
 
-    /// Removes a key with its value; false if it is not there.
+    /// Removes a header, and returns whether it was present.
     pub fn remove(&mut self, key: &str) -> bool {
         if self.get(key).is_none() {
             return false;
@@ -138,12 +139,13 @@ impl Headers {
         self.iter().filter(move |(known, _)| *known != key)
     }
 
-    /// The entries as they travel, at most [`MAX_LONG_HEADERS_BYTES`].
+    /// The encoded entries, at most [`MAX_LONG_HEADERS_BYTES`].
     pub(crate) fn block(&self) -> &str {
         self.0.as_deref().map_or("", |block| block)
     }
 
-    /// Reads a block that is not empty; none if it is not one that [`block`](Self::block) gives.
+    /// Parses a non-empty block. Returns `None` unless [`block`](Self::block) could have produced
+    /// it.
     pub(crate) fn read(block: &[u8]) -> Option<Self> {
         if block.is_empty() || block.len() > MAX_LONG_HEADERS_BYTES {
             return None;
@@ -152,7 +154,7 @@ impl Headers {
         let (mut entries, mut last) = (HeaderBlockIter(block), "");
         for count in 1.. {
             let (key, value) = entries.next()?;
-            // No key is empty, so the first one comes after nothing, too.
+            // Keys are never empty, so the first key also sorts after the initial empty string.
             if count > MAX_HEADERS || check(key, value).is_err() || !follows(key, last) {
                 return None;
             }
@@ -171,7 +173,7 @@ impl fmt::Debug for Headers {
     }
 }
 
-/// The reason why a header was refused. Nothing has changed then.
+/// Why a header was rejected. The headers are left unchanged.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeaderError {
@@ -186,21 +188,21 @@ pub enum HeaderError {
         "a header's value takes {bytes} bytes, more than {MAX_LONG_HEADER_VALUE_BYTES}: shorten it"
     )]
     Value {
-        /// The bytes it takes.
+        /// The value's length in bytes.
         bytes: usize,
     },
-    /// There is no place for one more.
+    /// The maximum number of headers is reached.
     #[error("a message has {MAX_HEADERS} headers at most: remove another one first")]
     TooMany,
-    /// There is no room for it beside the others.
+    /// The total size limit would be exceeded.
     #[error(
         "the headers would take {bytes} bytes, more than {MAX_LONG_HEADERS_BYTES}: shorten them"
     )]
     TooLarge {
-        /// The bytes that all would take.
+        /// The resulting total size in bytes.
         bytes: usize,
     },
-    /// The headers are [long](Headers::is_long), and the other node does not take such ones.
+    /// The headers are [long](Headers::is_long), which the remote node does not support.
     #[error(
         "the other node runs a release whose headers have at most {MAX_HEADER_VALUE_BYTES} bytes in \
          a value and {MAX_HEADERS_BYTES} in all: shorten them, or upgrade that node"
@@ -233,7 +235,7 @@ fn put(block: &mut String, key: &str, value: &str) {
     block.push_str(value);
 }
 
-/// Whether a key comes after the one before it, and so is another one.
+/// Whether `key` sorts strictly after `last`, which also rules out duplicates.
 fn follows(key: &str, last: &str) -> bool {
     key > last || cfg!(mutant = "headers_in_any_order")
 }

@@ -15,13 +15,13 @@ pub(crate) enum Message {
         method: u64,
         key: [u8; 8],
         remaining: Duration,
-        /// By how much the deadline may move later in all, and in how many steps.
+        /// The total time by which the deadline may be extended, and the number of extensions.
         room: Duration,
         extensions: u32,
         headers: Headers,
         body: Bytes,
     },
-    /// The one answer to a request, with the load of the node that gives it.
+    /// The single reply to a request, with the replying node's load.
     Reply {
         id: u64,
         load: u16,
@@ -33,46 +33,45 @@ pub(crate) enum Message {
     Cancel {
         id: u64,
     },
-    /// The deadline of a request that runs here has moved later by so much.
+    /// The sender has extended the deadline of a request that it is running.
     Extend {
         id: u64,
         by: Duration,
     },
-    /// Answer at once with a `Pong` of the same number.
+    /// Requests an immediate `Pong` with the same number.
     Ping(u64),
     Pong(u64),
     /// A sealed directory record.
     Record(Bytes),
-    /// The hash of all that the sender's directory holds.
+    /// The hash of the sender's entire directory.
     Summary(u64),
     /// All versions that the sender's directory holds, encoded by the directory.
     Digest(Bytes),
-    /// The records of these nodes are wanted.
+    /// Requests the records of these nodes.
     Pull(Vec<NodeId>),
     /// The sender's member table, encoded by the membership.
     Members(Bytes),
-    /// A hidden node wants the member table, and the load reports of all nodes.
+    /// A hidden node requests the member table and the load reports of all nodes.
     GetMembers,
     /// The load reports that the sender has, encoded by the directory.
     LoadReports(Bytes),
     /// The sender leaves the cluster.
     Goodbye,
-    /// The sender has answered all requests of this connection that it has begun, and begins none
-    /// of those that still come on it: nothing that is not answered has run.
+    /// The sender has answered every request that it started on this connection, and will start no
+    /// more. Any unanswered request has not run.
     Done,
-    /// A handler replies with items, of which these are the first: frames as on the stream that
-    /// follows, unless the end is among them.
+    /// Opens a streamed response with its first items, framed as on the item stream. That stream
+    /// follows unless the items include the end marker.
     StreamReply {
         call: u64,
         state: StreamReplyState,
         headers: Headers,
         items: Bytes,
     },
-    /// The first message of a stream that carries the items of a call. Frames with the items follow,
-    /// and an empty one at the end.
+    /// The first message of a call's item stream. Item frames follow, terminated by an empty frame.
     Items(ItemStreamId),
-    /// The receiver of items may be sent so many more bytes of them. Zero means that it reads no
-    /// more: it has read the end of the input, or dropped it.
+    /// Grants `bytes` more flow-control credit. Zero means that the receiver has stopped reading:
+    /// it has reached the end of the input, or dropped it.
     Credit {
         id: ItemStreamId,
         bytes: u64,
@@ -82,23 +81,22 @@ pub(crate) enum Message {
 /// Whether more items follow those in a [`Message::StreamReply`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum StreamReplyState {
-    /// On a stream, unless it is complete.
+    /// More items follow on a stream, unless the response is already complete.
     Open,
-    /// Not at all: no stream follows, and the reply has the reason.
+    /// No stream follows, and the reply carries the reason.
     Aborted,
 }
 
 /// One direction of a streaming call.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct ItemStreamId {
-    /// The number of the call.
+    /// The call id.
     pub(crate) call: u64,
     /// The items are the input of the call; otherwise they are its result.
     pub(crate) is_input: bool,
 }
 
-/// The largest size of the fields of a request or a reply without its headers and its body, in
-/// bytes.
+/// Maximum size in bytes of a request's or reply's fields, excluding headers and body.
 const HEAD: usize = 64;
 
 mod kind {
@@ -210,10 +208,9 @@ impl Message {
         }
     }
 
-    /// The number of the call that these first bytes of a message belong to: `Ok` of a request,
-    /// `Err` of a reply.
+    /// Reads the call id from the first bytes of a message: `Ok` for a request, `Err` for a reply.
     pub(super) fn peek_call(head: &[u8]) -> Option<Result<u64, u64>> {
-        // A kind and a number take eleven bytes at most.
+        // The kind and the id take at most eleven bytes.
         let mut fields = FieldReader::new(Bytes::copy_from_slice(head.get(..11).unwrap_or(head)));
         match fields.u8().ok()? {
             kind::REQUEST | kind::REQUEST_WITH_HEADERS => fields.varint().ok().map(Ok),
@@ -232,7 +229,7 @@ impl Message {
         }
     }
 
-    /// The length of the part that has no small bound, in bytes.
+    /// The length in bytes of the message's potentially large payload.
     pub(crate) fn body_len(&self) -> usize {
         match self {
             Self::Request { body, .. } | Self::Reply { body, .. } => body.len(),
@@ -245,7 +242,7 @@ impl Message {
         }
     }
 
-    /// The content of a frame in two parts, the body uncopied where there is one.
+    /// Encodes the frame content as a head and a body, without copying the body.
     pub(crate) fn split(mut self) -> (Vec<u8>, Bytes) {
         let body = match &mut self {
             Self::Request { body, .. } | Self::Reply { body, .. } => std::mem::take(body),
@@ -261,7 +258,7 @@ impl Message {
         (head, body)
     }
 
-    /// Reads the content of a frame, all of it.
+    /// Decodes the entire content of a frame.
     pub(crate) fn decode(frame: Bytes) -> Result<Self, WireError> {
         let mut fields = FieldReader::new(frame);
         let kind = fields.u8()?;

@@ -1,10 +1,10 @@
 //! Encodes and decodes length-prefixed frames, the messages in them, and the handshake before them.
 //!
-//! A **lane** is one long-lived stream of frames; a frame is a little-endian `u32` length and that
-//! many bytes. A frame too long for a lane travels alone on a unidirectional stream, in the same
-//! form. A **message** is the content of a frame: one byte of kind, a few fixed fields, and for
-//! requests and replies their headers, if the kind indicates them, and the encoded body as the
-//! rest, which is sliced and never copied.
+//! A **lane** is one long-lived stream of frames. A frame is a little-endian `u32` length followed
+//! by that many bytes. A frame too large for the lane is sent in the same format on a dedicated
+//! unidirectional stream. A **message** is the content of a frame: a kind byte and a few fixed
+//! fields. Requests and replies continue with their headers, if the kind indicates any, and then
+//! the encoded body, which is sliced and never copied.
 //!
 //! Every decoder is total: any input gives a message or a [`WireError`], and nothing is
 //! allocated before its length has been checked against a limit.
@@ -27,7 +27,7 @@ pub(crate) use headers::Headers;
 pub(crate) use message::{ItemStreamId, Message, StreamReplyState};
 pub(crate) use reply_status::ReplyStatus;
 
-/// An error in the bytes of a peer.
+/// An error decoding data from a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("a frame of {length} bytes is longer than the limit of {limit}")]

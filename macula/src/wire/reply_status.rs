@@ -5,50 +5,52 @@ use bytes::BufMut;
 use super::WireError;
 use super::frame::{FieldReader, put_micros, put_varint};
 
-/// The outcome of a request on the node that received it. The body of the reply contains the
-/// encoded result for `Done`, and a readable text for the statuses that have one.
+/// The outcome of a request on the server. The reply body contains the encoded result for `Done`,
+/// and a human-readable message for the statuses that have one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ReplyStatus {
-    /// The handler returned; the body is what it returned.
+    /// The handler returned; the body is its result.
     Done,
-    /// Refused before it ran: too many calls are running and waiting.
+    /// Rejected before running: too many calls are running and queued.
     Overloaded { retry_after: Duration },
-    /// Refused before it ran: the node does not serve this method.
+    /// Rejected before running: the server does not serve this method.
     UnknownMethod,
-    /// Refused before it ran: the method has another shape here.
+    /// Rejected before running: the method has a different signature on the server.
     Incompatible { theirs: [u8; 8] },
-    /// Refused before it ran: the node is about to stop, or the service takes no calls now.
+    /// Rejected before running: the node is shutting down, or the service is not accepting calls.
     Draining,
-    /// Refused before it ran: there was no time left.
+    /// Rejected before running: no time was left before the deadline.
     Expired,
-    /// Refused before it ran: the caller may not call it; the body contains the reason, in a form
-    /// that the caller may know.
+    /// Rejected before running: the caller is not authorized. The body contains the reason, in a
+    /// format that the caller may understand.
     Denied,
-    /// Refused before it ran: the arguments do not decode; the body contains the reason.
+    /// Rejected before running: the arguments could not be decoded. The body contains the reason.
     Malformed,
-    /// Refused before it ran: the arguments are longer than the limit here.
+    /// Rejected before running: the arguments exceed the server's size limit.
     RequestTooLarge { limit: u64 },
-    /// It ran, and its result is longer than the limit there.
+    /// The handler ran, and its result exceeds the size limit.
     ReplyTooLarge { limit: u64 },
-    /// It ran and panicked; the body contains the panic message.
+    /// The handler panicked; the body contains the panic message.
     Panicked,
-    /// It began and was stopped before it returned.
+    /// The handler started, and was aborted before it returned.
     Aborted,
-    /// It ran, and its result cannot be serialized; the body contains the reason.
+    /// The handler ran, and its result could not be serialized; the body contains the reason.
     ReplyUnwritable,
-    /// Refused before it ran: the node has given up the connection for another one.
+    /// Rejected before running: the server has replaced this connection with another.
     Replaced,
-    /// Refused before it ran: the node has given up the connection, since it held the caller for
-    /// dead.
+    /// Rejected before running: the server has abandoned this connection because it considered the
+    /// caller dead.
     HeldForDead,
-    /// It began and was stopped, since it took longer than it may there.
+    /// The handler started, and was aborted because it exceeded the server's time limit.
     Overran,
-    /// It began and was stopped, since an item of its input cannot be read; the body contains the
-    /// reason.
+    /// The handler started, and was aborted because an input item could not be read; the body
+    /// contains the reason.
     InputUnreadable,
-    /// It began and was stopped, since its caller has not read its items for too long.
+    /// The handler started, and was aborted because the caller did not read the response stream for
+    /// too long.
     Idle,
-    /// The node passed it on, and does not know whether it ran; the body contains the reason.
+    /// The server forwarded the call and does not know whether it ran; the body contains the
+    /// reason.
     OutcomeUnknown,
 }
 

@@ -6,16 +6,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
-/// The mean moves by one part in this many with each sample, once there are as many.
+/// Each sample has a weight of `1 / SMOOTHING` in the moving average, once there are this many
+/// samples.
 const SMOOTHING: u32 = 16;
 
-/// With fewer samples than this, the estimate refuses no calls.
+/// With fewer samples than this, the estimate rejects no calls.
 const MIN_SAMPLES: u32 = 8;
 
-/// The mean of the times that calls held their slots lately. Of heterogeneous calls a mean is
-/// what a queue of them takes, whatever each of them does.
+/// Moving average of recent slot hold times. The mean predicts a queue's drain time even if calls
+/// vary in duration.
 ///
-/// Limits: samples that race lose one of the two, which an estimate can bear.
+/// Limits: one of two racing samples is lost, which is acceptable for an estimate.
 #[derive(Default)]
 pub(super) struct MeanHoldTime {
     /// In nanoseconds; zero before the first sample.
@@ -38,7 +39,7 @@ impl MeanHoldTime {
         self.samples.store(samples, Relaxed);
     }
 
-    /// Marks the estimate as outdated: the next samples replace it.
+    /// Marks the estimate as stale, so that the next samples replace it.
     pub(super) fn expire(&self) {
         self.samples.store(0, Relaxed);
     }
@@ -48,27 +49,28 @@ impl MeanHoldTime {
         Some(self.mean.load(Relaxed)).filter(|mean| *mean > 0).map(Duration::from_nanos)
     }
 
-    /// The mean, if there are enough samples to refuse calls.
+    /// The mean, if there are enough samples to reject calls.
     pub(super) fn reliable_mean(&self) -> Option<Duration> {
         self.mean().filter(|_| self.samples.load(Relaxed) >= MIN_SAMPLES)
     }
 }
 
-/// The time until another call has its turn behind `waiting` calls, if each call holds one of the
-/// slots for `held`.
+/// The expected wait of a new call behind `waiting` calls, if each call holds a slot for `held`.
 pub(super) fn turn(held: Duration, waiting: usize, slots: usize) -> Duration {
     let ahead = u32::try_from(waiting).unwrap_or(u32::MAX).saturating_add(1);
     held.saturating_mul(ahead) / u32::try_from(slots).unwrap_or(u32::MAX).max(1)
 }
 
-/// Whether a call that has `left` may be done in time if it waits for `wait` and then holds its
-/// slot for `held`. A quarter of the wait is added as a margin: without it, every call that takes
-/// longer than usual would delay the calls behind it past their deadlines. Those would be stopped
-/// after short times, which would distort the estimate.
+/// Whether a call with `left` remaining can meet its deadline if it queues for `wait` and then runs
+/// for `held`.
 ///
-/// If `held` alone is more than `left`, it does not apply to this call, whose handler may extend
-/// its deadline, or be faster than others; then it is enough that its turn comes in time. That
-/// callers allow extensions is no evidence: by default all do.
+/// A 25% margin is added to the wait. Without it, every unusually slow call would push the calls
+/// behind it past their deadlines. Those calls would be cancelled early, which would skew the
+/// estimate.
+///
+/// If `held` alone exceeds `left`, it is ignored, because the handler may extend its deadline or be
+/// faster than average; the call then only has to start in time. Whether the caller allows
+/// extensions is not a useful signal, because all callers do by default.
 pub(super) fn fits(wait: Duration, held: Duration, left: Duration) -> bool {
     let held = if held > left { Duration::ZERO } else { held };
     wait.saturating_add(wait / 4).saturating_add(held) <= left
@@ -125,8 +127,8 @@ mod tests {
                 prop_assert!(mean <= u128::from(spell.iter().max().copied().unwrap().max(1)));
                 prop_assert!(mean >= u128::from(spell.iter().min().copied().unwrap()));
             }
-            // After 1000 samples, e^-(1000/16) of the earlier mean is left, which is nothing, and
-            // each step counts.
+            // After 1000 samples the earlier mean has a negligible weight of e^-(1000/16), and each
+            // step counts.
             (0..1000).for_each(|_| time.add(Duration::from_nanos(then)));
             let mean = time.reliable_mean().unwrap().as_nanos() as u64;
             prop_assert_eq!(mean, then);

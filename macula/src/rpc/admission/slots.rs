@@ -1,8 +1,8 @@
-//! Contains a fixed number of slots, and a queue for calls that find none free.
+//! A counting semaphore with a FIFO wait queue.
 //!
-//! Promise: taking a free slot and giving one back while no call waits is one atomic operation
-//! each. A lock is taken only while calls wait. Waiting calls get slots in the order of arrival: a
-//! freed slot goes to the first call in the queue.
+//! Guarantee: while no call is queued, acquiring and releasing a slot are one atomic operation
+//! each. The lock is taken only while calls are queued. A released slot goes to the head of the
+//! queue, so calls get slots in arrival order.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,14 +13,14 @@ use tokio::sync::{Notify, oneshot};
 use crate::sync::Mutex;
 use crate::util::on_drop::OnDrop;
 
-/// The layout of the packed counters: how many calls run, how many wait, and how many have ever
-/// taken a slot, of which only the lowest bits are kept.
+/// Layout of the packed counters: running calls, queued calls, and the low bits of the total number
+/// of acquisitions.
 const RUNNING_BITS: u32 = 24;
 const WAITING_BITS: u32 = 32;
 const ONE_WAITING: u64 = 1 << RUNNING_BITS;
 const ONE_TAKEN: u64 = 1 << (RUNNING_BITS + WAITING_BITS);
 
-/// The slots and their queue. `T` is the value that a waiting call receives when its turn comes.
+/// The slots and their queue. A queued call receives a `T` when it gets a slot.
 pub(super) struct CallSlots<T> {
     capacity: u64,
     counts: AtomicU64,
@@ -35,7 +35,7 @@ struct WaitQueue<T> {
 }
 
 impl<T> CallSlots<T> {
-    /// Creates `capacity` slots. The count of the calls that took a slot starts at `taken`.
+    /// Creates `capacity` slots. The acquisition count starts at `taken`.
     pub(super) fn new(capacity: usize, taken: u8) -> Self {
         Self {
             capacity: (capacity as u64).clamp(1, (1 << RUNNING_BITS) - 1),
@@ -59,18 +59,18 @@ impl<T> CallSlots<T> {
         taken(self.counts.load(SeqCst))
     }
 
-    /// Sets the lowest eight bits of how many have [taken](Self::taken) a slot to `to`, unless
-    /// they are more already.
+    /// Raises the eight-bit [acquisition count](Self::taken) to `to`, unless it is already higher.
     pub(super) fn recount(&self, to: u8) {
         let up = |counts| {
             let up = (counts & (ONE_TAKEN - 1)) | (u64::from(to) * ONE_TAKEN);
             (counts < up).then_some(up)
         };
-        // If they are, nothing is to be done.
+        // A failed update means that the count is already high enough.
         let _ = self.counts.fetch_update(SeqCst, SeqCst, up);
     }
 
-    /// Takes a slot if one is free. No call waits then: while calls wait, all slots are taken.
+    /// Takes a slot if one is free. This never jumps the queue: while calls wait, all slots are
+    /// taken.
     pub(super) fn take(&self) -> bool {
         self.take_counted().is_some()
     }
@@ -109,7 +109,7 @@ impl<T> CallSlots<T> {
         QueueOutcome::Queued(number, turn)
     }
 
-    /// Leaves the queue, unless its turn has come already.
+    /// Leaves the queue, unless the call has already been granted a slot.
     pub(super) fn leave(&self, number: u64) {
         let mut queue = self.queue.lock();
         if queue.waiting.remove(&number).is_some() {
@@ -117,8 +117,8 @@ impl<T> CallSlots<T> {
         }
     }
 
-    /// Frees a slot, or passes it to the first call in the queue. `turn` creates the value for that
-    /// call, and `taken_back` receives it if the call has gone.
+    /// Releases a slot, or hands it to the head of the queue. `turn` creates the value for that
+    /// call, and `taken_back` receives the value if the call was dropped.
     #[inline]
     pub(super) fn give_back(&self, turn: impl Fn() -> T, taken_back: impl Fn(T)) {
         if !self.set_free() {
@@ -180,7 +180,7 @@ impl<T> CallSlots<T> {
 pub(super) enum QueueOutcome<T> {
     /// A slot has become free and is taken.
     Free,
-    /// The call waits under this number for its turn.
+    /// The call is queued under this ticket number.
     Queued(u64, oneshot::Receiver<T>),
     Full,
 }

@@ -47,7 +47,7 @@ async fn gate_frees_the_queue_entry_when_its_future_is_dropped() {
     assert!(poll!(&mut left).is_pending());
     drop(left);
     let mut next = queued(&gate);
-    // Polled or not, what is dropped neither takes nor loses a slot.
+    // A dropped future neither holds nor leaks a slot, whether or not it was polled.
     drop(queued_after(&gate, &mut next).await);
     drop(running);
     drop(next.await);
@@ -88,7 +88,7 @@ async fn nested_gates_admit_a_call_when_both_have_a_free_slot() {
     assert!(poll!(&mut third).is_pending());
     assert_eq!((service.queued(), find.queued()), (1, 0));
     assert!(matches!(service.enter(), Entry::Refused { .. }));
-    // `put` is full: its next call waits there, and then, anyway, for the service.
+    // `put` is full: its next call queues there, and then for the service regardless of its bound.
     let mut fourth = queued(&put);
     assert!(poll!(&mut fourth).is_pending());
     drop(two);
@@ -107,7 +107,8 @@ async fn nested_gates_free_all_slots_when_waiting_calls_leave() {
     let service = Gate::new(1, 4);
     let method = Gate::within(&service, 1, 4);
     let running = admitted(&service);
-    // One holds the slot of its method and waits for the service, one waits for its method.
+    // The first call holds the method's slot and waits for the service; the second waits for the
+    // method.
     let mut behind_service = queued(&method);
     let mut behind_method = queued(&method);
     assert!(poll!(&mut behind_service).is_pending() && poll!(&mut behind_method).is_pending());
@@ -115,7 +116,7 @@ async fn nested_gates_free_all_slots_when_waiting_calls_leave() {
     assert!(poll!(&mut behind_method).is_pending());
     assert_eq!((service.queued(), method.queued()), (1, 0));
     drop(behind_method);
-    // The first refusal of the service gives the slot of the method back, too.
+    // A rejection by the service also releases the method's slot.
     let full = Gate::new(1, 0);
     let within = Gate::within(&full, 1, 0);
     let last = admitted(&full);
@@ -154,7 +155,7 @@ async fn gate_passes_an_unused_turn_to_the_next_call() {
     let (mut gone, mut next) = (queued(&gate), queued(&gate));
     assert!(poll!(&mut gone).is_pending() && poll!(&mut next).is_pending());
     drop(running);
-    // The turn of the first has come, and it leaves without having looked.
+    // The first call has been granted the slot, and is dropped without being polled.
     drop(gone);
     let running = next.await;
     assert_eq!((gate.running(), gate.queued()), (1, 0));
@@ -162,8 +163,8 @@ async fn gate_passes_an_unused_turn_to_the_next_call() {
     assert_eq!((gate.running(), gate.queued()), (0, 0));
 }
 
-/// Calls that come, wait, leave and end on several threads at once: never too many run, and in the
-/// end none is counted any more.
+/// Calls enter, queue, leave and finish concurrently on several threads. The limit is never
+/// exceeded, and all counts return to zero.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn gate_counts_are_exact_when_threads_enter_and_leave_concurrently() {
     const MOST: usize = 3;
@@ -229,8 +230,8 @@ impl Model {
     }
 }
 
-/// Compares the gate with the model in 100 000 random steps: calls arrive, take their turn, leave
-/// and end.
+/// Compares the gate with the model over 100 000 random steps: calls arrive, get a slot, leave and
+/// finish.
 #[test]
 fn gate_behaves_like_its_model_in_random_steps() {
     const SLOTS: usize = 4;
@@ -266,7 +267,8 @@ fn gate_behaves_like_its_model_in_random_steps() {
                 }
                 None => assert_eq!(model.running.len(), SLOTS),
             },
-            // A running call ends, or a call whose turn has come is dropped without being polled.
+            // A running call finishes, or a call that was granted a slot is dropped without being
+            // polled.
             6..9 => {
                 if let Some(ends) = pick(&model.running, draw) {
                     model.ends(ends);

@@ -3,12 +3,11 @@
 use std::hash::{BuildHasherDefault, Hasher};
 use std::task::{Poll, Waker};
 
-/// The requests of one connection that wait for their reply, and the results that their callers
-/// have not polled yet.
+/// A connection's in-flight requests, and the results that their callers have not polled yet.
 ///
-/// Each id is used once in the life of the table, so a late, repeated or unexpected reply matches
-/// no call and is only counted. Requests on streams of their own have odd ids, those on the lane
-/// even ones: a cancellation, which is always sent on the lane, can overtake only the former.
+/// Ids are never reused within a table, so a late, duplicate or unexpected reply matches no call
+/// and is only counted. Requests on dedicated streams have odd ids, and requests on the lane have
+/// even ids. A cancellation is always sent on the lane, so it can overtake only the former.
 ///
 /// Results are stored in the table, so that a call needs no channel of its own.
 #[derive(Debug)]
@@ -34,7 +33,7 @@ enum CallTableEntry<W, E> {
     Ended(E),
 }
 
-/// An empty table with more capacity than this frees its memory.
+/// An empty table with a larger capacity frees its memory.
 const MAX_IDLE_CAPACITY: usize = 1024;
 
 impl<W, E> CallTable<W, E> {
@@ -42,8 +41,8 @@ impl<W, E> CallTable<W, E> {
         Self { next: 2, calls: CallMap::default(), waiting: 0, unclaimed: 0, closed: false }
     }
 
-    /// Adds a request and returns its id, or none if the table is closed. `alone` means that the
-    /// request is sent on a stream of its own. `waker` is woken when the call ends.
+    /// Adds a request and returns its id, or `None` if the table is closed. `alone` means that the
+    /// request is sent on a dedicated stream. `waker` is woken when the call completes.
     pub(crate) fn insert(&mut self, waiter: W, alone: bool, waker: Waker) -> Option<u64> {
         if self.closed {
             return None;
@@ -55,8 +54,8 @@ impl<W, E> CallTable<W, E> {
         Some(id)
     }
 
-    /// Ends the call with the result of `end`. Returns the waker of the caller, to be woken after
-    /// the table is unlocked, or none if no call waits under this id.
+    /// Completes the call with the result of `end`. Returns the caller's waker, to be woken after
+    /// the table is unlocked, or `None` if no call with this id is pending.
     pub(crate) fn complete(&mut self, id: u64, end: impl FnOnce(W) -> E) -> Option<Waker> {
         let mut id = id;
         if cfg!(mutant = "late_reply_to_another") && self.find_waiting(id).is_none() {
@@ -69,7 +68,7 @@ impl<W, E> CallTable<W, E> {
         waker
     }
 
-    /// The pending call that a message of the peer refers to. Counts the message as unclaimed if
+    /// Finds the pending call that a peer's message refers to. Counts the message as unclaimed if
     /// there is none.
     pub(crate) fn find(&mut self, id: u64) -> Option<&mut W> {
         if self.find_waiting(id).is_none() {
@@ -86,8 +85,8 @@ impl<W, E> CallTable<W, E> {
         }
     }
 
-    /// Returns the result of a call and removes the call. While the call is pending, `waker`
-    /// replaces its waker. Ready with none if there is no such call.
+    /// Removes a completed call and returns its result. While the call is pending, `waker` replaces
+    /// its waker. Returns `Ready(None)` for an unknown id.
     pub(crate) fn poll(&mut self, id: u64, waker: &Waker) -> Poll<Option<E>> {
         match self.calls.get_mut(&id) {
             Some(CallTableEntry::Waiting(_, known)) => {
@@ -101,15 +100,16 @@ impl<W, E> CallTable<W, E> {
         }
     }
 
-    /// Removes a call whose caller no longer waits. Returns false if the call has already ended.
+    /// Removes a call whose caller has stopped waiting. Returns `false` if the call has already
+    /// completed.
     pub(crate) fn forget(&mut self, id: u64) -> bool {
         let waited = matches!(self.remove(id), Some(CallTableEntry::Waiting(..)));
         self.waiting -= usize::from(waited);
         waited
     }
 
-    /// Ends the pending calls for which `matches` is true, in the order of their ids, and returns
-    /// their ids and wakers.
+    /// Completes the pending calls for which `matches` is true, in id order, and returns their ids
+    /// and wakers.
     pub(crate) fn end_if(
         &mut self,
         matches: impl Fn(&W) -> bool,
@@ -119,7 +119,7 @@ impl<W, E> CallTable<W, E> {
         matching.filter_map(|id| Some((id, self.end(id, &mut end)?))).collect()
     }
 
-    /// Ends all calls and closes the table. Returns the ids and wakers of the calls.
+    /// Completes all calls and closes the table. Returns the ids and wakers of the calls.
     pub(crate) fn close(&mut self, end: impl FnMut(W) -> E) -> Vec<(u64, Waker)> {
         self.closed = true;
         self.end_if(|_| true, end)
@@ -196,8 +196,8 @@ impl<W, E> CallTable<W, E> {
     }
 }
 
-/// Distributes sequential ids. Fibonacci hashing (Knuth, "The Art of Computer Programming", volume
-/// 3, 6.4); the map uses bits of both halves.
+/// Fibonacci hashing for sequential ids (Knuth, "The Art of Computer Programming", volume 3, 6.4).
+/// The map uses bits from both halves of the hash.
 #[derive(Debug, Default)]
 struct IdHasher(u64);
 
@@ -267,7 +267,7 @@ mod tests {
     }
 
     proptest! {
-        /// Each call ends once, its result is returned once, and only its own waker is woken.
+        /// Each call completes once, its result is returned once, and only its own waker is woken.
         #[test]
         fn call_table_ends_and_returns_every_call_once(
             steps in prop::collection::vec(step(), 0..120),

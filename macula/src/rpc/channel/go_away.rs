@@ -1,8 +1,9 @@
-//! Closes a connection that the peer may still use. Requests that arrive on it are no longer begun,
-//! and each of them is answered with that reason. If the connection were just closed, the peer
-//! could not know which of its calls have run.
+//! Graceful close of a connection that the peer may still be using.
 //!
-//! On the wire, the end is a [`Message::Done`]: the peer has received all replies, and later
+//! New requests are not started, and each is rejected with the reason. After an abrupt close, the
+//! peer could not know which of its calls have run.
+//!
+//! The last message on the wire is [`Message::Done`]: the peer has received all replies, and later
 //! requests have not run. A request that arrives too late is answered with `Replaced` or
 //! `HeldForDead`, which callers see as [`RpcError::Parted`](crate::rpc::RpcError::Parted).
 
@@ -14,35 +15,35 @@ use tokio::time::{Instant, sleep};
 use super::Channel;
 use crate::wire::{Message, ReplyStatus};
 
-/// The tolerance for the difference between the deadline at the caller and here.
+/// Tolerated difference between the caller's deadline and the local deadline.
 const DEADLINE_TOLERANCE: Duration = Duration::from_secs(5);
-/// The interval of the checks whether all calls have ended.
+/// Interval for polling whether all calls have finished.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The progress of closing a connection.
+/// State of a graceful close.
 #[derive(Debug, Default)]
 pub(super) struct GracefulClose {
-    /// New requests of the peer are rejected.
+    /// New incoming requests are rejected.
     begun: AtomicBool,
-    /// The reason: this node considered the peer dead.
+    /// The connection is closing because this node considered the peer dead.
     held_for_dead: AtomicBool,
-    /// The latest time until which the caller of an unanswered request may wait, in milliseconds
-    /// since the link was created; zero if there is none.
+    /// The latest time until which the caller of an unanswered request may still be waiting, in
+    /// milliseconds since the link was created; zero if there is no such request.
     unanswered: AtomicU64,
-    /// The peer begins no more requests of this node, and has answered those it has begun.
+    /// The peer starts no more of this node's requests, and has answered all that it started.
     done: AtomicBool,
 }
 
 impl Channel {
-    /// Rejects new requests of the peer from now on: another connection has replaced this one, or
-    /// the peer is `held_for_dead`.
+    /// Starts rejecting incoming requests, because another connection has replaced this one or the
+    /// peer is considered dead (`held_for_dead`).
     pub(crate) fn go_away(&self, held_for_dead: bool) {
         self.go_away.held_for_dead.store(held_for_dead, Ordering::SeqCst);
         self.go_away.begun.store(true, Ordering::SeqCst);
     }
 
-    /// The status with which new requests are rejected, if they are. To be called after the request
-    /// is counted, so that [`finish`](Self::finish) cannot miss it.
+    /// The rejection status for new requests, if the channel is closing. Call this after counting
+    /// the request, so that [`finish`](Self::finish) cannot miss the request.
     pub(in crate::rpc) fn going_away(&self) -> Option<ReplyStatus> {
         let held_for_dead = || self.go_away.held_for_dead.load(Ordering::SeqCst);
         self.go_away.begun.load(Ordering::SeqCst).then(|| match held_for_dead() {
@@ -51,26 +52,25 @@ impl Channel {
         })
     }
 
-    /// Records that a request that began ends without a reply: its `deadline` has passed, or the
-    /// peer did not read its reply to the end. The caller may wait until `deadline`.
+    /// Records that a started request finished without a reply: its `deadline` passed, or the peer
+    /// did not read the whole reply. The caller may wait until `deadline`.
     pub(crate) fn leave_unanswered(&self, deadline: Instant) {
         let until = self.link.age_at(deadline + DEADLINE_TOLERANCE);
         self.go_away.unanswered.fetch_max(until, Ordering::SeqCst);
     }
 
-    /// Forgets unanswered requests once no caller can wait for them any more. Until then their
-    /// callers could take the end of the connection for the reply.
+    /// Forgets unanswered requests once no caller can still be waiting for them. Until then, a
+    /// caller could mistake the connection's close for the reply.
     pub(crate) fn forget_unanswered(&self) {
         let until = self.go_away.unanswered.load(Ordering::SeqCst);
         if until < self.link.age_ms() {
-            // The exchange fails if another request has ended unanswered at this moment.
+            // The exchange fails if another request was concurrently left unanswered.
             let unanswered = &self.go_away.unanswered;
             let _ = unanswered.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst);
         }
     }
 
-    /// Closes the connection gracefully: rejects new requests, waits until no call is in progress,
-    /// and closes.
+    /// Closes the connection gracefully: rejects new requests and waits for in-flight calls first.
     pub(crate) async fn end(&self, held_for_dead: bool) {
         self.go_away(held_for_dead);
         while !self.is_idle() {
@@ -94,7 +94,7 @@ impl Channel {
         self.link.lane.close();
     }
 
-    /// The peer has sent `Done`.
+    /// Records that the peer has sent `Done`.
     pub(super) fn set_done(&self) {
         self.go_away.done.store(true, Ordering::SeqCst);
     }
@@ -104,8 +104,8 @@ impl Channel {
         !self.link.is_closed() && !self.is_done()
     }
 
-    /// Whether the peer rejects new requests on this channel. Requests without a reply have not run
-    /// then.
+    /// Whether the peer rejects new requests on this channel. If so, requests without a reply have
+    /// not run.
     pub(crate) fn is_done(&self) -> bool {
         self.go_away.done.load(Ordering::SeqCst)
     }
@@ -135,21 +135,21 @@ impl Channel {
         Duration::from_millis(self.link.age_ms().saturating_sub(at))
     }
 
-    /// Whether nothing is in progress in either direction: no call, no message that may become one,
-    /// no ping.
+    /// Whether nothing is in flight in either direction: no call, no message that may start a call,
+    /// and no ping.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_quiet() && self.calls().len() == 0
     }
 
-    /// Closes the channel for requests of this node if nothing is in progress in either direction,
-    /// and returns whether that is so. Requests of the peer may still begin.
+    /// Closes the channel to outgoing requests if it is idle in both directions, and returns
+    /// whether it is. Incoming requests may still start.
     pub(crate) fn shut_if_idle(&self) -> bool {
         self.is_quiet() && self.calls().close_if_empty()
     }
 
     fn is_quiet(&self) -> bool {
-        // A request is counted as running before it is no longer counted as arriving. In this order
-        // of checks, it cannot be missed.
+        // A request is counted as running before it stops being counted as arriving, so checking in
+        // this order cannot miss it.
         self.link.is_idle() && self.running.count() == 0
     }
 }

@@ -1,12 +1,13 @@
-//! Detects whether a connected peer still answers, while calls or a ping are pending.
+//! Fast failure detection for a connected peer, active while calls or a ping are pending.
 //!
-//! The connection of a process that was killed or stopped stays open for seconds. Membership
-//! detects this slowly, since it must be certain; a call only needs to know that another node is
-//! the better choice. So, while calls are pending and nothing is received, the peer is pinged. A
-//! peer that does not answer becomes silent: it is chosen last, and calls that may run twice move
-//! to another node. A ping stays pending even when the calls have ended meanwhile, because of short
-//! deadlines. Time is counted in ticks of this process, so that a pause of this process is not
-//! attributed to the peer.
+//! The connection to a killed or suspended process stays open for seconds. Membership detects this
+//! slowly because it must be certain, whereas a call only needs to know that another node is a
+//! better choice. So the peer is pinged when calls are pending and nothing is received.
+//!
+//! A peer that does not answer is marked unresponsive (`silent`): it is chosen last, and idempotent
+//! calls fail over to another node. A ping stays pending even if the calls have meanwhile hit short
+//! deadlines. Time is counted in local ticks, so that a pause of this process is not blamed on the
+//! peer.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -17,12 +18,12 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// Ticks without a message before a ping: 150 ms.
 const PING_AFTER: u32 = 3;
-/// Ticks without a message before the peer is silent, on a short path: 500 ms.
+/// Ticks without a message before the peer is marked unresponsive, on a low-latency path: 500 ms.
 const SILENT_AFTER: u32 = 10;
-/// The interval of pings to a silent peer, in ticks, so that its return is noticed: 1 s.
+/// Ticks between pings to an unresponsive peer, to detect its recovery: 1 s.
 const RETRY_EVERY: u32 = 20;
 
-/// The state of one connection.
+/// Detector state for one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SilenceDetector {
     quiet: u32,
@@ -39,8 +40,8 @@ pub(crate) enum SilenceEvent {
 }
 
 impl SilenceDetector {
-    /// Called when a call has reached its deadline or another peer was lost. Returns true if the
-    /// peer must be pinged now; messages that are received from here on count as its answer.
+    /// Called when a call has timed out or another peer was lost. Returns `true` if the peer must
+    /// be pinged now; any later message counts as its answer.
     pub(crate) fn needs_ping(&mut self) -> bool {
         let asks = !self.silent && self.quiet < PING_AFTER;
         if asks {
@@ -54,8 +55,8 @@ impl SilenceDetector {
         !self.silent && self.quiet > PING_AFTER
     }
 
-    /// Counts one tick. `busy`: calls with the peer are pending. `heard`: something was received
-    /// from it since the last tick. `round_trip`: the measured round trip time of the path.
+    /// Advances by one tick. `busy`: calls with the peer are pending. `heard`: something was
+    /// received from the peer since the last tick. `round_trip`: the measured RTT.
     pub(crate) fn tick(&mut self, busy: bool, heard: bool, round_trip: Duration) -> SilenceEvent {
         if heard {
             self.quiet = 0;

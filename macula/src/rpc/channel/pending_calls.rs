@@ -1,9 +1,9 @@
 //! Enforces the deadlines of all requests of a channel with one timer.
 //!
-//! A timer for each request would be created and dropped once a call, and hardly any would ever
-//! fire. This timer fires at the earliest known deadline. It then ends the expired requests and
-//! waits for the earliest deadline that is left: with calls that have a timeout of five seconds, it
-//! fires once in five seconds, however many calls there are.
+//! A per-request timer would be created and dropped for every call, and would rarely fire. The
+//! shared timer fires at the earliest known deadline, fails the expired requests, and is re-armed
+//! for the earliest remaining deadline. With five-second timeouts it fires once every five seconds,
+//! regardless of the number of calls.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -20,13 +20,13 @@ use crate::rpc::{
 };
 use crate::wire::Message;
 
-/// A request of this node that waits for its reply.
+/// An outgoing request that awaits its reply.
 #[derive(Debug)]
 pub(crate) struct PendingCall {
-    /// The call may be retried on another node, so it ends when the peer becomes silent.
+    /// The call may be retried on another node, so it fails when the peer becomes unresponsive.
     pub(crate) leaves_if_silent: bool,
     pub(crate) term: DeadlineBudget,
-    /// Receives by how much the deadline has been extended.
+    /// Tracks the deadline extension.
     pub(crate) moved: Option<DeadlineExtension>,
 }
 
@@ -39,14 +39,13 @@ pub(crate) struct EndedCall {
 }
 
 impl PendingCall {
-    /// Ends the request without a reply of the node.
+    /// Completes the request locally, without a reply from the peer.
     pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> EndedCall {
         let response = Response { result, headers: Headers::new(), load: None, term: self.term };
         EndedCall { response, replied: None }
     }
 
-    /// Extends the deadline as the peer has done. It is extended at most as far as the term of this
-    /// side allows.
+    /// Applies the peer's deadline extension, capped by the local budget.
     pub(crate) fn extend(&mut self, by: Duration, now: Instant) -> Result<(), NotExtended> {
         let granted = self.term.extend(by, now)?;
         if let Some(moved) = &self.moved {
@@ -56,10 +55,10 @@ impl PendingCall {
     }
 }
 
-/// There is no deadline.
+/// Sentinel for "no deadline".
 const NEVER: u64 = u64::MAX;
 
-/// The time of the next check of the deadlines.
+/// The time of the next deadline check.
 #[derive(Debug)]
 pub(super) struct DeadlineTimer {
     origin: Instant,
@@ -78,7 +77,7 @@ impl DeadlineTimer {
         let after = deadline.saturating_duration_since(self.origin);
         let nanos = after.as_secs().saturating_mul(1_000_000_000);
         let nanos = nanos.saturating_add(after.subsec_nanos().into());
-        // Most requests are due later than another one, so that one load is enough.
+        // Most deadlines are later than the next check, so a single load is usually enough.
         if nanos < self.due.load(SeqCst) && nanos < self.due.fetch_min(nanos, SeqCst) {
             self.earlier.notify_one();
         }
@@ -91,12 +90,12 @@ impl DeadlineTimer {
 }
 
 impl Channel {
-    /// Ends the pending requests that are due at `deadline` when it passes.
+    /// Schedules a check at `deadline`, which fails the requests that have expired by then.
     pub(crate) fn end_calls_at(&self, deadline: Instant) {
         self.deadlines.add(deadline);
     }
 
-    /// Ends requests whose deadline has passed, until the connection has ended.
+    /// Fails expired requests until the connection closes.
     pub(super) async fn keep_deadlines(self: Arc<Self>) {
         loop {
             let earlier = self.deadlines.earlier.notified();
@@ -143,26 +142,26 @@ impl Channel {
             }
             waker.wake();
         }
-        // The peer may have stopped.
+        // The peer may have become unresponsive.
         self.check_peer();
     }
 }
 
-/// The time for which a reported load is valid, in milliseconds.
+/// How long a load report stays valid, in milliseconds.
 const LOAD_VALID_MS: u64 = 2000;
 
 /// The last reported load of a peer.
 #[derive(Debug, Default)]
 pub(super) struct PeerLoad {
     all: AtomicU16,
-    /// The part of it that was not caused by this node.
+    /// The part of the load that this node did not cause.
     foreign: AtomicU16,
     /// The time of the report, in milliseconds since the link was created.
     at: AtomicU64,
 }
 
 impl Channel {
-    /// Stores the load that the peer reported while it had `ours` calls of this node.
+    /// Stores the load that the peer reported while serving `ours` calls from this node.
     pub(in crate::rpc) fn set_load(&self, load: u16, ours: usize, now: Instant) {
         let ours = u16::try_from(ours).unwrap_or(u16::MAX);
         self.load.all.store(load, Ordering::Relaxed);
@@ -170,8 +169,8 @@ impl Channel {
         self.load.at.store(self.link.age_at(now), Ordering::Relaxed);
     }
 
-    /// The last reported load of the peer, and the part of it that this node did not cause. An old
-    /// report is ignored: it would keep callers away, so that no reply could bring a new one.
+    /// The peer's last reported load, and the part that this node did not cause. A stale report is
+    /// ignored, because it would keep callers away and so prevent any reply from refreshing it.
     pub(crate) fn recent_load(&self) -> (u16, u16) {
         let age = self.link.age_ms().saturating_sub(self.load.at.load(Ordering::Relaxed));
         if age >= LOAD_VALID_MS {

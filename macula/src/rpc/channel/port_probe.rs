@@ -1,46 +1,45 @@
-//! Detects from refused probes of a peer's port whether its process has ended.
+//! Detects that a peer's process has exited from "connection refused" errors on port probes.
 //!
-//! A port that refuses a datagram has no process behind it, unless a device on the path refuses
-//! probes and forwards the packets of the connection: a firewall, or a proxy that accepts one peer
-//! only. So a refusal counts only if an earlier probe was not refused, or if the peer is silent as
-//! well.
+//! A refused datagram means that no process listens on the port, unless a middlebox refuses probes
+//! while forwarding the connection's packets: a firewall, or a proxy that accepts only one peer. So
+//! a refusal counts only if an earlier probe was not refused, or if the peer is also unresponsive.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-/// Ticks after which a probe that was not refused shows that refusals can be relied on: 1 s.
+/// Ticks that a probe must go unrefused before refusals are trusted: 1 s.
 const TEST_TICKS: u32 = 20;
 
-/// The knowledge about the port of one peer.
+/// What is known about a peer's port.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) enum PortEvidence {
-    /// Nothing has been sent to it.
+    /// No probe has been sent.
     #[default]
     Unknown,
-    /// The port is on this machine, which answers at once, and a probe has just been sent.
+    /// The port is on this machine, which answers immediately, and a probe has just been sent.
     TestingLocal,
-    /// The port is on this machine, and its refusals can be relied on.
+    /// The port is on this machine, and its refusals are trusted.
     Local,
-    /// A probe was sent so many ticks ago, and has not been refused.
+    /// A probe was sent this many ticks ago, and has not been refused.
     Testing(u32),
-    /// The first probe was refused so many ticks ago. Either the process has ended since, or a
-    /// device on the path refused it.
+    /// The first probe was refused this many ticks ago. Either the process has exited, or a
+    /// middlebox refused the probe.
     Doubtful(u32),
-    /// Its refusals can be relied on.
+    /// The port's refusals are trusted.
     Reliable,
-    /// It refuses probes while the peer is alive.
+    /// The port refuses probes although the peer is alive.
     Misleading,
 }
 
 /// The state of the connection in one tick.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LifeSigns {
-    /// Calls are pending, in one direction or the other.
+    /// Calls are pending in either direction.
     pub(super) busy: bool,
     /// Something was received from the peer since the last tick.
     pub(super) heard: bool,
     /// The peer has been pinged and has not answered yet.
     pub(super) unanswered: bool,
-    /// The peer has not answered for so long that it counts as silent.
+    /// The peer has been marked unresponsive.
     pub(super) silent: bool,
 }
 
@@ -55,20 +54,20 @@ impl PortEvidence {
         }
     }
 
-    /// Whether the last probe may be forgotten.
+    /// Whether the last probe can be discarded.
     pub(super) const fn needs_none(self, signs: LifeSigns) -> bool {
         !matches!(self, Self::Testing(_)) && !self.wants_probe(signs)
     }
 
-    /// A probe has been sent to a port of this machine, or to one elsewhere.
+    /// Records that a probe was sent to a local or remote port.
     pub(super) fn sent(&mut self, is_local: bool) {
         if *self == Self::Unknown {
             *self = if is_local { Self::TestingLocal } else { Self::Testing(0) };
         }
     }
 
-    /// Counts one tick. `refused`: a probe was refused since the last one. Returns true if the
-    /// process of the peer has ended.
+    /// Advances by one tick. `refused`: a probe was refused since the last tick. Returns `true` if
+    /// the peer's process has exited.
     pub(super) fn tick(&mut self, refused: bool, signs: LifeSigns) -> bool {
         match self {
             Self::Local => return refused,

@@ -6,11 +6,12 @@ use tokio_util::sync::CancellationToken;
 use crate::sync::Mutex;
 use crate::transport::link::ProtocolViolation;
 
-/// The number of remembered cancellations that arrived before their requests, or just after their
-/// replies were sent, which cannot be distinguished. Only a request on a stream of its own can be
-/// overtaken. There are at most 64 of them at a time, and they are long, so a cancellation is
-/// dropped only if many calls are answered and cancelled at once. Its request would then run as if
-/// it had not been cancelled.
+/// Maximum number of remembered cancellations that match no running request.
+///
+/// Such a cancellation arrived either before its request or just after the reply was sent; the two
+/// cases are indistinguishable. Only requests on dedicated streams can be overtaken. They are large
+/// and at most 64 are in flight, so a cancellation is evicted only if many calls are answered and
+/// cancelled concurrently. Its request would then run as if it had not been cancelled.
 const MAX_EARLY_CANCELLATIONS: usize = 1024;
 
 /// The running and queued requests of a peer. Each can be cancelled, from its admission until its
@@ -19,19 +20,19 @@ const MAX_EARLY_CANCELLATIONS: usize = 1024;
 pub(in crate::rpc) struct IncomingCalls {
     count: AtomicUsize,
     cancellations: Mutex<CancelTokens>,
-    /// Bytes of replies that wait to be sent on streams of their own.
+    /// Bytes of replies waiting to be sent on dedicated streams.
     unsent: AtomicUsize,
 }
 
-/// Finds the request that a cancellation of the peer refers to.
+/// Maps a peer's cancellations to its requests.
 #[derive(Debug, Default)]
 struct CancelTokens {
-    /// The tokens of requests that were not finished by their first poll.
+    /// The tokens of requests that did not complete on their first poll.
     running: BTreeMap<u64, CancellationToken>,
-    /// The last requests that the peer cancelled before they arrived: a cancellation is short and
-    /// may overtake its request.
+    /// The most recent requests that were cancelled before they arrived: a cancellation is small
+    /// and may overtake its request.
     early: VecDeque<u64>,
-    /// The connection has ended.
+    /// The connection has closed.
     closed: bool,
 }
 
@@ -41,13 +42,12 @@ impl IncomingCalls {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// A request has been admitted.
+    /// Counts an admitted request.
     pub(in crate::rpc) fn add(&self) {
         self.count.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Counts the end of a request, of which this many bytes were [waiting to be
-    /// sent](Self::add_unsent).
+    /// Counts a request as finished, and releases its [unsent bytes](Self::add_unsent).
     pub(in crate::rpc) fn remove(&self, unsent: usize) {
         if unsent > 0 {
             self.unsent.fetch_sub(unsent, Ordering::Relaxed);
@@ -55,8 +55,7 @@ impl IncomingCalls {
         self.count.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Counts the bytes of a reply that waits to be sent, and returns the sum of all waiting
-    /// replies.
+    /// Adds the bytes of an unsent reply, and returns the total of all unsent replies.
     pub(in crate::rpc) fn add_unsent(&self, bytes: usize) -> usize {
         self.unsent.fetch_add(bytes, Ordering::Relaxed) + bytes
     }
@@ -81,17 +80,17 @@ impl IncomingCalls {
         drop(self.register(id, cancel));
     }
 
-    /// Forgets a request that was registered.
+    /// Unregisters a request.
     pub(in crate::rpc) fn end(&self, id: u64) {
         self.cancellations.lock().running.remove(&id);
     }
 
-    /// Cancels a request for which the peer no longer waits.
+    /// Cancels a request that the peer has abandoned.
     pub(super) fn cancel(&self, id: u64) {
         let token = {
             let mut cancellations = self.cancellations.lock();
             let token = cancellations.running.remove(&id);
-            // A request on the lane arrived before its cancellation, and has ended.
+            // A request on the lane arrived before its cancellation, so it has already finished.
             if token.is_none() && has_own_stream(id) && !cancellations.closed {
                 if cancellations.early.len() == MAX_EARLY_CANCELLATIONS {
                     cancellations.early.pop_front();
@@ -111,7 +110,7 @@ impl IncomingCalls {
         has_own_stream(id) && self.cancellations.lock().take_early(id)
     }
 
-    /// The connection has ended: cancels all requests, and those that are registered later.
+    /// Cancels all requests, including those registered later. Called when the connection closes.
     pub(super) fn close(&self) {
         let running = {
             let mut cancellations = self.cancellations.lock();
@@ -141,7 +140,8 @@ impl CancelTokens {
     }
 }
 
-/// Whether a request with this id arrives on a stream of its own, and not in the order of the lane.
+/// Whether the request with this id arrives on a dedicated stream, unordered with respect to the
+/// lane.
 const fn has_own_stream(id: u64) -> bool {
     id % 2 == 1
 }

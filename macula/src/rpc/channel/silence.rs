@@ -1,4 +1,4 @@
-//! Detects a peer that no longer answers, and one whose process has ended.
+//! Detects an unresponsive peer, and a peer whose process has exited.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
@@ -14,7 +14,7 @@ use crate::sync::Mutex;
 use crate::transport::endpoint::PortProbe;
 use crate::wire::Message;
 
-/// The time that a remote port has to refuse a probe, in addition to two round trips.
+/// How long to wait for a remote port to refuse a probe, in addition to two RTTs.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The health of a peer.
@@ -38,26 +38,26 @@ struct PortWatch {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PeerHealthChange {
     None,
-    /// It does not answer.
+    /// The peer has become unresponsive.
     FellSilent,
-    /// It answers again.
+    /// The peer has recovered.
     Answers,
-    /// Its process has ended.
+    /// The peer's process has exited.
     Ended,
 }
 
 impl Channel {
-    /// Whether the peer has stopped answering.
+    /// Whether the peer is unresponsive.
     pub(crate) fn is_silent(&self) -> bool {
         self.silence.silent.load(Ordering::Relaxed)
     }
 
-    /// Checks whether the peer still answers. Must be called once a [`TICK`](super::TICK).
+    /// Checks whether the peer is responsive. Must be called once per [`TICK`](super::TICK).
     pub(crate) fn check_health(&self) -> PeerHealthChange {
         let busy = self.calls().len() > 0 || self.running.count() > 0;
         let heard = self.link.take_heard();
-        // Measuring takes a lock, and most connections are idle. While calls are pending,
-        // acknowledgements can change the round trip although no message arrives.
+        // Reading the RTT takes a lock, and most connections are idle. While calls are pending,
+        // acknowledgements can change the RTT even if no message arrives.
         let trip = if heard || busy { self.link.round_trip() } else { self.link.last_round_trip() };
         let (event, unanswered) = {
             let mut health = self.silence.health.lock();
@@ -68,7 +68,7 @@ impl Channel {
             SilenceEvent::Ping => {
                 self.ping();
                 if self.is_silent() {
-                    // Ends calls that were made since it became silent.
+                    // Fail the calls made since the peer became unresponsive.
                     self.end_retryable();
                 }
             }
@@ -83,7 +83,7 @@ impl Channel {
         let signs = LifeSigns { busy, heard, unanswered, silent: self.is_silent() };
         match event {
             _ if self.has_ended(signs, trip) => {
-                // Silent peers are chosen last.
+                // Unresponsive peers are chosen last.
                 self.silence.silent.store(true, Ordering::Relaxed);
                 PeerHealthChange::Ended
             }
@@ -93,13 +93,13 @@ impl Channel {
         }
     }
 
-    /// Finds out whether refusals of the port of the peer can be relied on, while it is certainly
+    /// Tests whether the refusals of the peer's port can be trusted, while the peer is known to be
     /// alive.
     pub(super) fn test_port(&self) {
         self.has_ended(LifeSigns::default(), Duration::ZERO);
     }
 
-    /// Whether the port of the peer shows that its process has ended.
+    /// Whether port probes show that the peer's process has exited.
     fn has_ended(&self, signs: LifeSigns, round_trip: Duration) -> bool {
         if !self.link.accepts_port_probes() {
             return false;
@@ -111,7 +111,7 @@ impl Channel {
         {
             match port.probe.as_ref().filter(|probe| probe.is_local()) {
                 Some(probe) => refused = probe.is_refused_again(),
-                // If no probe can be sent, only the silence of the peer counts.
+                // If no probe can be sent, rely on unresponsiveness alone.
                 None => port.probe = PortProbe::send(self.link.remote_addr()).ok(),
             }
             if let Some(probe) = &port.probe {
@@ -126,8 +126,8 @@ impl Channel {
         port.evidence.tick(refused, signs)
     }
 
-    /// Pings the peer, unless a ping is pending. Called when a call was not answered in time, or
-    /// when other peers have stopped answering.
+    /// Pings the peer, unless a ping is pending. Called when a call times out, or when other peers
+    /// become unresponsive.
     pub(crate) fn check_peer(&self) {
         if self.silence.health.lock().needs_ping() {
             // Messages that arrived before the ping do not answer it.
@@ -136,14 +136,14 @@ impl Channel {
         }
     }
 
-    /// Sends a ping that any message of the peer answers.
+    /// Sends a ping. Any message from the peer counts as the answer.
     pub(crate) fn ping(&self) {
         // If the ping cannot be sent, the link is about to close.
         let _ = self.link.lane.push(&Message::Ping(0));
     }
 
-    /// Ends the calls that may be retried on another node, and wakes the callers of the others:
-    /// they may have found another node by now.
+    /// Fails the calls that may be retried on another node, and wakes the other callers, which may
+    /// have found another node by now.
     fn end_retryable(&self) {
         let ended = self
             .calls()

@@ -134,7 +134,7 @@ async fn calls_work_over_a_bare_link_without_a_mesh() {
     let (accepted, dialled) = tokio::join!(server.accept(), client.dial(&server));
 
     let connector = Arc::new(OneChannel(dialled));
-    // A short request on the lane, and a long one on a stream of its own.
+    // A small request on the lane, and a large one on a dedicated stream.
     for length in [10, 100_000] {
         let call = ResponseFuture::new(connector.clone(), server.me.id, request(vec![7; length]));
         assert_eq!(call.await.result.unwrap().len(), length);

@@ -1,4 +1,4 @@
-//! Counts the calls of other nodes that a method has ended, and how long they took.
+//! Per-method counters and latency histogram for calls from other nodes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -15,9 +15,9 @@ pub(crate) struct CallCounters {
     ended: AtomicU64,
     failed: AtomicU64,
     refused: AtomicU64,
-    /// The calls that found the method overloaded, since that was last noted.
+    /// Calls that found the method overloaded, since the count was last taken.
     overloads: AtomicU64,
-    /// The number of calls by duration.
+    /// Latency histogram.
     times: [AtomicU32; BUCKETS],
 }
 
@@ -49,12 +49,12 @@ impl CallCounters {
         self.refused.fetch_add(1, Relaxed);
     }
 
-    /// Counts a call that has failed because there were too many.
+    /// Counts a call that failed because of overload.
     pub(crate) fn note_overload(&self) {
         self.overloads.fetch_add(1, Relaxed);
     }
 
-    /// Returns the number of those since the last call of this.
+    /// Returns and resets the overload count.
     pub(crate) fn take_overloads(&self) -> u64 {
         self.overloads.swap(0, Relaxed)
     }
@@ -65,7 +65,7 @@ impl CallCounters {
         counts
     }
 
-    /// Adds the calls to those of other methods.
+    /// Adds this method's counts to `counts`.
     pub(crate) fn add_to(&self, counts: &mut CallCounts) {
         counts.ended += self.ended.load(Relaxed);
         counts.failed += self.failed.load(Relaxed);
@@ -77,25 +77,25 @@ impl CallCounters {
     }
 }
 
-/// The number of ended calls, and their durations. See [`Mesh::served_calls`](crate::Mesh::served_calls).
+/// Counts and latencies of finished calls. See [`Mesh::served_calls`](crate::Mesh::served_calls).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct CallCounts {
-    /// The calls whose handler has returned, panicked, or was stopped at its deadline.
+    /// Calls whose handler returned, panicked, or was cancelled at its deadline.
     pub ended: u64,
-    /// Those among them that have no result: their handler panicked, took too long, or refused them.
-    /// A method's own error is a result.
+    /// The subset of `ended` without a result: the handler panicked, timed out or rejected the
+    /// call. A method's own error counts as a result.
     pub failed: u64,
-    /// The calls that were refused before their handler ran, for example because there were too many.
+    /// Calls rejected before their handler ran, for example because of overload.
     pub refused: u64,
     times: Vec<u64>,
 }
 
 impl CallCounts {
-    /// The calls that have ended since an earlier count of the same method.
+    /// The difference from an earlier snapshot of the same method.
     pub fn since(&self, before: &Self) -> Self {
         if self.ended < before.ended || self.refused < before.refused {
-            // The service was registered again, and its counts began at zero.
+            // The service was registered again, which reset its counts.
             return self.clone();
         }
         let since = |(at, count): (usize, &u64)| {
@@ -111,8 +111,7 @@ impl CallCounts {
         }
     }
 
-    /// The duration that `percent` of the calls did not exceed, up to an eighth too long or too short.
-    /// Zero if there were no calls.
+    /// The latency at the given percentile, accurate to within 12.5%. Zero if there were no calls.
     pub fn percentile(&self, percent: u8) -> Duration {
         let total: u64 = self.times.iter().sum();
         let wanted = (total * u64::from(percent.min(100))).div_ceil(100).max(1);
@@ -125,7 +124,8 @@ impl CallCounts {
     }
 }
 
-/// The first four buckets have a width of one microsecond, the next four too, then of two, four and so on.
+/// The first eight buckets are one microsecond wide. After that, the width doubles every four
+/// buckets.
 fn bucket_of(took: Duration) -> usize {
     let micros = usize::try_from(took.as_micros()).unwrap_or(usize::MAX);
     if micros < PER_DOUBLING {

@@ -1,14 +1,14 @@
-//! Computes the extensions of deadlines.
+//! Deadline extensions and reply header collection.
 //!
-//! Promise: a deadline only moves later, at most as often as the caller allows, and by no more in
-//! total than the caller allows. Both sides of a call keep a [`DeadlineBudget`] and compute the same
-//! deadline, so neither has to trust the other. A granted extension is a whole number of
-//! microseconds, as on the wire, so that both sides get the same sum.
+//! Guarantee: a deadline only moves later, within the number of extensions and the total time that
+//! the caller allows. Both sides of a call keep a [`DeadlineBudget`] and compute the same deadline,
+//! so neither has to trust the other. Extensions are whole microseconds, as on the wire, so that
+//! both sides get the same sum.
 //!
-//! Collects the headers of a reply, separately for the body of the call and for others.
+//! Reply headers set by the call's body are tracked separately from other reply headers.
 //!
-//! The headers of the body are removed if the body is abandoned and another answer takes its place.
-//! The headers of others stay.
+//! If the body is abandoned and another answer replaces it, the body's headers are removed and the
+//! others are kept.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -26,7 +26,7 @@ const UNLIMITED: Duration = Duration::from_secs(1_000_000_000);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct DeadlineBudget {
     deadline: Instant,
-    /// In microseconds: a budget is copied with every call.
+    /// In microseconds, because a budget is copied with every call.
     room: u64,
     left: u32,
 }
@@ -34,23 +34,26 @@ pub struct DeadlineBudget {
 /// The reason why a deadline was not extended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum NotExtended {
-    /// The call has ended, or its caller no longer waits.
+    /// The call has finished, or its caller has stopped waiting.
     #[error("the call is over")]
     Over,
-    /// Less than a microsecond was asked for.
+    /// The requested extension is less than a microsecond.
     #[error("no time was asked for")]
     Nothing,
-    /// It was extended as often as its caller allows.
+    /// The caller's limit on the number of extensions is reached.
     #[error("all extensions of the call are used")]
     Spent,
-    /// Its deadline is the latest that its caller allows.
+    /// The deadline is already the latest that the caller allows.
     #[error("the call has all the time that its caller allows")]
     Latest,
 }
 
 impl DeadlineBudget {
-    /// A call that must end at `deadline`, which may move later by `room` in all (24 hours at
-    /// most, whole microseconds count) in so many steps (1000 at most).
+    /// Creates a budget whose `deadline` may be extended by `room` in total, in up to `extensions`
+    /// steps.
+    ///
+    /// `room` is capped at 24 hours and truncated to whole microseconds. `extensions` is capped at
+    /// 1000.
     #[inline]
     pub fn new(deadline: Instant, room: Duration, extensions: u32) -> Self {
         let room = micros(room.min(MAX_TIME_LEFT));
@@ -62,12 +65,12 @@ impl DeadlineBudget {
         Self::new(deadline, Duration::ZERO, 0)
     }
 
-    /// Lifts the deadline: the call may take any time from now on.
+    /// Removes the deadline, so that the call may run indefinitely.
     pub fn lift(&mut self) {
         *self = Self::fixed(self.deadline + UNLIMITED);
     }
 
-    /// Sets the deadline, which cannot be extended any more.
+    /// Sets a fixed deadline that cannot be extended.
     pub(crate) fn limit(&mut self, deadline: Instant) {
         *self = Self::fixed(deadline);
     }
@@ -78,7 +81,7 @@ impl DeadlineBudget {
         self.deadline
     }
 
-    /// By how much the deadline can still move.
+    /// The remaining time by which the deadline can be extended.
     pub fn room(&self) -> Duration {
         Duration::from_micros(self.room)
     }
@@ -88,12 +91,12 @@ impl DeadlineBudget {
         self.left
     }
 
-    /// Moves the deadline later by as much of `by` as there is room for, which spends one
-    /// extension, and returns by how much.
+    /// Extends the deadline by as much of `by` as the budget allows, and returns the granted
+    /// duration. Uses one extension.
     ///
     /// # Errors
     ///
-    /// Returns the reason why the deadline does not move. No extension is used then.
+    /// Returns why the deadline cannot be extended. No extension is used in that case.
     pub fn extend(&mut self, by: Duration, now: Instant) -> Result<Duration, NotExtended> {
         let asked = micros(by.min(MAX_TIME_LEFT));
         if now >= self.deadline {
@@ -124,10 +127,10 @@ fn micros(duration: Duration) -> u64 {
 
 pub(crate) struct ReplyHeaderCollector {
     all: Headers,
-    /// The headers of others, from the first header of the body on.
+    /// The headers not set by the body, tracked once the body sets its first header.
     others: Option<Headers>,
     given_up: bool,
-    /// The caller takes [long](Headers::is_long) headers.
+    /// The caller supports [long](Headers::is_long) headers.
     takes_long: bool,
 }
 
@@ -141,7 +144,7 @@ impl ReplyHeaderCollector {
         &self.all
     }
 
-    /// Inserts a header that does not come from the body, in place of another one under this key.
+    /// Inserts a header that does not come from the body, replacing any with the same key.
     pub(crate) fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         let mut all = self.all.clone();
         all.insert_for(self.takes_long, key, value)?;
@@ -217,8 +220,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is asked and when: the deadline moves by the sum of what was granted, never
-        /// past the room, never more often than allowed, and never once it has passed.
+        /// For any sequence of requests, the deadline moves by the sum of the grants: never beyond
+        /// the budget, never more often than allowed, and never after it has passed.
         #[test]
         fn deadline_budget_never_grants_more_time_or_extensions_than_allowed(
             room in 0_u64..5_000_000_000,
@@ -320,7 +323,7 @@ mod tests {
             headers.insert(key, &long).unwrap();
         }
         assert_eq!(headers.insert_of_body("a", ""), Ok(true));
-        // There is room as long as the body is there, and none once it is given up.
+        // There is capacity while the body's headers apply, and none once the body is abandoned.
         assert!(headers.insert("d", &long).is_err());
         headers.insert("e", "v").unwrap();
         for n in headers.all().len()..MAX_HEADERS {

@@ -1,4 +1,4 @@
-//! The parts of calls that need no clock, task or I/O.
+//! Sans-I/O call logic: no clocks, tasks or I/O.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

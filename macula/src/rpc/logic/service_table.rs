@@ -1,7 +1,7 @@
-//! Contains the services of a node, which can change while it runs.
+//! A node's service table, which can change at runtime.
 //!
-//! Promise: a request finds its method in one snapshot, that before a change or that after it, and
-//! takes no lock. A running call keeps the service that it found, whatever changes.
+//! Guarantee: a request looks up its method without locking, in one snapshot from either before or
+//! after a change. A running call keeps the service that it found, regardless of later changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
 use crate::error::ServeError;
 use crate::rpc::{Method, Service};
 
-/// Services, and where each method is found.
+/// Services, indexed by method wire id.
 #[derive(Default)]
 pub(crate) struct ServiceTable {
     services: Vec<Arc<Service>>,
@@ -25,13 +25,13 @@ impl ServiceTable {
         Self::default().with(services)
     }
 
-    /// Creates a table of these services in place of the present ones. Services that are already in
-    /// this table are not checked again.
+    /// Creates a replacement table with these services. Services already in this table are not
+    /// validated again.
     ///
     /// # Errors
     ///
-    /// Refuses two services of one name, two methods of one wire id, and a service that no record
-    /// could name.
+    /// Rejects duplicate service names, duplicate method wire ids, and a service that cannot be
+    /// represented in a record.
     pub(crate) fn with(&self, services: &[Arc<Service>]) -> Result<Self, ServeError> {
         let known: BTreeMap<_, _> =
             self.services.iter().map(Arc::as_ptr).zip(self.sizes.iter().copied()).collect();
@@ -70,8 +70,8 @@ impl ServiceTable {
         &self.services
     }
 
-    /// The records of the advertised services. Additional keys of their methods are included only
-    /// if there is enough room: they must not prevent a node from starting.
+    /// The records of the advertised services. Additional signature hashes of their methods are
+    /// included only if they fit, because they must not prevent a node from starting.
     pub(crate) fn records(&self) -> Vec<ServiceRecord> {
         let told =
             |service: &&Arc<Service>| service.advertised || cfg!(mutant = "hidden_service_is_told");

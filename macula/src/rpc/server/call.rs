@@ -1,4 +1,4 @@
-//! Runs one request of a peer.
+//! Runs one incoming request.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use crate::rpc::{
 use crate::transport::link::ProtocolViolation;
 use crate::wire::{Message, ReplyStatus};
 
-/// One request of a peer, from its admission to its reply. When it is dropped without a reply, the
-/// caller receives `Aborted`.
+/// One incoming request, from admission to reply. If it is dropped without a reply, the caller
+/// receives `Aborted`.
 pub(super) struct IncomingCall {
     channel: Arc<Channel>,
     id: u64,
-    /// The key of the method in the request.
+    /// The signature hash in the request.
     key: [u8; 8],
     control: CallControl,
     /// The call is registered, so that it can be cancelled.
     registered: bool,
     answered: bool,
-    /// Bytes of its reply that wait to be sent on a stream of their own.
+    /// Bytes of the reply waiting to be sent on a dedicated stream.
     unsent: usize,
 }
 
@@ -48,8 +48,8 @@ impl IncomingCall {
         Self { channel, id, key, control, registered: false, answered: false, unsent: 0 }
     }
 
-    /// Polls the handler once in place, and spawns the rest. `now` is the current time, and is
-    /// updated after the poll.
+    /// Polls the handler once inline, and spawns it if it is pending. `now` is the current time,
+    /// and is updated after the poll.
     pub(super) fn start(
         mut self,
         service: &Arc<Service>,
@@ -93,7 +93,7 @@ impl IncomingCall {
         Ok(())
     }
 
-    /// Runs the handler when its `turn` in the queue comes, unless the call ends before.
+    /// Runs the handler when `turn` yields a permit, unless the call terminates first.
     pub(super) fn queue(
         mut self,
         service: &Arc<Service>,
@@ -109,7 +109,7 @@ impl IncomingCall {
             let (control, drains) = (call.control.clone(), call.channel.server.drains.clone());
             let method = owned.methods.get(incoming.method);
             tokio::select! {
-                // If the call ends at the moment of its turn, the handler does not run.
+                // If the call terminates just as it gets a permit, the handler does not run.
                 biased;
                 () = control.cancelled().cancelled() => call.dismiss(),
                 () = drains.cancelled() => call.refuse(ReplyStatus::Draining, method),
@@ -123,7 +123,7 @@ impl IncomingCall {
         Ok(())
     }
 
-    /// Continues the call of the method at this `position` in a task of its own, whose polls are timed.
+    /// Continues a call to the method at index `position` in its own task, whose polls are timed.
     fn spawn<F: Future<Output = ()> + Send + 'static>(
         self,
         service: &Arc<Service>,
@@ -163,8 +163,8 @@ impl IncomingCall {
         }
     }
 
-    /// Runs until the handler returns or the caller no longer waits. A call that its caller cancels is
-    /// not counted. Without `needs_timer`, the handler ends at the deadline by itself.
+    /// Runs until the handler returns or the caller stops waiting. A call cancelled by its caller
+    /// is not counted. If `needs_timer` is false, the handler enforces the deadline itself.
     async fn run_on(
         self,
         run: HandlerFuture,
@@ -181,7 +181,8 @@ impl IncomingCall {
             ran = AssertUnwindSafe(run).catch_unwind() => {
                 end(self.finish(ran.unwrap_or_else(|panic| Err(panicked(&*panic)))));
             }
-            // A handler that uses up the task's budget at every poll is stopped all the same.
+            // Cancellation must work even if the handler exhausts the task's coop budget on every
+            // poll.
             () = unconstrained(control.cancelled().cancelled()) => self.dismiss(),
             () = unconstrained(control.expired()), if needs_timer => {
                 control.cancel();
@@ -201,7 +202,7 @@ impl IncomingCall {
             Ok(answer) if answer.body.len() > limit => {
                 (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
             }
-            // The caller knows their end.
+            // The caller has already seen the end of the stream.
             Ok(_) if self.control.replies_with_items() => {
                 self.dismiss();
                 return ReplyStatus::Done;
@@ -234,9 +235,11 @@ impl IncomingCall {
         status
     }
 
-    /// Ends a call with an unknown outcome for a caller that lacks this status. Each of its statuses says that the
-    /// method has begun or that it has not, so it gets none, and reports "may have run" at its deadline. A call has
-    /// no deadline once its items flow, which proves that the method has begun.
+    /// Finishes a call with an unknown outcome for a caller whose release lacks that status.
+    ///
+    /// Every status that the caller knows asserts that the method did or did not start, so no reply
+    /// is sent, and the caller reports "may have run" at its deadline. A call that is already
+    /// streaming has no deadline, but streaming proves that the method started.
     fn end_unknown_for_old_release(self) -> ReplyStatus {
         if self.control.has_no_deadline() || cfg!(mutant = "unknown_outcome_told_as_run") {
             self.reply(ReplyStatus::Aborted, Answer::default());
@@ -267,12 +270,13 @@ impl IncomingCall {
             return self.channel.close_unread();
         }
         let message = answer.reply(self.id, self.load_left(), status);
-        // The call counts until the peer has its reply: a draining node waits for that.
+        // The call stays counted until the peer has its reply, so that a draining node waits for
+        // delivery.
         let channel = self.channel.clone();
         channel.server.executor.spawn_io(self.send_on_stream(message).boxed());
     }
 
-    /// Sends a long reply, unless the caller stops waiting for it.
+    /// Sends a large reply, unless the caller stops waiting for it.
     async fn send_on_stream(self, message: Message) {
         let (channel, control) = (&self.channel, &self.control);
         let sent = async {
@@ -312,7 +316,7 @@ impl IncomingCall {
         self.channel.server.load().saturating_sub(1)
     }
 
-    /// Ends without a reply, for which the caller no longer waits.
+    /// Finishes without a reply, because the caller has stopped waiting.
     fn dismiss(mut self) {
         self.answered = true;
     }
@@ -325,15 +329,17 @@ impl IncomingCall {
     }
 }
 
-/// The time before its deadline at which a call with this much time `left` leaves the queue, so that
-/// its caller still learns that it has not run. The deadline here is half a round trip later than
-/// the caller's, the refusal takes the other half, and both machines may be busy.
+/// How long before its deadline a call with `left` remaining is removed from the queue.
+///
+/// The margin lets the caller learn in time that the call has not run. The local deadline is half
+/// an RTT later than the caller's, the rejection takes the other half, and both machines may be
+/// busy.
 fn time_to_refuse(left: Duration, round_trip: Duration) -> Duration {
     let slack = (left / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
     (round_trip * 3 / 2 + slack).min(left / 2)
 }
 
-/// Counts a call whose handler has ended with this status.
+/// Counts a call whose handler finished with this status.
 fn count(counters: &CallCounters, took: Duration, status: ReplyStatus) {
     counters.note(took, !matches!(status, ReplyStatus::Done));
     if let ReplyStatus::Overloaded { .. } = status {
@@ -357,7 +363,7 @@ impl Drop for IncomingCall {
     }
 }
 
-/// Polls the handler once. It may panic then, and later.
+/// Polls the handler once. The handler may panic during this poll or a later one.
 fn first_poll(service: &Service, incoming: Incoming, key: [u8; 8]) -> Handled {
     catch_unwind(AssertUnwindSafe(|| service.handler.start(incoming, key)))
         .unwrap_or_else(|panic| Handled::Done(Err(panicked(&*panic))))

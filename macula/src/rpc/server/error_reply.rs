@@ -6,7 +6,7 @@ use crate::limits::MAX_DENIED_BYTES;
 use crate::rpc::{HandlerError, Phase, RpcError};
 use crate::wire::ReplyStatus;
 
-/// The status and the body of the reply for a fault.
+/// The reply status and body for a handler error.
 pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
     match fault {
         HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
@@ -27,8 +27,8 @@ pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
     }
 }
 
-/// The status and the body of the reply for a forwarded call that has failed. They say the same as
-/// `error` about whether the method ran.
+/// The reply status and body for a failed forwarded call. They preserve what `error` says about
+/// whether the method ran.
 pub(super) fn status_of_passed_on(error: RpcError) -> (ReplyStatus, Bytes) {
     let status = match error {
         RpcError::Denied(why) => return status_of(HandlerError::Denied(why)),

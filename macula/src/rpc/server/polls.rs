@@ -1,5 +1,5 @@
-//! Detects handlers that block their threads: each poll is timed, and other tasks continue on
-//! another thread during a long one.
+//! Detects handlers that block their thread. Each poll is timed, and other tasks move to another
+//! thread during a long poll.
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,29 +19,30 @@ use crate::rpc::{CallControl, Method, Service};
 
 /// The longest poll that does not count as blocking its thread.
 pub(super) const BLOCKING_THRESHOLD: Duration = Duration::from_millis(1);
-/// The number of calls of a method that are treated as blocking for each millisecond for which a
-/// poll has blocked. A short stall often comes from the operating system of a busy machine, and
-/// treating a call as blocking costs CPU time. So a short stall must not affect many calls.
+/// How many calls of a method are treated as blocking per millisecond that a poll blocked.
+///
+/// Short stalls often come from the OS on a busy machine, and treating a call as blocking costs CPU
+/// time, so a short stall must not affect many calls.
 const CALLS_PER_MILLISECOND: u32 = 8;
-/// The limit for the number of calls that are treated as blocking after one poll.
+/// Maximum number of calls that are treated as blocking after one poll.
 const MAX_TREATED_AS_BLOCKING: u32 = 256;
-/// The shortest poll that is logged: after about this time callers begin to check whether the node
-/// still answers.
+/// The shortest poll that is logged. After about this long, callers start checking whether the node
+/// is responsive.
 const LOG_THRESHOLD: Duration = Duration::from_millis(200);
 
-/// The polls of a method's handlers that blocked.
+/// History of a method's blocking polls.
 #[derive(Debug, Default)]
 pub(crate) struct BlockingHistory {
-    /// The number of next calls that are treated as blocking.
+    /// The number of upcoming calls to treat as blocking.
     blocking_next: AtomicU32,
     /// The longest poll that was logged, in milliseconds.
     logged: AtomicU64,
-    /// The longest poll for which other calls waited, in milliseconds, since that was last noted.
+    /// The longest poll that stalled other calls since the value was last taken, in milliseconds.
     longest_hold: AtomicU64,
 }
 
 impl BlockingHistory {
-    /// Counts the call that begins now, and gives whether to treat it as blocking.
+    /// Counts a starting call, and returns whether to treat it as blocking.
     pub(super) fn count_call(&self) -> bool {
         let next = self.blocking_next.load(Relaxed);
         if next > 0 {
@@ -50,7 +51,8 @@ impl BlockingHistory {
         next > 0
     }
 
-    /// Returns the longest poll for which other calls waited since the last call of this, in milliseconds, or 0.
+    /// Returns and resets the longest poll that stalled other calls, in milliseconds; 0 if there
+    /// was none.
     pub(crate) fn take_longest_hold(&self) -> u64 {
         self.longest_hold.swap(0, Relaxed)
     }
@@ -76,9 +78,11 @@ impl BlockingHistory {
     }
 }
 
-/// Runs the task of a call to the method at this `position`, so that other tasks of its thread go on
-/// if it is likely to block. `blocks_first` says so of the first poll: the calls that begin until
-/// then may have used up the number of calls that are treated as blocking.
+/// Runs the task of a call to the method at index `position`, moving other tasks off the thread if
+/// it is likely to block.
+///
+/// `blocks_first` marks the first poll as likely to block, because calls that start before that
+/// poll may use up the count of calls to treat as blocking.
 pub(super) async fn time_polls(
     service: Arc<Service>,
     position: usize,
@@ -89,7 +93,7 @@ pub(super) async fn time_polls(
     let (mut task, mut permits) = (pin!(task), permits());
     poll_fn(|cx| {
         let method = service.methods.get(position);
-        // A stream has so many polls that some take long on a busy machine.
+        // A stream is polled so often that some polls are slow on a busy machine.
         let has_items = control.has_items();
         let mut blocks = |method: &Method| {
             !has_items && (std::mem::take(&mut blocks_first) || method.polls.may_block())
@@ -116,9 +120,10 @@ pub(super) async fn time_polls(
     .await;
 }
 
-/// Runs work that may block its thread. On a runtime with several threads, its other tasks continue
-/// meanwhile. At most 256 such operations of a process run at a time, and others wait. Must be
-/// called from a task of a runtime.
+/// Runs a future that may block its thread.
+///
+/// On a multi-threaded runtime, other tasks keep running meanwhile. At most 256 such operations run
+/// concurrently per process, and the rest wait. Must be called from a runtime task.
 pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
     let (mut work, mut permits) = (pin!(work), permits());
     poll_fn(|cx| match has_several_threads() {
@@ -128,8 +133,8 @@ pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Polls a future that may block, once there is a permit, while another thread runs the tasks of
-/// this one.
+/// Acquires a permit, then polls a future that may block while another thread takes over this
+/// thread's tasks.
 fn poll_beside_others<T>(
     work: Pin<&mut impl Future<Output = T>>,
     permits: &mut PollSemaphore,
@@ -137,8 +142,8 @@ fn poll_beside_others<T>(
 ) -> Poll<T> {
     let _permit = ready!(permits.poll_acquire(cx));
     let mut work = Some(work);
-    // Within `block_on` a future has a budget as in a task: one that always has something ready
-    // gives back control all the same.
+    // Inside `block_on` a future has a coop budget, as in a task, so even an always-ready future
+    // yields.
     let once = poll_fn(|_| match work.take() {
         Some(work) => Poll::Ready(work.poll(cx)),
         None => Poll::Pending,
@@ -146,20 +151,20 @@ fn poll_beside_others<T>(
     block_in_place(|| Handle::current().block_on(once))
 }
 
-/// The permits to block a thread. Each takes one of the runtime's pool, which has 512 by default,
-/// and the runtime needs some for other work.
+/// Permits to block a thread. Each uses a thread of the runtime's blocking pool, which has 512 by
+/// default and needs some for other work.
 fn permits() -> PollSemaphore {
     static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(256)));
     PollSemaphore::new(Arc::clone(&PERMITS))
 }
 
-/// Tells if the runtime can give the other tasks of this thread to another one.
+/// Whether the runtime can move this thread's other tasks to another thread.
 fn has_several_threads() -> bool {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     matches!(flavor, Ok(RuntimeFlavor::MultiThread))
 }
 
-/// Remembers a poll of the method that took so long, in which other tasks went on or did not.
+/// Records a poll's duration. `gave_way` is whether other tasks kept running during the poll.
 pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, gave_way: bool) {
     let Some(method) = method else { return };
     let is_news = method.polls.note(took);

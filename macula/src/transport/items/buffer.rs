@@ -4,15 +4,16 @@ use bytes::Bytes;
 
 use crate::wire::FrameDecoder;
 
-/// A buffer is full when it has so many bytes: they are written before more is appended.
+/// The size in bytes at which a buffer must be flushed before more is appended.
 const FULL: usize = 64 << 10;
 
-/// Items that wait to be written to a stream.
+/// Write buffer for the items of a stream.
 ///
-/// Short items are gathered. The end of a long one can keep its own memory, so that it is not copied.
+/// Small items are coalesced. The tail of a large item can keep its own allocation, to avoid a
+/// copy.
 #[derive(Debug, Default)]
 pub struct ItemBuffer {
-    /// Complete chunks, in order. None is empty.
+    /// Complete, non-empty chunks, in order.
     chunks: VecDeque<Bytes>,
     /// The bytes after these chunks.
     last: Vec<u8>,
@@ -20,8 +21,8 @@ pub struct ItemBuffer {
 }
 
 impl ItemBuffer {
-    /// Appends an item. `write` writes it, or its beginning, and returns the rest if that shall not be
-    /// copied. On an error nothing is appended.
+    /// Appends an item. `write` writes the item or a prefix of it, and returns any remainder that
+    /// should not be copied. On error, nothing is appended.
     pub fn push<E>(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>) -> Result<Option<Bytes>, E>,
@@ -48,7 +49,7 @@ impl ItemBuffer {
         Ok(())
     }
 
-    /// Whether it is to be written before more is appended.
+    /// Whether the buffer must be flushed before more is appended.
     pub fn is_full(&self) -> bool {
         self.len >= FULL
     }
@@ -70,13 +71,13 @@ impl ItemBuffer {
         self.len
     }
 
-    /// Marks the end of the items, none of which is empty.
+    /// Appends the end-of-stream marker: an empty frame, which no item can be.
     pub fn push_end(&mut self) {
         self.last.extend_from_slice(&[0; 4]);
         self.len += 4;
     }
 
-    /// Takes up to `most` bytes off the front, in at most as many chunks as there is room for.
+    /// Moves up to `most` bytes from the front into `chunks`, limited by that slice's length.
     pub(super) fn take(&mut self, most: usize, chunks: &mut [Bytes]) -> usize {
         self.close_last();
         let (mut taken, mut left) = (0, most);
@@ -101,7 +102,7 @@ impl ItemBuffer {
         }
     }
 
-    /// Takes everything in one piece.
+    /// Takes all bytes as one contiguous buffer.
     pub(super) fn take_all(&mut self) -> Bytes {
         self.close_last();
         self.len = 0;
@@ -119,7 +120,7 @@ impl ItemBuffer {
 
     fn close_last(&mut self) {
         if !self.last.is_empty() {
-            // The next bytes probably need as much room.
+            // The next chunk probably needs the same capacity.
             let room = Vec::with_capacity(self.last.len().min(FULL));
             self.chunks.push_back(std::mem::replace(&mut self.last, room).into());
         }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Whatever is taken at once, the frames of all items come out in order.
+        /// However the bytes are split, the frames of all items come out in order.
         #[test]
         fn item_buffer_gives_all_items_in_order_for_any_split(
             items in prop::collection::vec((prop::collection::vec(any::<u8>(), 1..50), any::<bool>()), 0..30),

@@ -1,4 +1,4 @@
-//! Counts the bytes that a sender of items may send.
+//! Credit-based flow control for item streams.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -11,14 +11,14 @@ use tokio::time::Instant;
 use super::ItemsError;
 use crate::limits::{ITEM_WINDOW, ITEM_WINDOW_BUDGET, MAX_ITEM_WINDOW};
 
-/// The credit that the reader has granted for a stream of this node.
+/// The credit that the reader has granted for an outgoing stream.
 #[derive(Debug, Default)]
 pub(super) struct SendCredit {
-    /// All bytes that may be sent, from the beginning of the stream.
+    /// Cumulative credit in bytes since the start of the stream.
     granted: AtomicU64,
-    /// The call is over.
+    /// The call has terminated.
     is_closed: AtomicBool,
-    /// The peer has read the end of the items, or reads no more.
+    /// The peer has read the end of the stream, or has stopped reading.
     is_done: AtomicBool,
     sender: AtomicWaker,
 }
@@ -29,31 +29,31 @@ impl SendCredit {
     }
 
     pub(super) fn add(&self, bytes: u64) {
-        // The peer decides on the sum, which must not start again at zero.
+        // The peer controls the sum, which must not wrap around.
         let add = |granted: u64| Some(granted.saturating_add(bytes));
         let _ = self.granted.fetch_update(SeqCst, SeqCst, add);
         self.sender.wake();
     }
 
-    /// All bytes that may be sent, from the beginning of the stream.
+    /// Cumulative credit in bytes since the start of the stream.
     pub(super) fn granted(&self) -> u64 {
         self.granted.load(SeqCst)
     }
 
-    /// The call is over.
+    /// Records that the call has terminated.
     pub(super) fn close(&self) {
         self.is_closed.store(true, SeqCst);
         self.sender.wake();
     }
 
-    /// The peer has read the end of the items, or reads no more.
+    /// Records that the peer has read the end of the stream, or has stopped reading.
     pub(super) fn set_done(&self) {
         self.is_done.store(true, SeqCst);
         self.sender.wake();
     }
 
-    /// Resolves when the peer has read the end of the items or reads no more, and with an error when
-    /// the call is over.
+    /// Resolves when the peer has read the end of the stream or stopped reading. Fails if the call
+    /// has terminated.
     pub(super) fn poll_done(&self, cx: &Context<'_>) -> Poll<Result<(), ItemsError>> {
         self.sender.register(cx.waker());
         if self.is_closed.load(SeqCst) {
@@ -62,8 +62,7 @@ impl SendCredit {
         if self.is_done.load(SeqCst) { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    /// Returns how many more bytes may be sent after the first `sent` ones; waits while there are
-    /// none.
+    /// Returns the credit remaining after `sent` bytes. Pending while there is none.
     pub(super) fn poll(&self, sent: u64, cx: &Context<'_>) -> Poll<Result<u64, ItemsError>> {
         let now = || match self.granted.load(SeqCst).saturating_sub(sent) {
             _ if self.is_closed.load(SeqCst) => Poll::Ready(Err(ItemsError::Lost)),
@@ -79,7 +78,7 @@ impl SendCredit {
     }
 }
 
-/// The bytes by which the windows of a connection may grow together.
+/// The shared budget, in bytes, for growing a connection's receive windows.
 #[derive(Debug)]
 pub(super) struct WindowBudget(AtomicU64);
 
@@ -90,7 +89,7 @@ impl Default for WindowBudget {
 }
 
 impl WindowBudget {
-    /// Takes `bytes`, but at most a quarter of what is left, so that others can grow too.
+    /// Takes `bytes`, capped at a quarter of the remainder so that other windows can grow too.
     fn take(&self, bytes: u64) -> u64 {
         let part = |left: u64| bytes.min(left / 4);
         let taken = self.0.fetch_update(SeqCst, SeqCst, |left| Some(left - part(left)));
@@ -102,13 +101,14 @@ impl WindowBudget {
     }
 }
 
-/// A reader that reads slowly grants what it has read after this time, so that the sender sees that
-/// it reads.
+/// A slow reader grants credit for what it has read after this interval, so that the sender sees
+/// progress.
 const GRANT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The window of one reader: how much it lets the sender send before it has read it. A window
-/// doubles while its reader reads, as far as the budget of the connection allows. So a reader that
-/// stands still holds little, and a quick one is never waited for.
+/// One reader's receive window: how many unread bytes the sender may have outstanding.
+///
+/// The window doubles while the reader keeps reading, as far as the connection's budget allows. So
+/// a stalled reader holds little memory, and a fast reader never makes the sender wait.
 #[derive(Debug)]
 pub(super) struct ReceiveWindow {
     size: u64,
@@ -118,7 +118,7 @@ pub(super) struct ReceiveWindow {
 }
 
 impl ReceiveWindow {
-    /// A window of which the sender has this credit already.
+    /// Creates a window whose sender already has `granted` bytes of credit.
     pub(super) fn new(granted: u64, now: Instant) -> Self {
         Self { size: ITEM_WINDOW, granted, granted_at: now, read: 0 }
     }
@@ -127,15 +127,16 @@ impl ReceiveWindow {
     ///
     /// # Errors
     ///
-    /// The sender has sent more than it may.
+    /// Fails if the sender has exceeded its credit.
     pub(super) fn read(&mut self, bytes: u64) -> Result<(), ItemsError> {
         self.read += bytes;
         if self.read > self.granted { Err(ItemsError::Lost) } else { Ok(()) }
     }
 
-    /// Returns the credit to grant now: if half of the window is used, or some of it for a while.
+    /// Returns the credit to grant now, if half of the window is consumed, or if part of it is and
+    /// the grant interval has passed.
     pub(super) fn grant(&mut self, budget: &WindowBudget, now: Instant) -> Option<u64> {
-        // A sender that breaks the protocol may have sent more.
+        // A sender that violates the protocol may have exceeded its credit.
         let left = self.granted.saturating_sub(self.read);
         if left == self.size {
             return None;
@@ -152,12 +153,12 @@ impl ReceiveWindow {
         Some(self.size - left)
     }
 
-    /// Whether the sender has got any credit.
+    /// Whether any credit has been granted.
     pub(super) fn has_begun(&self) -> bool {
         self.granted > 0
     }
 
-    /// The part of the window that is from the budget.
+    /// The part of the window that was taken from the budget.
     pub(super) fn extra(&self) -> u64 {
         self.size - ITEM_WINDOW
     }

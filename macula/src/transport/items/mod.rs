@@ -1,9 +1,9 @@
-//! The items of streaming calls.
+//! Item streams for streaming calls, with credit-based flow control.
 //!
-//! The flow control of QUIC does not suffice: all streams of a connection share one window, so a few
-//! readers that stand still would stop every call to that peer. So the reader grants *credit*, the
-//! number of bytes that the sender may send, and the credit of all streams together leaves room for
-//! other messages.
+//! QUIC's flow control is not enough: all streams of a connection share one window, so a few
+//! stalled readers would block every call to that peer. Instead, the reader grants *credit*, the
+//! number of bytes that the sender may send, and the total credit of all streams leaves capacity
+//! for other messages.
 
 mod buffer;
 mod credit;
@@ -30,7 +30,7 @@ use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ItemsError {
-    /// The other side has ended the stream. If the call is not over, its result has the reason.
+    /// The peer closed the stream. If the call is still pending, its result carries the reason.
     #[error("the stream has ended early")]
     Lost,
     /// An item is longer than this node accepts.
@@ -41,32 +41,32 @@ pub enum ItemsError {
     },
 }
 
-/// The beginning of a result.
+/// The start of a streamed response.
 #[derive(Debug, Default)]
 pub(crate) struct FirstItems {
     pub(crate) headers: Headers,
     items: Bytes,
 }
 
-/// A stream that the peer has opened, with what has been read of it.
+/// A stream that the peer has opened, with the data read so far.
 #[derive(Debug)]
 pub(crate) struct ArrivedStream {
     pub(super) stream: RecvStream,
     pub(super) frames: FrameDecoder,
 }
 
-/// The number of streams that a peer may open at least, once it may open any. Each place takes some
-/// memory, so there are no more of them than were needed at once.
+/// The minimum stream limit for a peer, once it may open any streams. Each stream slot costs
+/// memory, so the limit grows only with peak concurrent use.
 const MIN_STREAMS_ALLOWED: u32 = 16;
 
-/// The items of one connection, in both directions.
+/// The item streams of one connection, in both directions.
 #[derive(Debug, Default)]
 pub(crate) struct ItemStreams {
     state: Mutex<OpenItemStreams>,
     budget: WindowBudget,
-    /// The longest item that is accepted, in bytes.
+    /// Maximum accepted item size in bytes.
     limit: AtomicUsize,
-    /// The number of streams that the peer may open at once.
+    /// The number of concurrent streams that the peer may open.
     allowed: Mutex<u32>,
 }
 
@@ -74,17 +74,17 @@ pub(crate) struct ItemStreams {
 struct OpenItemStreams {
     sending: BTreeMap<ItemStreamId, Arc<SendCredit>>,
     receiving: BTreeMap<ItemStreamId, ExpectedItems>,
-    /// The number of calls of this node whose results may come.
+    /// The number of outgoing calls that may receive a streamed response.
     calls: usize,
-    /// The connection has ended.
+    /// The connection has closed.
     is_closed: bool,
 }
 
-/// Items that the peer may send.
+/// An item stream that the peer may send.
 #[derive(Debug)]
 struct ExpectedItems {
     reader: Waker,
-    /// The beginning of a result, until it is taken.
+    /// The start of a streamed response, until it is taken.
     first: Option<FirstItems>,
     has_begun: bool,
     /// The stream with the items, until it is taken.
@@ -94,13 +94,13 @@ struct ExpectedItems {
 }
 
 impl ItemStreams {
-    /// Sets the longest item that is accepted, in bytes.
+    /// Sets the maximum accepted item size in bytes.
     pub(super) fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);
     }
 
-    /// Expects these items of the peer. Others are refused. `allow` is told the number of streams
-    /// that the peer must be allowed to open for that, if it has grown.
+    /// Registers an expected incoming stream; unexpected streams are rejected. If the peer's stream
+    /// limit must grow, `allow` is called with the new limit.
     pub(super) fn expect(&self, id: ItemStreamId, allow: impl FnOnce(u32)) {
         let mut state = self.state.lock();
         let reader = Waker::noop().clone();
@@ -111,9 +111,9 @@ impl ItemStreams {
         }
         let expected = u32::try_from(state.receiving.len()).unwrap_or(u32::MAX);
         drop(state);
-        // The results of this node's calls, and the input of the peer's.
+        // Responses to outgoing calls, and the input of incoming calls.
         let expected = expected.min(2 * STREAMING_CALLS);
-        // QUIC announces places that have become free only when they are an eighth of all.
+        // QUIC announces freed stream slots only once they reach an eighth of the limit.
         let needed = expected * 8 / 7 + 2;
         let mut allowed = self.allowed.lock();
         if needed > *allowed {
@@ -122,12 +122,12 @@ impl ItemStreams {
         }
     }
 
-    /// Whether this node has as many calls with streams to the peer as it may.
+    /// Whether the limit on outgoing streaming calls to the peer is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.state.lock().calls >= STREAMING_CALLS as usize
     }
 
-    /// Refuses the items from now on.
+    /// Unregisters an expected stream, so that its items are rejected from now on.
     pub(crate) fn forget(&self, id: ItemStreamId) {
         let mut state = self.state.lock();
         let forgotten = state.receiving.remove(&id);
@@ -139,12 +139,12 @@ impl ItemStreams {
         drop(forgotten);
     }
 
-    /// Whether the peer may still send this result, and has not begun to.
+    /// Whether this response is still expected and has not started.
     pub(crate) fn is_awaited(&self, id: ItemStreamId) -> bool {
         self.state.lock().receiving.get(&id).is_some_and(|expected| !expected.has_begun)
     }
 
-    /// Resolves when the peer has begun to send a result.
+    /// Resolves when the peer has started streaming a response.
     pub(crate) fn poll_first(
         &self,
         id: ItemStreamId,
@@ -183,7 +183,7 @@ impl ItemStreams {
         Poll::Pending
     }
 
-    /// The peer has begun to send a result, or has no more of it.
+    /// Handles the start or the abort of a streamed response.
     pub(super) fn begin(&self, call: u64, state: StreamReplyState, headers: Headers, items: Bytes) {
         self.arrive(ItemStreamId { call, is_input: false }, |expected| match state {
             StreamReplyState::Open if !expected.has_begun => {
@@ -194,7 +194,7 @@ impl ItemStreams {
         });
     }
 
-    /// The peer has opened a stream. Returns false if nobody expects it.
+    /// Handles a stream opened by the peer. Returns `false` if the stream is unexpected.
     pub(super) fn open(&self, id: ItemStreamId, stream: ArrivedStream) -> bool {
         self.arrive(id, |expected| expected.stream = Some(Box::new(stream)))
     }
@@ -209,7 +209,7 @@ impl ItemStreams {
         true
     }
 
-    /// The peer may receive so many more bytes on a stream of this node; zero if it reads no more.
+    /// Adds credit to an outgoing stream. Zero means that the peer has stopped reading.
     pub(super) fn add_credit(&self, id: ItemStreamId, bytes: u64) {
         let credit = self.state.lock().sending.get(&id).cloned();
         // The stream may have ended just before.
@@ -220,7 +220,7 @@ impl ItemStreams {
         }
     }
 
-    /// Ends the stream that this node sends, if there is one: the call is over.
+    /// Closes the outgoing stream, if any, because the call has terminated.
     pub(crate) fn stop_sending(&self, id: ItemStreamId) {
         let credit = self.state.lock().sending.remove(&id);
         if let Some(credit) = credit {
@@ -228,7 +228,7 @@ impl ItemStreams {
         }
     }
 
-    /// The connection has ended.
+    /// Called when the connection has closed.
     pub(super) fn close(&self) {
         let (sending, readers) = {
             let mut state = self.state.lock();
@@ -241,7 +241,7 @@ impl ItemStreams {
         readers.into_iter().for_each(Waker::wake);
     }
 
-    /// Registers a stream that this node sends.
+    /// Registers an outgoing stream.
     fn send(&self, id: ItemStreamId, credit: u64) -> Arc<SendCredit> {
         let credit = Arc::new(SendCredit::new(credit));
         let mut state = self.state.lock();

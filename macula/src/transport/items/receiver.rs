@@ -15,25 +15,25 @@ use crate::limits::ITEM_WINDOW;
 use crate::transport::link::PeerLink;
 use crate::wire::{FrameDecoder, ItemStreamId, Message, WireError};
 
-/// The number of packets that are taken from a stream at once.
+/// The number of packets taken from a stream per read.
 const CHUNKS: usize = 32;
 
-/// Receives the items of a call, in order. It reads only when it is polled, so a reader that stands
-/// still stops the sender.
+/// Receives the items of a call, in order. It reads only when polled, so a stalled reader applies
+/// backpressure to the sender.
 pub struct ItemReader {
     link: Arc<PeerLink>,
     id: ItemStreamId,
     window: ReceiveWindow,
     frames: FrameDecoder,
-    /// Received, and not yet among the frames.
+    /// Received chunks not yet passed to the frame decoder.
     chunks: VecDeque<Bytes>,
-    /// None until the peer has opened it.
+    /// `None` until the peer has opened the stream.
     stream: Option<RecvStream>,
     has_ended: bool,
 }
 
 impl ItemReader {
-    /// The result of a call of this node, which has begun with these items.
+    /// Creates the reader for an outgoing call's response, starting with the items in `first`.
     pub(crate) fn of_reply(
         link: Arc<PeerLink>,
         call: u64,
@@ -46,7 +46,7 @@ impl ItemReader {
         Ok(reader)
     }
 
-    /// The input of a call of the peer.
+    /// Creates the reader for an incoming call's input.
     pub(crate) fn of_input(link: Arc<PeerLink>, call: u64) -> Self {
         let id = ItemStreamId { call, is_input: true };
         link.expect_items(id);
@@ -59,7 +59,8 @@ impl ItemReader {
         Self { link, id, window, frames, chunks, stream: None, has_ended: false }
     }
 
-    /// The next item; none at the end. Once items are lost, no more come.
+    /// Polls for the next item, or `None` at the end of the stream. Once the stream is lost, no
+    /// more items arrive.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, ItemsError>> {
         loop {
             if self.has_ended {
@@ -88,7 +89,7 @@ impl ItemReader {
             }
             let arrived = *ready!(self.link.items.poll_stream(self.id, cx))?;
             let mut frames = arrived.frames;
-            // What came with the first message of the stream counts, too.
+            // Data that arrived with the stream's first message counts against the window, too.
             let more = frames.take_rest();
             self.count(more.len())?;
             self.frames.push(more);
@@ -110,24 +111,24 @@ impl ItemReader {
         Poll::Ready(self.count(bytes))
     }
 
-    /// Counts bytes that were read. A peer that sends more than it may breaks the protocol.
+    /// Counts bytes that were read. A peer that exceeds its credit violates the protocol.
     fn count(&mut self, bytes: usize) -> Result<(), ItemsError> {
         self.window.read(bytes as u64).inspect_err(|_| self.link.close_violated())
     }
 
-    /// Nothing more is read. The caller wants to know when that is true of its input, since the time
-    /// for the reply begins then.
+    /// Stops reading. For an input stream, notifies the caller, because its reply timeout starts
+    /// then.
     fn end(&mut self) {
         let had_ended = std::mem::replace(&mut self.has_ended, true);
         if self.id.is_input && self.window.has_begun() && !had_ended {
-            // On a closed link nobody waits for that.
+            // On a closed link, no caller is waiting for the notification.
             let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes: 0 });
         }
     }
 
     fn grant(&mut self) {
         if let Some(bytes) = self.window.grant(&self.link.items.budget, Instant::now()) {
-            // On a closed link nothing more comes.
+            // On a closed link, no more items arrive.
             let _ = self.link.lane.push(&Message::Credit { id: self.id, bytes });
         }
     }

@@ -13,14 +13,14 @@ use crate::limits::ITEM_WINDOW;
 use crate::transport::link::PeerLink;
 use crate::wire::{Headers, ItemStreamId, Message, StreamReplyState, put_frame};
 
-/// The number of chunks that are written at once.
+/// The number of chunks per write.
 const CHUNKS: usize = 8;
 
-/// Sends the items of a call to a peer, in order, as far as the reader has granted credit.
+/// Sends the items of a call to a peer, in order, within the credit that the reader has granted.
 ///
-/// The first items of a result travel with the message that begins it. Many results are complete then,
-/// and need no stream. Dropping the writer before [`finish`](Self::finish) ends the items without
-/// their end, so that the reader asks the call for the reason.
+/// The first items of a response are sent inline in its opening message, so many responses need no
+/// stream at all. Dropping the writer before [`finish`](Self::finish) closes the stream without the
+/// end marker, and the reader then gets the reason from the call's result.
 pub struct ItemWriter {
     link: Arc<PeerLink>,
     id: ItemStreamId,
@@ -31,27 +31,27 @@ pub struct ItemWriter {
 }
 
 enum ItemWriterState {
-    /// The result of the call, which has not begun. It has these headers.
+    /// A response that has not started yet, with its headers.
     Unannounced(Headers),
     /// There is no stream yet.
     Unopened,
     Opening(BoxFuture<'static, Result<SendStream, ItemsError>>),
     Open(SendStream),
-    /// The stream has no room, and these bytes wait for it.
+    /// The stream is blocked, and a write is pending.
     Writing(BoxFuture<'static, Result<SendStream, ItemsError>>),
     Finished,
     Failed(ItemsError),
 }
 
 impl ItemWriter {
-    /// The result of a call, which begins with these headers.
+    /// Creates the writer for a call's response, which starts with these headers.
     pub(crate) fn of_reply(link: Arc<PeerLink>, call: u64, headers: Headers) -> Self {
         let id = ItemStreamId { call, is_input: false };
-        // The caller expects the items, and grants the first credit by that.
+        // By expecting the items, the caller implicitly grants the initial credit.
         Self::new(link, id, ITEM_WINDOW, ItemWriterState::Unannounced(headers))
     }
 
-    /// The input of a call. Nothing is sent before the peer reads it.
+    /// Creates the writer for a call's input. Nothing is sent until the peer starts reading.
     pub(crate) fn of_input(link: Arc<PeerLink>, call: u64) -> Self {
         let id = ItemStreamId { call, is_input: true };
         Self::new(link, id, 0, ItemWriterState::Unopened)
@@ -67,8 +67,8 @@ impl ItemWriter {
         self.credit.poll(0, cx).map_ok(|_| ())
     }
 
-    /// Resolves when the reader of an input has read its end or reads no more, and with an error when
-    /// the call is over.
+    /// Resolves when the reader of an input stream has read its end or stopped reading. Fails if
+    /// the call has terminated.
     pub fn poll_done(&mut self, cx: &Context<'_>) -> Poll<Result<(), ItemsError>> {
         self.credit.poll_done(cx)
     }
@@ -78,12 +78,12 @@ impl ItemWriter {
         self.sent > 0
     }
 
-    /// A number that grows whenever something is sent, or the reader has read more.
+    /// A counter that increases whenever data is sent or the reader consumes more.
     pub fn progress(&self) -> u64 {
         self.sent.wrapping_add(self.credit.granted())
     }
 
-    /// Writes all items, as far as there is credit. Resolves when everything is written.
+    /// Writes buffered items as credit allows. Resolves when everything is written.
     pub fn poll_flush(
         &mut self,
         items: &mut ItemBuffer,
@@ -117,14 +117,15 @@ impl ItemWriter {
         }
     }
 
-    /// Closes the stream, after the [end](ItemBuffer::push_end) of the items was written. Resolves
-    /// when the peer has received everything.
+    /// Closes the stream after the [end marker](ItemBuffer::push_end) was written. Resolves when
+    /// the peer has received everything.
     pub async fn finish(&mut self) -> Result<(), ItemsError> {
         match std::mem::replace(&mut self.state, ItemWriterState::Finished) {
-            // The announcement contains the end. The lane delivers it before the connection ends.
+            // The opening message contains the end marker. The lane delivers it before the
+            // connection closes.
             ItemWriterState::Unopened => Ok(()),
             ItemWriterState::Open(mut stream) => {
-                // It was neither finished nor reset before.
+                // The stream has not been finished or reset yet.
                 let _ = stream.finish();
                 match stream.stopped().await {
                     Ok(None) => Ok(()),
@@ -138,7 +139,7 @@ impl ItemWriter {
         }
     }
 
-    /// Tells the caller that the result begins, with the first items if they are short.
+    /// Sends the response's opening message, with the first items inline if they are small.
     fn announce(&mut self, headers: Headers, items: &mut ItemBuffer) {
         let fits = items.len() as u64 <= ITEM_WINDOW;
         let first = if fits { items.take_all() } else { Bytes::new() };
@@ -149,7 +150,7 @@ impl ItemWriter {
         };
     }
 
-    /// Returns false if the connection has ended.
+    /// Returns `false` if the connection has closed.
     fn reply(&self, state: StreamReplyState, headers: Headers, items: Bytes) -> bool {
         let reply = Message::StreamReply { call: self.id.call, state, headers, items };
         self.link.lane.push(&reply).is_ok()
@@ -166,7 +167,8 @@ impl ItemWriter {
         let bytes = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
         let chunks = chunks.get_mut(..taken).unwrap_or_default();
         let before = bytes(chunks);
-        // The stream takes off what it has written. Mostly that is everything, and nothing waits.
+        // The stream removes the written bytes from `chunks`. Usually it accepts everything without
+        // waiting.
         let written = stream.write_chunks(chunks).now_or_never();
         self.sent += (before - bytes(chunks)) as u64;
         for chunk in chunks.iter_mut().rev() {
@@ -176,7 +178,7 @@ impl ItemWriter {
             Some(Ok(_)) => ItemWriterState::Open(stream),
             Some(Err(_)) => ItemWriterState::Failed(ItemsError::Lost),
             None => {
-                // It has no room at all: the next bytes are written when it has.
+                // The stream is blocked: write the next bytes when it has capacity.
                 let mut first = [Bytes::new()];
                 items.take(most, &mut first);
                 let [first] = first;
@@ -204,7 +206,8 @@ impl Drop for ItemWriter {
         if let ItemWriterState::Unopened | ItemWriterState::Opening(_) = self.state
             && !self.id.is_input
         {
-            // There is no stream whose end the caller could see. On a closed link it sees that.
+            // There is no stream whose closing the caller could observe. If the link is closed, the
+            // caller observes that instead.
             self.reply(StreamReplyState::Aborted, Headers::new(), Bytes::new());
         }
         self.link.items.stop_sending(self.id);

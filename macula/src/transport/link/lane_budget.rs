@@ -1,8 +1,9 @@
-//! Decides whether a body of medium length may use the lane.
+//! Decides whether a medium-sized body may use the lane.
 //!
-//! The lane costs a third less CPU time than a stream of its own, but a short message cannot
-//! overtake what is on it. Nor can it overtake what QUIC has sent already. So the lane takes as
-//! much as QUIC sends at once, and a stream the rest. On a slow path that is every such body.
+//! The lane costs a third less CPU time than a dedicated stream, but causes head-of-line blocking
+//! for small messages. Those cannot overtake data that QUIC has already sent either. So the lane
+//! takes as much as QUIC can send immediately, and dedicated streams take the rest, which on a slow
+//! path is every medium-sized body.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -10,18 +11,18 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Bytes that QUIC sends within this time count as sent at once.
+/// Bytes that QUIC sends within this time count as sent immediately.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 pub(super) struct LaneBudget {
-    /// The bytes that the connection will have sent when the last body that was taken has left.
+    /// The connection's total of sent bytes once the last accepted body has been sent.
     sent_after: AtomicU64,
 }
 
 impl LaneBudget {
-    /// Takes a body of `length` bytes if it fits. The connection has `sent` so many bytes since its
-    /// start, and sends a congestion `window` of bytes in each `round_trip`.
+    /// Accepts a body of `length` bytes if it fits the budget. `sent` is the connection's total of
+    /// sent bytes, and `window` is the congestion window that it sends per `round_trip`.
     pub(super) fn take(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
         let budget = window as f64 * AT_ONCE.div_duration_f64(round_trip.max(AT_ONCE));
         let take = |sent_after: u64| {
@@ -39,7 +40,7 @@ mod tests {
 
     const BODY: usize = 60_000;
 
-    /// The number of bodies that are taken in a row.
+    /// The number of consecutive bodies that are accepted.
     fn taken(budget: &LaneBudget, sent: u64, window: u64, round_trip: Duration) -> usize {
         (0..100).take_while(|_| budget.take(BODY, sent, window, round_trip)).count()
     }

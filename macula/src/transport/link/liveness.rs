@@ -1,4 +1,4 @@
-//! Tracks when a link last received something from its peer, and which pings are not answered yet.
+//! Tracks when a link last received data from its peer, and which pings are outstanding.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -12,7 +12,7 @@ use super::PeerLink;
 use crate::sync::Mutex;
 
 impl PeerLink {
-    /// Whether anything has come from the peer since the last time this was asked.
+    /// Returns and clears the flag that records whether anything was received from the peer.
     pub(crate) fn take_heard(&self) -> bool {
         let heard = self.heard.swap(false, Ordering::Relaxed);
         if heard {
@@ -21,38 +21,39 @@ impl PeerLink {
         heard
     }
 
-    /// Forgets that something has come: only what comes from now on counts.
+    /// Clears the received flag, so that only later data counts.
     pub(crate) fn forget_heard(&self) {
         self.heard.store(false, Ordering::Relaxed);
     }
 
-    /// For how long nothing has come from the peer, as of the last
+    /// The time since anything was received from the peer, as of the last
     /// [`take_heard`](Self::take_heard).
     pub(crate) fn time_since_received(&self) -> Duration {
         let at = self.heard_at.load(Ordering::Relaxed);
         Duration::from_millis(self.age_ms().saturating_sub(at))
     }
 
-    /// The age of the link in milliseconds: a time that fits an atomic.
+    /// The age of the link in milliseconds, used as a timestamp that fits an atomic.
     pub(crate) fn age_ms(&self) -> u64 {
         self.age_at(Instant::now())
     }
 
     /// The age of the link at this time, in milliseconds.
     pub(crate) fn age_at(&self, time: Instant) -> u64 {
-        // Each reply asks: without the long division of `as_millis`. No link gets that old.
+        // Called for every reply, so avoid the 128-bit division of `as_millis`. No link is old
+        // enough to overflow.
         let age = time.saturating_duration_since(self.since);
         age.as_secs().saturating_mul(1000) + u64::from(age.subsec_millis())
     }
 
-    /// Whether no long message of the peer is on its way, and no ping is open.
+    /// Whether no large incoming message is in flight and no ping is outstanding.
     pub(crate) fn is_idle(&self) -> bool {
         self.arriving.load(Ordering::SeqCst) == 0 && self.pings.is_empty()
     }
 }
 
-/// The pings that a peer has not answered yet, by number. Several may be open at once, and their
-/// answers may come together. Pings of the number zero ask for any sign of life, and are not here.
+/// Outstanding pings, by number. Several may be outstanding, and their answers may arrive together.
+/// Ping zero, which any message answers, is not tracked here.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPings {
     open: Mutex<BTreeSet<u64>>,
@@ -60,18 +61,18 @@ pub(crate) struct PendingPings {
 }
 
 impl PendingPings {
-    /// Opens a ping of this number, which is unique and cannot be guessed.
+    /// Registers a ping, whose `number` must be unique and unpredictable.
     pub(crate) fn open(&self, number: u64) -> PendingPing<'_> {
         self.open.lock().insert(number);
         PendingPing { number, pings: self }
     }
 
-    /// Whether none is open.
+    /// Whether no ping is outstanding.
     pub(crate) fn is_empty(&self) -> bool {
         self.open.lock().is_empty()
     }
 
-    /// The peer has answered this ping, if it is open.
+    /// Marks this ping as answered, if it is outstanding.
     pub(super) fn answer(&self, number: u64) {
         if self.open.lock().remove(&number) {
             self.answered.notify_waiters();
@@ -79,7 +80,7 @@ impl PendingPings {
     }
 }
 
-/// An open ping. Dropped, it is forgotten.
+/// An outstanding ping, unregistered on drop.
 pub(crate) struct PendingPing<'p> {
     number: u64,
     pings: &'p PendingPings,

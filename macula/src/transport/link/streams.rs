@@ -1,5 +1,5 @@
-//! Sends and receives long messages. Each has a stream of its own, so that it does not delay the
-//! short ones, and can be rejected by its first bytes.
+//! Sends and receives large messages. Each has a dedicated stream, so that it does not delay small
+//! messages and can be rejected after its first bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use crate::transport::items::ArrivedStream;
 use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, ItemStreamId, Message};
 
-/// The length of the head of a long message, in bytes: its length, its kind and its id.
+/// The size in bytes of a large message's head: its length, kind and id.
 const HEAD: usize = 15;
 
 impl PeerLink {
@@ -33,9 +33,10 @@ impl PeerLink {
             })
     }
 
-    /// Sends a message on a stream of its own, and resolves when it has been handed over, with the
-    /// stream, which knows when the peer has it. Dropping the future takes the message back if it
-    /// is not handed over yet.
+    /// Sends a message on a dedicated stream.
+    ///
+    /// Resolves once the message is handed to QUIC, and returns the stream, which reports delivery.
+    /// Dropping the future before then cancels the message.
     pub(crate) async fn send_on_stream(
         &self,
         message: Message,
@@ -50,19 +51,19 @@ impl PeerLink {
         }
         let mut stream = stream.0.take();
         if let Some(stream) = stream.as_mut() {
-            // It was neither finished nor reset before.
+            // The stream has not been finished or reset yet.
             let _ = stream.finish();
         }
         Ok(stream)
     }
 
-    /// Reads each long message in a task of its own, until one of them breaks the protocol.
+    /// Reads each large message in its own task, until a message violates the protocol.
     pub(super) async fn read_streams<R: LinkHandler>(
         self: &Arc<Self>,
         streams: &TaskTracker,
         receiver: &Arc<R>,
     ) -> ProtocolViolation {
-        // A channel would do as well, but takes two kilobytes for every peer.
+        // A channel would also work, but costs two kilobytes per peer.
         let first = Arc::new(SetOnce::new());
         let mut higher_limit = Some(VarInt::from_u32(limits::BODY_STREAMS));
         loop {
@@ -76,7 +77,7 @@ impl PeerLink {
                     let (link, receiver, first) = (self.clone(), receiver.clone(), first.clone());
                     streams.spawn(async move {
                         if let Err(violation) = link.read_stream(stream, &*receiver).await {
-                            // A second violation adds nothing.
+                            // Only the first violation matters.
                             let _ = first.set(violation);
                         }
                     }.boxed());
@@ -85,8 +86,8 @@ impl PeerLink {
         }
     }
 
-    /// Reads the one message of a stream. A stream that ends early or stands still is forgotten:
-    /// its sender has changed its mind or has gone.
+    /// Reads the single message of a stream. A truncated or stalled stream is discarded, because
+    /// its sender has cancelled or disconnected.
     async fn read_stream<R: LinkHandler>(
         &self,
         mut stream: RecvStream,
@@ -106,7 +107,7 @@ impl PeerLink {
                 continue;
             }
             if receiver.rejects(&mut frames)? {
-                // Whether it is stopped before its end makes no difference any more.
+                // It no longer matters whether the stream is stopped before its end.
                 let _ = stream.stop(CLOSE_DONE);
                 return Ok(());
             }
@@ -117,7 +118,7 @@ impl PeerLink {
     }
 }
 
-/// A stream that is reset unless it has been taken out: an incomplete message must not look
+/// Resets the stream on drop unless it was taken out, so that a truncated message cannot look
 /// complete.
 struct ResetOnDrop(Option<SendStream>);
 
@@ -130,31 +131,31 @@ impl Drop for ResetOnDrop {
     }
 }
 
-/// The time that a peer has to name the call whose items it sends.
+/// Timeout for a stream's first message, which identifies the call.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest first message, in bytes.
+/// Maximum size of the first message, in bytes.
 const FIRST_MESSAGE: usize = 16;
 
 impl PeerLink {
-    /// Expects that the peer opens this stream.
+    /// Registers an item stream that the peer is expected to open.
     pub(crate) fn expect_items(&self, id: ItemStreamId) {
         self.items.expect(id, |streams| {
             self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
         });
     }
 
-    /// Opens a stream for items. Waits while the peer has as many as it takes.
+    /// Opens an item stream. Waits while the peer's stream limit is reached.
     pub(crate) async fn open_items(&self) -> Result<SendStream, quinn::ConnectionError> {
         let (stream, _) = self.connection.open_bi().await?;
         Ok(stream)
     }
 
-    /// Something has come from the peer.
+    /// Records that data was received from the peer.
     pub(crate) fn note_heard(&self) {
         self.heard.store(true, Ordering::Relaxed);
     }
 
-    /// Accepts the streams of the peer until the connection ends.
+    /// Accepts the peer's item streams until the connection closes.
     pub(super) async fn accept_items(self: &Arc<Self>, streams: &TaskTracker) {
         while let Ok((_, stream)) = self.connection.accept_bi().await {
             let link = Arc::clone(self);
@@ -162,7 +163,7 @@ impl PeerLink {
                 async move {
                     let accepted = timeout(FIRST_MESSAGE_TIMEOUT, link.accept(stream)).await;
                     if accepted != Ok(true) {
-                        // Its call may just have ended.
+                        // The stream's call may have just finished.
                         tracing::debug!(
                             target: "macula::transport::link::streams",
                             peer = ?link.peer.id,

@@ -1,4 +1,4 @@
-//! Delivers datagrams when they are due: the queue of a socket, and the clock of its connections.
+//! Timed datagram delivery: a socket's receive queue, and the clock for its connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::sync::{Mutex, MutexGuard};
 
-/// The number of datagrams that wait at a socket.
+/// Capacity of a socket's queue, in datagrams.
 pub(super) const QUEUE_LIMIT: usize = 4096;
 
 #[derive(Clone)]
@@ -30,10 +30,10 @@ pub(super) struct SocketInbox {
 
 #[derive(Default)]
 pub(super) struct DatagramQueue {
-    /// By the time they are due, then by the order of sending. No time is due at once.
+    /// Ordered by due time, then by send order. A time of `None` means due immediately.
     datagrams: BTreeMap<(Option<Instant>, u64), Datagram>,
     sent: u64,
-    /// Nothing is handed out, however long it has been due.
+    /// Delivery is suspended, even for overdue datagrams.
     held: bool,
     timer: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
@@ -47,7 +47,7 @@ impl SocketInbox {
         }
         let due = match delay {
             Duration::ZERO => None,
-            // Past the end of time is never.
+            // A due time that overflows means never.
             delay => match Instant::now().checked_add(delay) {
                 None => return,
                 due => due,
@@ -93,7 +93,7 @@ impl DatagramQueue {
         due.then(|| first.remove())
     }
 
-    /// Ready when a datagram is due; else the task is woken when one may be.
+    /// Polls for the next due datagram. If there is none, the task is woken when one may be due.
     pub(super) fn poll_due(&mut self, cx: &mut Context<'_>) -> Poll<Datagram> {
         loop {
             if let Some(datagram) = self.pop_due() {
@@ -117,10 +117,10 @@ impl DatagramQueue {
     }
 }
 
-/// Tokio, with a clock that moves whenever it is read.
+/// The Tokio runtime, with a clock that advances on every read.
 ///
-/// If datagrams arrive at once, a connection may pause for less than a nanosecond between two of them. By a clock that is
-/// paused, this pause would never be over.
+/// With zero latency, a connection may wait less than a nanosecond between two datagrams. On a
+/// paused clock, that wait would never finish.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryNetworkRuntime {
     last: Mutex<Option<std::time::Instant>>,

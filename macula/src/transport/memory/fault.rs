@@ -1,10 +1,10 @@
 //! Simulates the faults between two addresses in one direction.
 //!
-//! A [`SimulatedPath`] receives the faults, the length of a datagram and its sending time, and returns the
-//! arrival times of its copies. Each direction has random numbers of its own, derived from the seed
-//! and the two addresses, and every datagram takes equally many of them. So under equal faults the
-//! n-th datagram of a direction has the same result in every run of a seed, whatever the other
-//! directions carry.
+//! Given the faults, a datagram's length and its send time, a [`SimulatedPath`] returns the arrival
+//! times of the datagram's copies. Each direction has its own RNG, seeded from the network seed and
+//! the two addresses, and every datagram draws the same number of values. So with the same seed and
+//! faults, the n-th datagram of a direction always has the same outcome, regardless of traffic in
+//! other directions.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -15,17 +15,17 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-/// The longest that a datagram waits for those before it on a way of limited bandwidth.
+/// Maximum queueing delay on a bandwidth-limited path.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// After this many outages without a datagram, outages are no longer simulated one by one.
+/// After this many outages without a datagram, outages are no longer simulated individually.
 const MAX_SIMULATED_OUTAGES: u32 = 10_000;
 /// Longer than any test.
 const NEVER: Duration = Duration::from_secs(1 << 32);
 
 /// The faults of the path from one address to another; none by default.
 ///
-/// Shares are of all datagrams, from 0 to 1; what lies outside counts as the nearer end.
+/// Each `share` is a fraction of all datagrams, clamped to the range 0 to 1.
 ///
 /// ```
 /// use std::time::Duration;
@@ -42,11 +42,11 @@ pub struct Faults {
     jitter: Duration,
     duplicate: f64,
     reorder: (f64, Duration),
-    /// Bytes a second; zero is without limit.
+    /// Bytes per second; zero means unlimited.
     bandwidth: u64,
 }
 
-/// The chances, before each datagram, that a burst of losses begins and that it ends.
+/// Per-datagram probabilities of entering and leaving a loss burst.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct BurstLoss {
     begins: f64,
@@ -57,28 +57,29 @@ struct BurstLoss {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct MeanOutageTimes {
     bad: Duration,
-    /// None when there is no time between them.
+    /// `None` if the outage is permanent.
     good: Option<Duration>,
 }
 
 impl Faults {
-    /// Nothing is wrong: each datagram arrives once, in order, at once.
+    /// No faults: each datagram arrives exactly once, in order and immediately.
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// This share is lost, each datagram independently of the others. Adds to
+    /// Drops this fraction of datagrams, independently of each other. Applies in addition to
     /// [`burst_loss`](Self::burst_loss).
     pub fn loss(self, share: f64) -> Self {
         Self { loss: probability(share), ..self }
     }
 
-    /// This share is lost, in bursts of `length` datagrams on average (at least 1): the model of
-    /// Gilbert ("Capacity of a burst-noise channel", 1960), with nothing lost between the bursts
-    /// and nothing saved within. Elliott's extension of it is to add [`loss`](Self::loss).
+    /// Drops this fraction of datagrams, in bursts of `length` datagrams on average (at least 1).
     ///
-    /// Bursts are longer than `length` where necessary, since at least one datagram passes between
-    /// two of them: to lose nine tenths takes bursts of 9.
+    /// This is the Gilbert model ("Capacity of a burst-noise channel", 1960), with no loss between
+    /// bursts and total loss within them. Add [`loss`](Self::loss) for the Gilbert-Elliott model.
+    ///
+    /// Bursts are longer than `length` where necessary, because at least one datagram passes
+    /// between two bursts: 90% loss requires bursts of 9.
     pub fn burst_loss(self, share: f64, length: f64) -> Self {
         let share = probability(share);
         let ends = if length > 1.0 { 1.0 / length } else { 1.0 };
@@ -93,11 +94,11 @@ impl Faults {
         Self { burst, ..self }
     }
 
-    /// Everything is lost for this share of the time, in outages of `length` on average: the model
-    /// of Gilbert with time in place of datagrams. Outages begin and end at the same moments
-    /// however little is sent, where a burst of losses lasts the longer the less is sent, and
-    /// longest when the sender waits for it to end. Zero is no length; nothing is lost then, unless
-    /// the share is 1.
+    /// Drops everything for this fraction of the time, in outages of `length` on average.
+    ///
+    /// This is the Gilbert model over time instead of datagrams. Outage timing is independent of
+    /// traffic, whereas a loss burst lasts longer the less is sent, and longest when the sender
+    /// waits for it to pass. With a zero `length` nothing is lost, unless `share` is 1.
     pub fn outages(self, share: f64, length: Duration) -> Self {
         let share = probability(share);
         let outages = if share >= 1.0 {
@@ -112,35 +113,35 @@ impl Faults {
         Self { outages, ..self }
     }
 
-    /// Everything arrives this much later. A round trip takes twice that if both directions have
-    /// it.
+    /// Delays every datagram. If both directions have this delay, a round trip takes twice as long.
     pub fn delay(self, delay: Duration) -> Self {
         Self { delay, ..self }
     }
 
-    /// Each copy arrives later by a time of its own, drawn evenly from zero to `most`. Those that
-    /// draw less overtake others.
+    /// Adds a random delay to each copy of a datagram, uniform from zero to `most`. This can
+    /// reorder datagrams.
     pub fn jitter(self, most: Duration) -> Self {
         Self { jitter: most, ..self }
     }
 
-    /// This share arrives twice.
+    /// Delivers this fraction of datagrams twice.
     pub fn duplicate(self, share: f64) -> Self {
         Self { duplicate: probability(share), ..self }
     }
 
-    /// This share is held back, so that what is sent within `by` afterwards overtakes it.
+    /// Holds back this fraction of datagrams, so that datagrams sent up to `by` later overtake
+    /// them.
     pub fn reorder(self, share: f64, by: Duration) -> Self {
         Self { reorder: (probability(share), by), ..self }
     }
 
-    /// At most so many bytes a second pass; zero takes the limit away. Further ones wait for their
-    /// turn, and those that would wait for more than 500 ms are lost.
+    /// Limits the bandwidth; zero removes the limit. Excess datagrams are queued, and dropped if
+    /// they would wait more than 500 ms.
     pub fn bandwidth(self, bytes_per_second: u64) -> Self {
         Self { bandwidth: bytes_per_second, ..self }
     }
 
-    /// The time that the bandwidth takes for so many bytes.
+    /// The transmission time of `bytes` at this bandwidth.
     pub(super) fn sending_time(&self, bytes: usize) -> Duration {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000).checked_div(self.bandwidth);
         Duration::from_nanos(nanos.unwrap_or_default())
@@ -150,14 +151,14 @@ impl Faults {
         self.delay
     }
 
-    /// Whether nothing at all passes.
+    /// Whether every datagram is lost.
     pub fn is_total(&self) -> bool {
         let never_good = !self.outages.bad.is_zero() && self.outages.good.is_none();
         self.loss >= 1.0 || never_good || (self.burst.begins >= 1.0 && self.burst.ends <= 0.0)
     }
 }
 
-/// The delays with which the copies of a datagram arrive; none for a lost copy.
+/// The arrival delays of a datagram's copies; `None` for a lost copy.
 pub(super) type ArrivalDelays = [Option<Duration>; 2];
 
 /// The simulated path in one direction between two addresses.
@@ -165,11 +166,11 @@ pub(super) type ArrivalDelays = [Option<Duration>; 2];
 pub(super) struct SimulatedPath {
     rng: StdRng,
     in_burst: bool,
-    /// Whether there is an outage, and until when that stays so; with a random generator of its
-    /// own, since it is used as time passes.
+    /// Whether an outage is in progress, and when that changes next. Outages have their own RNG,
+    /// because they draw by time rather than per datagram.
     outage: Option<(bool, Instant)>,
     outage_rng: StdRng,
-    /// The time at which the last byte of the earlier datagrams has passed.
+    /// The time at which all earlier datagrams have been transmitted.
     free: Option<Instant>,
 }
 
@@ -221,7 +222,7 @@ impl SimulatedPath {
         let never = now + NEVER;
         let after = |begin: Instant, time| begin.checked_add(time).unwrap_or(never);
         let (mut out, mut until) = self.outage.unwrap_or_else(|| (false, after(now, draw(good))));
-        // After a long silence the way is in a state that no longer depends on the one before.
+        // After a long idle period, the path's state is independent of its previous state.
         let forgotten = bad.saturating_add(good).saturating_mul(MAX_SIMULATED_OUTAGES);
         if now.saturating_duration_since(until) > forgotten {
             (out, until) = (false, after(now, draw(good)));
@@ -234,8 +235,7 @@ impl SimulatedPath {
         out
     }
 
-    /// The time that the datagram takes to pass, behind all earlier ones; none if it would wait too
-    /// long.
+    /// The datagram's queueing and transmission delay, or `None` if it would be queued too long.
     fn queue(&mut self, bandwidth: u64, bytes: usize, now: Instant) -> Option<Duration> {
         if bandwidth == 0 {
             self.free = None;

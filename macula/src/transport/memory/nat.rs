@@ -1,36 +1,37 @@
-//! Network address translation in a network in memory.
+//! NAT simulation for the in-memory network.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// The first port that a NAT uses for its own side.
+/// The first external port that a NAT assigns.
 const FIRST_PORT: u16 = 20_000;
 
-/// The rule by which a simulated NAT assigns external ports (RFC 4787). With either rule, it lets a packet in only from
-/// an address and port to which a packet has gone out before.
+/// How a simulated NAT assigns external ports (RFC 4787). In both modes, it accepts inbound packets
+/// only from an address and port that it has previously sent to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum NatMapping {
-    /// An inner address has one port for all destinations, as with most home routers.
+    /// An internal address has one external port for all destinations, as with most home routers.
     EndpointIndependent,
-    /// An inner address has another port for each destination. Two nodes behind such NATs find no direct way.
+    /// An internal address has a different external port per destination (symmetric NAT). Two nodes
+    /// behind such NATs cannot find a direct path.
     AddressAndPortDependent,
 }
 
-/// A NAT, and what it remembers.
+/// A NAT and its mappings.
 #[derive(Debug)]
 pub(super) struct Nat {
     outside: IpAddr,
     inside: BTreeSet<SocketAddr>,
     mapping: NatMapping,
     keeps_addrs: bool,
-    /// The ports of inner addresses, for all destinations or for each one.
+    /// External ports by internal address, and by destination if the mapping depends on it.
     ports: BTreeMap<(SocketAddr, Option<SocketAddr>), u16>,
-    /// The inner address behind each port.
+    /// The internal address behind each port.
     inner: BTreeMap<u16, SocketAddr>,
-    /// Where packets have gone out to, by port.
+    /// The destinations of outbound packets, by port.
     permitted: BTreeSet<(u16, SocketAddr)>,
     next_port: u16,
 }
@@ -49,14 +50,14 @@ impl Nat {
         }
     }
 
-    /// One that changes no address.
+    /// Creates a firewall: a NAT that filters without translating addresses.
     pub(super) fn firewall(inside: SocketAddr) -> Self {
         let mut firewall = Self::new(inside.ip(), &[inside], NatMapping::EndpointIndependent);
         firewall.keeps_addrs = true;
         firewall
     }
 
-    /// Forgets everything, as after a restart. Later packets get other ports.
+    /// Clears all state, as a restart would. Later packets get different ports.
     pub(super) fn restart(&mut self) {
         self.ports.clear();
         self.inner.clear();
@@ -71,7 +72,7 @@ impl Nat {
         self.inside.contains(addr)
     }
 
-    /// The address from which a packet of an inner one leaves.
+    /// Translates the source address of an outbound packet.
     fn leave(&mut self, from: SocketAddr, to: SocketAddr) -> SocketAddr {
         let destination = match self.mapping {
             NatMapping::EndpointIndependent => None,
@@ -90,13 +91,13 @@ impl Nat {
         SocketAddr::new(self.outside, port)
     }
 
-    /// The inner address for which a packet from outside is, if it may come in.
+    /// The internal destination of an inbound packet, if the filter permits it.
     fn enter(&self, from: SocketAddr, port: u16) -> Option<SocketAddr> {
         self.permitted.contains(&(port, from)).then(|| self.inner.get(&port).copied())?
     }
 }
 
-/// Where a packet seems to come from and where it goes, or `None` if a NAT does not let it in.
+/// A packet's source and destination after translation, or `None` if a NAT drops it.
 pub(super) fn translate(
     nats: &mut [Nat],
     from: SocketAddr,
@@ -111,7 +112,7 @@ pub(super) fn translate(
     if let Some(nat) = nats.iter().find(|nat| nat.is_at(to.ip())) {
         return nat.enter(from, to.port()).map(|to| (from, to));
     }
-    // Nothing outside knows a way to an inner address.
+    // Internal addresses are not routable from outside.
     (!nats.iter().any(|nat| nat.has_inside(&to))).then_some((from, to))
 }
 

@@ -1,7 +1,8 @@
-//! Connections that stand for TCP in a network in memory.
+//! Simulated TCP connections for the in-memory network.
 //!
-//! They belong to two sockets, and have the delay and the bandwidth of the way between these. They lose nothing, and stall while that way is
-//! not open. They pass every NAT and firewall outwards.
+//! A connection belongs to two sockets, and has the delay and bandwidth of the path between them.
+//! It is lossless, and stalls while that path is down. Outbound connections pass every NAT and
+//! firewall.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -14,18 +15,18 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{LinkDirection, MemoryNetwork};
 
-/// The bytes that wait at each end of a connection.
+/// Buffer size at each end of a connection, in bytes.
 const BUFFER: usize = 32 << 10;
-/// The most bytes that travel together, and how many such pieces are on their way in each direction.
+/// Maximum segment size in bytes, and the number of segments in flight per direction.
 const SEGMENT: usize = 4 << 10;
 const SEGMENTS_ON_THE_WAY: usize = 256;
-/// A stalled connection looks so often whether its way is open again.
+/// Interval at which a stalled connection checks whether its path has recovered.
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
-/// A connection, and the socket that has made it.
+/// A connection, and the socket that opened it.
 type Accepted = (DuplexStream, SocketAddr);
 
-/// Where the connections to an address go, and the socket to which it belongs.
+/// A listener's accept queue, and the socket that owns the listener.
 pub(super) type ListenerEntry = (mpsc::UnboundedSender<Accepted>, SocketAddr);
 
 /// Accepts connections until it is dropped.
@@ -42,13 +43,15 @@ impl MemoryListener {
 }
 
 impl MemoryNetwork {
-    /// Lets the socket at `addr` send and receive no datagrams until [`heal`](Self::heal), as in a network that lets
-    /// only TCP through. Its node still reaches relays that have a [TCP port](crate::MeshBuilder::relay_tcp).
+    /// Blocks all datagrams to and from the socket at `addr` until [`heal`](Self::heal), as in a
+    /// TCP-only network. Its node can still reach relays that have a [TCP
+    /// port](crate::MeshBuilder::relay_tcp).
     pub fn block_udp(&self, addr: SocketAddr) {
         self.state.lock().without_udp.insert(addr);
     }
 
-    /// Ends all TCP connections, as proxies do with long ones. New ones can be made.
+    /// Resets all TCP connections, as proxies do with long-lived connections. New connections still
+    /// succeed.
     pub fn reset_tcp(&self) {
         std::mem::take(&mut self.state.lock().tcp_reset).cancel();
     }
@@ -111,7 +114,7 @@ impl MemoryNetwork {
         }
     }
 
-    /// Passes on the bytes of one direction, up to their end.
+    /// Forwards the bytes of one direction until EOF.
     async fn pass_on(
         &self,
         direction: LinkDirection,

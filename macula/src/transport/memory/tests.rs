@@ -33,7 +33,7 @@ fn send_segments(
     socket.try_send(&transmit).unwrap();
 }
 
-/// The sender, its mark and the content of up to eight datagrams, waiting for the first.
+/// Waits for a datagram, and returns the sender, ECN mark and content of up to eight.
 async fn receive_some(
     socket: &dyn AsyncUdpSocket,
 ) -> Vec<(SocketAddr, Option<EcnCodepoint>, Vec<u8>)> {
@@ -53,7 +53,7 @@ async fn receive(socket: &dyn AsyncUdpSocket) -> Vec<Vec<u8>> {
     receive_some(socket).await.into_iter().map(|(_, _, content)| content).collect()
 }
 
-/// All that is there now.
+/// Receives all datagrams that are currently available.
 async fn drain(socket: &dyn AsyncUdpSocket) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     // The clock is paused, so this waits for nothing that is due.
@@ -194,7 +194,7 @@ async fn paused_socket_sends_nothing_and_receives_only_when_it_is_resumed() {
     let network = MemoryNetwork::new(1);
     let [a, b] = pair(&network);
     network.delay(Duration::from_millis(5));
-    // On its way when the pause begins, and due within it.
+    // In flight when the pause begins, and due during the pause.
     send(&*a, addr(2), b"1");
     network.pause(addr(2));
     assert!(!network.is_open(addr(1), addr(2)) && !network.is_open(addr(2), addr(1)));
@@ -327,7 +327,7 @@ async fn a_dropped_endpoint_frees_its_address() {
     let network = MemoryNetwork::new(42);
     let [dialler, listener] = endpoints(&network);
     drop((dialler, listener));
-    // The endpoint's driver holds the socket; it ends once it has run.
+    // The endpoint's driver holds the socket, and exits once it is polled.
     for _ in 0..100 {
         if network.bind(addr(1)).is_ok() {
             return;
@@ -351,7 +351,7 @@ fn endpoints(network: &MemoryNetwork) -> [Endpoint; 2] {
     })
 }
 
-/// Sends back what comes on each stream of the first connection, until it ends.
+/// Echoes each stream of the first connection, until the connection closes.
 async fn echo_one(listener: Endpoint) {
     let connection = listener.accept().await.unwrap().await.unwrap();
     while let Ok((mut send, mut recv)) = connection.accept_bi().await {

@@ -10,7 +10,7 @@ use quinn::udp::RecvMeta;
 use super::frame::{HEADER_BYTES, LinkToken, RelayFrame, is_frame};
 use super::node_addr::NodeIdPrefix;
 
-/// Successive packets of one buffer that are treated alike.
+/// A run of consecutive packets in one buffer that are handled the same way.
 #[derive(Debug)]
 pub(super) struct PacketBatch {
     pub(super) kind: PacketKind,
@@ -39,7 +39,7 @@ impl PacketKind {
     }
 }
 
-/// Whether a buffer has a frame among its datagrams.
+/// Whether any datagram in the buffer is a relay frame.
 #[inline]
 pub(super) fn has_frames(buf: &[u8], info: &RecvMeta) -> bool {
     if info.len <= info.stride {
@@ -49,8 +49,8 @@ pub(super) fn has_frames(buf: &[u8], info: &RecvMeta) -> bool {
     datagrams.any(is_frame)
 }
 
-/// The successive packets of a buffer that are treated alike. The system collects packets of one sender in a buffer, and
-/// a sender may have several destinations.
+/// Splits a buffer into runs of packets that are handled the same way. The OS coalesces one
+/// sender's packets into a buffer, but they may have different destinations.
 pub(super) fn packet_batches(buf: &[u8], info: &RecvMeta) -> Vec<PacketBatch> {
     let mut runs: Vec<PacketBatch> = Vec::new();
     let mut start = 0;
@@ -65,7 +65,7 @@ pub(super) fn packet_batches(buf: &[u8], info: &RecvMeta) -> Vec<PacketBatch> {
     runs
 }
 
-/// Moves packets together so that nothing is between them. Returns their length.
+/// Strips the relay headers and compacts the packets in place. Returns their total length.
 pub(super) fn remove_headers(packets: &mut [u8], stride: usize) -> usize {
     let (mut from, mut to) = (0, 0);
     while from < packets.len() {
@@ -84,7 +84,8 @@ mod tests {
 
     const LINK: LinkToken = [1; 8];
 
-    /// What the system has received at once: datagrams of one length, of which the last one may be shorter.
+    /// Builds a coalesced receive buffer: datagrams of equal length, except that the last may be
+    /// shorter.
     fn received(datagrams: &[Vec<u8>]) -> (Vec<u8>, RecvMeta) {
         let buf = datagrams.concat();
         let addr = ([10, 0, 0, 1], 7).into();

@@ -1,7 +1,7 @@
-//! Datagrams that are no packets of QUIC: [`RelayFrame`].
+//! [`RelayFrame`]: non-QUIC datagrams that share the socket with QUIC.
 //!
-//! The second bit of a QUIC packet is 1, as long as nobody offers to accept others (RFC 9287), which this crate does not.
-//! The first byte of a frame is its kind, a small number.
+//! The second bit of a QUIC packet (the fixed bit) is 1 unless an endpoint negotiates greasing (RFC
+//! 9287), which this crate does not. The first byte of a frame is its kind, a small number.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -10,8 +10,8 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use super::node_addr::NodeIdPrefix;
 
-/// Names the connection between two nodes. Both derive it from the TLS session, so nobody else can use it who has not
-/// seen one of its frames.
+/// Identifies the connection between two nodes. Both derive the token from the TLS session, so a
+/// third party can use it only after observing one of the connection's frames.
 pub(crate) type LinkToken = [u8; 8];
 
 const TO_RELAY: u8 = 1;
@@ -22,34 +22,34 @@ const PROBE_REPLY: u8 = 5;
 const ADDR_REQUEST: u8 = 6;
 const ADDR_REPLY: u8 = 7;
 
-/// The second bit of a QUIC packet.
+/// The fixed bit of a QUIC packet.
 const QUIC_BIT: u8 = 0x40;
-/// The bytes before a packet that goes through a relay.
+/// The header size of a relayed packet.
 pub(crate) const HEADER_BYTES: usize = 1 + size_of::<LinkToken>() + NodeIdPrefix::BYTES;
-/// The length of a request for an address. It is that of the reply, so that nobody can use this node to send more
-/// to a victim than he sends himself.
+/// The length of an address request. It equals the length of the reply, to prevent amplification
+/// attacks.
 const ADDR_BYTES: usize = 1 + size_of::<LinkToken>() + 16 + 2;
 
-/// A datagram that is no packet of QUIC.
+/// A non-QUIC datagram of the relay protocol.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum RelayFrame<'a> {
-    /// A packet for a relay to pass on, on the connection `link` to it.
+    /// A packet for a relay to forward. `link` is the sender's connection to the relay.
     ToRelay { link: LinkToken, to: NodeIdPrefix, packet: &'a [u8] },
-    /// A packet that a relay passes on.
+    /// A packet forwarded by a relay.
     FromRelay { link: LinkToken, from: NodeIdPrefix, packet: &'a [u8] },
     /// The relay has no connection to this node.
     NoRoute { link: LinkToken, to: NodeIdPrefix },
-    /// Tests whether packets arrive by the way that this one takes, for the connection `link` of both nodes.
+    /// Tests the path that this frame takes, for the connection `link` between the two nodes.
     Probe { link: LinkToken, from: NodeIdPrefix },
-    /// A probe has arrived.
+    /// Acknowledges a probe.
     ProbeReply { link: LinkToken, from: NodeIdPrefix },
-    /// Asks from which address this frame comes.
+    /// Requests the source address of this frame, as the receiver observes it.
     AddrRequest { token: [u8; 8] },
-    /// The answer of a relay.
+    /// A relay's reply with the observed address.
     AddrReply { token: [u8; 8], addr: SocketAddr },
 }
 
-/// Whether a datagram is a frame. Otherwise it is for QUIC.
+/// Whether a datagram is a relay frame rather than a QUIC packet.
 pub(crate) fn is_frame(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|first| first & (QUIC_BIT | 0x80) == 0)
 }
@@ -116,12 +116,12 @@ fn header(kind: u8, link: LinkToken, node: NodeIdPrefix) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// The bytes before a packet for a relay.
+/// The header of a packet sent to a relay.
 pub(crate) fn to_relay(link: LinkToken, to: NodeIdPrefix) -> [u8; HEADER_BYTES] {
     header(TO_RELAY, link, to)
 }
 
-/// The bytes that replace those of [`to_relay`] when the relay passes the packet on.
+/// The header that replaces the [`to_relay`] header when the relay forwards the packet.
 pub(crate) fn from_relay(link: LinkToken, from: NodeIdPrefix) -> [u8; HEADER_BYTES] {
     header(FROM_RELAY, link, from)
 }

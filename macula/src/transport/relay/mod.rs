@@ -1,7 +1,7 @@
-//! Ways to nodes that others cannot reach directly, because they are behind a NAT or a firewall.
+//! Relaying and hole punching, for nodes behind a NAT or firewall.
 //!
-//! Such a node keeps connections to one or two relays, which are nodes that everybody can reach. Others send packets to
-//! it through these, and then both look for a direct way.
+//! Such a node keeps connections to one or two relays, which are nodes that all others can reach.
+//! Peers first send packets through these relays, and then both sides look for a direct path.
 
 mod batch;
 pub(crate) mod frame;

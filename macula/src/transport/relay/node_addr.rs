@@ -1,8 +1,9 @@
-//! Addresses that stand for nodes.
+//! Virtual addresses that represent nodes.
 //!
-//! A node behind a NAT has no address at which others can reach it. Membership and QUIC need one all the same, so it
-//! has an IPv6 address that is made of its id. A [`RelaySocket`](super::socket::RelaySocket) sends packets to such an
-//! address through a relay. The prefix `fd6d::/16` is of the range for local use (RFC 4193), and is never routed.
+//! A node behind a NAT has no reachable address, but membership and QUIC need one. So it gets a
+//! virtual IPv6 address derived from its id, and a [`RelaySocket`](super::socket::RelaySocket)
+//! sends packets for that address through a relay. The prefix `fd6d::/16` is in the unique local
+//! range (RFC 4193), and is never routed.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -12,13 +13,13 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use crate::identity::NodeId;
 
 const PREFIX: [u8; 2] = [0xfd, 0x6d];
-/// The port of the address of a node.
+/// The port of a node's virtual address.
 const NODE_PORT: u16 = 1;
-/// The port of an address that names a relay. The record of a node has one for each of its relays, and that of a relay
-/// has one for itself.
+/// The port of a virtual address that identifies a relay. A node's record lists one such address
+/// per relay, and a relay's record lists its own.
 const RELAY_PORT: u16 = 2;
 
-/// The first bytes of the id of a node, which fit into an IPv6 address.
+/// A prefix of a node id that fits into an IPv6 address.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct NodeIdPrefix(pub(super) [u8; NodeIdPrefix::BYTES]);
 
@@ -31,19 +32,19 @@ impl NodeIdPrefix {
         Self(prefix)
     }
 
-    /// The smallest id that begins like this.
+    /// The smallest id with this prefix.
     pub(crate) fn first_id(self) -> NodeId {
         let mut id = [0; 32];
         id.iter_mut().zip(self.0).for_each(|(to, from)| *to = from);
         NodeId::from_bytes(id)
     }
 
-    /// The address that stands for the node.
+    /// The node's virtual address.
     pub(crate) fn addr(self) -> SocketAddr {
         self.with_port(NODE_PORT)
     }
 
-    /// The address that names the node as a relay.
+    /// The virtual address that identifies the node as a relay.
     pub(crate) fn relay_addr(self) -> SocketAddr {
         self.with_port(RELAY_PORT)
     }
@@ -54,18 +55,18 @@ impl NodeIdPrefix {
         SocketAddr::new(IpAddr::V6(Ipv6Addr::from(ip)), port)
     }
 
-    /// The node for which the address stands, if it stands for one.
+    /// The node that a virtual address represents, or `None` for any other address.
     pub(crate) fn at(addr: &SocketAddr) -> Option<Self> {
         Self::with(addr, NODE_PORT)
     }
 
-    /// The relay that the address names, if it names one.
+    /// The relay that a virtual address identifies, or `None` for any other address.
     pub(crate) fn relay_at(addr: &SocketAddr) -> Option<Self> {
         Self::with(addr, RELAY_PORT)
     }
 
     fn with(addr: &SocketAddr, port: u16) -> Option<Self> {
-        // Each packet is sent after this, and hardly any has such a port.
+        // Fast path: this runs for every outgoing packet, and few have such a port.
         if addr.port() != port {
             return None;
         }

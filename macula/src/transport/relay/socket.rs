@@ -1,8 +1,10 @@
-//! A socket that also reaches nodes which have no address of their own: [`RelaySocket`].
+//! [`RelaySocket`], a socket that can also reach nodes without a reachable address.
 //!
-//! It lies between QUIC and the UDP socket. A packet to the [address of a node](super::node_addr) leaves in a [`RelayFrame`] to
-//! a relay, which passes it on, and comes out of the other node's socket as if it came from the address of this node. So
-//! the relay sees encrypted packets only, and nothing above the socket knows of relays. All other packets pass unchanged.
+//! It sits between QUIC and the UDP socket. A packet to a node's [virtual
+//! address](super::node_addr) is wrapped in a [`RelayFrame`] and sent to a relay, which forwards
+//! it. The receiving socket presents the packet as coming from the sender's virtual address. So the
+//! relay sees only encrypted packets, and relaying is transparent to the layers above. All other
+//! packets pass through unchanged.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
@@ -25,30 +27,34 @@ use super::table::{Forwarding, PeerAddr, PendingProbes, RelayTable};
 use crate::reports::{TrafficCount, TrafficCounter};
 use crate::sync::Mutex;
 
-/// The number of times that the socket is read before other tasks run, if all that arrives is for other nodes.
+/// Maximum number of socket reads before yielding, when all received packets are for other nodes.
 const MAX_READS: usize = 32;
 
-/// A UDP socket that also sends packets through relays, and may be one.
+/// A UDP socket that can send through relays, and can act as a relay.
 #[derive(Debug)]
 pub(crate) struct RelaySocket {
     udp: Arc<dyn AsyncUdpSocket>,
     me: NodeIdPrefix,
-    /// The UDP socket has addresses of IPv4 only. QUIC sees them as mapped ones of IPv6, since those of nodes are of IPv6.
+    /// The UDP socket is IPv4-only. QUIC sees IPv4-mapped IPv6 addresses, because virtual addresses
+    /// are IPv6.
     is_v4: bool,
-    /// The bytes per second that this node forwards for each other one, if it is a relay.
+    /// The per-node forwarding rate limit in bytes per second, if this node is a relay.
     bytes_per_second: Option<u64>,
     pub(crate) table: Mutex<RelayTable>,
     pub(crate) probes: Mutex<PendingProbes>,
     received: ReceivedPacketQueue,
     forwarded: TrafficCounter,
-    /// Packets that were not passed on, because a node sent too many or was not there.
+    /// Packets not forwarded, because the sender exceeded its rate limit or a node was not
+    /// connected.
     dropped: AtomicU64,
-    /// Notified when packets of a node come from another address than before, or are for a node without a connection.
+    /// Notified when a node's source address changes, or when packets arrive for an unconnected
+    /// node.
     pub(crate) table_has_news: Notify,
 }
 
 impl RelaySocket {
-    /// Wraps a UDP socket. `bytes_per_second` is what the node forwards for each other one, if it is a relay.
+    /// Wraps a UDP socket. `bytes_per_second` is the per-node forwarding rate limit, if this node
+    /// is a relay.
     pub(crate) fn new(
         udp: Arc<dyn AsyncUdpSocket>,
         me: NodeIdPrefix,
@@ -68,12 +74,12 @@ impl RelaySocket {
         })
     }
 
-    /// The packets that this node has passed on, and the number of those that it has not.
+    /// The forwarded traffic, and the number of dropped packets.
     pub(crate) fn traffic(&self) -> (TrafficCount, u64) {
         (self.forwarded.sent(), self.dropped.load(Relaxed))
     }
 
-    /// Asks the node at this address from where the packets of this node come. Only relays answer.
+    /// Requests this node's externally observed address from the node at `of`. Only relays answer.
     pub(crate) fn request_addr(&self, of: SocketAddr) -> oneshot::Receiver<SocketAddr> {
         let token = rand::random();
         let observed = self.probes.lock().request_addr(token);
@@ -81,7 +87,8 @@ impl RelaySocket {
         observed
     }
 
-    /// Tests whether the node answers at this address, if this node looks for it and has not sent very many probes.
+    /// Sends a hole-punching probe to `addr`, if a search is active for `link` and its probe limit
+    /// is not reached.
     pub(crate) fn probe(&self, link: LinkToken, addr: impl Into<PeerAddr>) {
         if self.probes.lock().may_probe(link) {
             self.send_frame(addr.into(), &RelayFrame::Probe { link, from: self.me });
@@ -104,7 +111,7 @@ impl RelaySocket {
         self.udp.try_send(&Transmit { destination, ecn, contents, segment_size, src_ip })
     }
 
-    /// An address as the UDP socket has it.
+    /// Converts an address to the UDP socket's address family.
     fn udp_addr(&self, addr: SocketAddr) -> SocketAddr {
         match (self.is_v4, addr) {
             (true, SocketAddr::V6(_)) => SocketAddr::new(addr.ip().to_canonical(), addr.port()),
@@ -115,7 +122,7 @@ impl RelaySocket {
 
     /// Sends packets to a node through its relay.
     fn send_to_node(&self, node: NodeIdPrefix, transmit: &Transmit<'_>) -> io::Result<()> {
-        // Without a way they are lost, and the connection is soon given up.
+        // Without a route the packets are dropped, and the connection is soon abandoned.
         let Some((relay, link)) = self.table.lock().relay_for(node) else { return Ok(()) };
         let header = frame::to_relay(link, node);
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
@@ -129,7 +136,8 @@ impl RelaySocket {
         self.send(relay, &frames, segment_size, transmit.ecn)
     }
 
-    /// Handles the frames among what was received, and returns how many buffers are left for QUIC, at the beginning.
+    /// Handles the relay frames in the received buffers. Moves the buffers for QUIC to the front,
+    /// and returns their count.
     fn handle_frames(
         &self,
         bufs: &mut [IoSliceMut<'_>],
@@ -186,7 +194,7 @@ impl RelaySocket {
         false
     }
 
-    /// Passes packets on to another node.
+    /// Forwards packets to another node.
     fn forward(&self, packets: &mut [u8], info: &RecvMeta, link: LinkToken, to: NodeIdPrefix) {
         let Some(bytes_per_second) = self.bytes_per_second else { return };
         let stride = info.stride.max(1);
@@ -217,7 +225,7 @@ impl RelaySocket {
             let segment_size = (batch.len() > stride).then_some(stride);
             match self.send(addr, batch, segment_size, info.ecn) {
                 Ok(()) => batch.chunks(stride).for_each(|packet| self.forwarded.add(packet.len())),
-                // The buffer of the system is full.
+                // The OS send buffer is full.
                 Err(_) => {
                     let lost = batch.len().div_ceil(stride) as u64;
                     self.dropped.fetch_add(lost, Relaxed);
@@ -239,7 +247,7 @@ impl RelaySocket {
             Some(RelayFrame::Probe { link, from }) => {
                 let Some(is_found) = self.probes.lock().is_found(link, from) else { return };
                 self.send_frame(from_addr, &RelayFrame::ProbeReply { link, from: self.me });
-                // The other node may stop asking, and this one has to know the way too.
+                // The peer may stop probing, and this node must learn the path too.
                 if !is_found {
                     self.probe(link, from_addr);
                 }
@@ -261,7 +269,7 @@ fn sender_of(info: &RecvMeta) -> PeerAddr {
     PeerAddr { remote: info.addr, local: info.dst_ip }
 }
 
-/// An address of IPv4 as one of IPv6.
+/// Converts an IPv4 address to an IPv4-mapped IPv6 address.
 fn mapped(addr: SocketAddrV4) -> SocketAddr {
     SocketAddrV6::new(addr.ip().to_ipv6_mapped(), addr.port(), 0, 0).into()
 }
@@ -325,11 +333,11 @@ impl AsyncUdpSocket for RelaySocket {
     }
 }
 
-/// Packets for QUIC that arrived in one buffer with other ones.
+/// QUIC packets that arrived in a buffer shared with other kinds of packets.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedPacketQueue {
     queue: Mutex<VecDeque<(RecvMeta, Vec<u8>)>>,
-    /// Read without the lock, since there are none most of the time.
+    /// Read without the lock, because the queue is usually empty.
     has_some: AtomicBool,
 }
 
@@ -341,13 +349,14 @@ impl ReceivedPacketQueue {
         self.has_some.store(true, Ordering::Release);
     }
 
-    /// Whether there are packets. One task takes them.
+    /// Whether any packets are queued. There is a single consumer task.
     #[inline]
     pub(super) fn has_some(&self) -> bool {
         self.has_some.load(Ordering::Acquire)
     }
 
-    /// Fills buffers, and returns how many. The packets fit, because they have arrived in such buffers.
+    /// Fills `bufs` and returns the number filled. The packets fit, because they arrived in buffers
+    /// of the same size.
     pub(super) fn pop(&self, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> usize {
         let mut queue = self.queue.lock();
         let mut count = 0;

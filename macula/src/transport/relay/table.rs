@@ -1,4 +1,4 @@
-//! Which nodes this one is connected to, and through which relays it reaches others: [`RelayTable`].
+//! [`RelayTable`], the routing table of a node's direct connections and relayed routes.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -13,30 +13,29 @@ use tokio::time::Instant;
 use super::frame::LinkToken;
 use super::node_addr::NodeIdPrefix;
 
-/// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
-/// forgotten.
+/// Maximum number of relayed routes. Above this limit, the least recently used half is evicted.
 const MAX_ROUTES: usize = 8192;
-/// The number of nodes without a connection that a relay notes until it dials them.
+/// Maximum number of unconnected destinations that a relay records until it dials them.
 const MAX_UNCONNECTED: usize = 64;
 
-/// The connections of a node that go through no relay, and the nodes that it reaches through relays.
+/// A node's direct connections, and its routes through relays.
 #[derive(Debug, Default)]
 pub(crate) struct RelayTable {
     links: BTreeMap<LinkToken, DirectLink>,
     nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
     moved: BTreeSet<LinkToken>,
-    /// Nodes for which packets have come, and to which there is no connection.
+    /// Destinations of received packets to which there is no connection.
     unconnected: BTreeSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Increases with each use of a route.
     uses: u64,
 }
 
-/// The address of another node, and the one at which it knows this node, which may have several.
+/// A peer's address, and which of this node's addresses the peer uses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct PeerAddr {
     pub(crate) remote: SocketAddr,
-    /// `None` if the system chooses it.
+    /// `None` if the OS chooses the local address.
     pub(crate) local: Option<IpAddr>,
 }
 
@@ -46,66 +45,67 @@ impl From<SocketAddr> for PeerAddr {
     }
 }
 
-/// A connection that goes through no relay.
+/// A connection that is not relayed.
 #[derive(Debug)]
 struct DirectLink {
     node: NodeIdPrefix,
     addr: PeerAddr,
 }
 
-/// A node with such connections.
+/// A peer with direct connections.
 #[derive(Debug, Default)]
 struct DirectPeer {
-    /// The latest is the last one. Usually there is only one.
+    /// Ordered from oldest to newest. Usually there is only one.
     links: Vec<LinkToken>,
-    /// What this node still passes on for the other one.
+    /// The peer's remaining forwarding quota.
     quota: Option<RelayQuota>,
-    /// When this node has last passed on something for it or to it.
+    /// When this node last forwarded a packet from or to the peer.
     forwarded: Option<Instant>,
 }
 
-/// The way to a node through a relay.
+/// The route to a node through a relay.
 #[derive(Debug)]
 struct RelayRoute {
     relay: NodeIdPrefix,
     last_use: u64,
-    /// Told when the relay has no connection to the node. It is closed when the dial has ended that has chosen the relay.
+    /// Notified if the relay has no connection to the node. Closed when the dial that chose the
+    /// relay has finished.
     refused: Option<oneshot::Sender<()>>,
 }
 
-/// What a relay does with packets.
+/// A relay's forwarding decision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Forwarding {
-    /// They go to this address, on the connection `link`, and come from the node `from`.
+    /// Forward the packets of the node `from` to `addr`, on the connection `link`.
     To { addr: PeerAddr, link: LinkToken, from: NodeIdPrefix },
-    /// This node has no connection to the node that they are for.
+    /// This node has no connection to the destination.
     NoRoute,
     /// The sender is unknown, or has used up its quota.
     Drop,
 }
 
 impl RelayTable {
-    /// There is a new connection.
+    /// Registers a new connection.
     pub(crate) fn add_link(&mut self, link: LinkToken, node: NodeIdPrefix, addr: PeerAddr) {
         self.links.insert(link, DirectLink { node, addr });
         self.nodes.entry(node).or_default().links.push(link);
     }
 
-    /// The packets of a connection come from this address now.
+    /// Updates a connection's address.
     pub(crate) fn set_addr(&mut self, link: LinkToken, addr: PeerAddr) {
         if let Some(link) = self.links.get_mut(&link) {
             link.addr = addr;
         }
     }
 
-    /// Notes a connection if its frame comes from another address than before. Only QUIC can tell whether the node has
-    /// really moved there. Returns whether it was noted.
+    /// Flags a connection whose frame came from a new address, and returns whether it was newly
+    /// flagged. Only QUIC can confirm that the peer has migrated.
     pub(super) fn note_addr(&mut self, link: LinkToken, addr: SocketAddr) -> bool {
         let has_moved = self.links.get(&link).is_some_and(|link| link.addr.remote != addr);
         has_moved && self.moved.insert(link)
     }
 
-    /// The connections that were noted since the last call.
+    /// Takes the connections flagged since the last call.
     pub(crate) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
         std::mem::take(&mut self.moved)
     }
@@ -115,7 +115,7 @@ impl RelayTable {
         std::mem::take(&mut self.unconnected)
     }
 
-    /// A connection has ended.
+    /// Unregisters a closed connection.
     pub(crate) fn remove_link(&mut self, link: LinkToken) {
         let Some(DirectLink { node, .. }) = self.links.remove(&link) else { return };
         if let Some(connected) = self.nodes.get_mut(&node) {
@@ -146,8 +146,8 @@ impl RelayTable {
         self.link_to(&relay).map(|(link, addr)| (addr, link))
     }
 
-    /// Sends packets for a node through a relay from now on. The receiver is told if the relay has no connection to the
-    /// node.
+    /// Routes a node's packets through `relay`. The returned receiver is notified if the relay has
+    /// no connection to the node.
     pub(crate) fn set_route(
         &mut self,
         node: NodeIdPrefix,
@@ -158,8 +158,8 @@ impl RelayTable {
         receiver
     }
 
-    /// A packet of a node has come through a relay, by which the answers go too, unless this node is dialling the other one
-    /// through another relay. Returns false if there is no such connection.
+    /// Learns the return route from a relayed packet, unless this node is dialling the sender
+    /// through another relay. Returns `false` if there is no connection `link` at `addr`.
     pub(super) fn has_come_through(
         &mut self,
         link: LinkToken,
@@ -180,19 +180,19 @@ impl RelayTable {
         true
     }
 
-    /// The relay at the other end of a connection has none to the node.
+    /// Records that the relay at the other end of `link` has no connection to `node`.
     pub(super) fn has_no_route(&mut self, link: LinkToken, node: NodeIdPrefix) {
         let relay = self.links.get(&link).map(|link| link.node);
         if let Some(route) = self.routes.get_mut(&node).filter(|route| Some(route.relay) == relay)
             && let Some(refused) = route.refused.take()
         {
-            // The dial may have ended.
+            // The dial may have finished already.
             let _ = refused.send(());
         }
     }
 
-    /// What to do with packets that came on a connection for another node. Each sender may have so many bytes per second
-    /// passed on.
+    /// Decides how to handle packets that arrived on `link` for another node. Each sender is
+    /// rate-limited in bytes per second.
     pub(super) fn forward(
         &mut self,
         link: LinkToken,
@@ -224,7 +224,7 @@ impl RelayTable {
         Forwarding::To { addr, link, from }
     }
 
-    /// The nodes for which this one has passed on something within this time.
+    /// The nodes for which this node has forwarded packets within the last `time`.
     pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
         let is_user = |node: &DirectPeer| {
             node.forwarded.is_some_and(|at| now.saturating_duration_since(at) < time)
@@ -244,10 +244,10 @@ impl RelayTable {
     }
 }
 
-/// The time for which a node may save up what it has not used.
+/// The burst size of a quota, as the time for which unused bandwidth accumulates.
 const BURST: Duration = Duration::from_millis(100);
 
-/// The bytes that a relay still passes on for one node at this moment.
+/// Token bucket for the bytes that a relay forwards for one node.
 #[derive(Debug)]
 pub(super) struct RelayQuota {
     left: f64,
@@ -255,12 +255,13 @@ pub(super) struct RelayQuota {
 }
 
 impl RelayQuota {
-    /// A full one.
+    /// Creates a full bucket.
     pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
         Self { left: burst(bytes_per_second), at: now }
     }
 
-    /// Takes these bytes, or returns false if there are too few. So QUIC sees a loss, and sends more slowly.
+    /// Takes `bytes` tokens, or returns `false` if there are too few. QUIC sees the drop as packet
+    /// loss and slows down.
     pub(super) fn take(&mut self, bytes: usize, bytes_per_second: u64, now: Instant) -> bool {
         let earned = now.saturating_duration_since(self.at).as_secs_f64() * bytes_per_second as f64;
         self.left = (self.left + earned).min(burst(bytes_per_second));
@@ -273,20 +274,20 @@ impl RelayQuota {
     }
 }
 
-/// At least one large batch of packets.
+/// The bucket's capacity: at least one large batch of packets.
 fn burst(bytes_per_second: u64) -> f64 {
     (bytes_per_second as f64 * BURST.as_secs_f64()).max(f64::from(1 << 16))
 }
 
-/// What this node has asked others, and what they may ask it.
+/// Active hole-punching searches and outstanding address requests.
 #[derive(Debug, Default)]
 pub(crate) struct PendingProbes {
-    /// The searches for a direct way to the other end of a connection.
+    /// Searches for a direct path, by connection.
     searches: BTreeMap<LinkToken, HolePunch>,
     addr_requests: BTreeMap<[u8; 8], oneshot::Sender<SocketAddr>>,
 }
 
-/// The probes that one search may send, since the peer names the addresses.
+/// Maximum number of probes per search. A limit is needed because the peer supplies the addresses.
 const MAX_PROBES: u32 = 400;
 
 #[derive(Debug)]
@@ -297,7 +298,7 @@ struct HolePunch {
 }
 
 impl PendingProbes {
-    /// A question with this token is sent to a relay.
+    /// Registers an address request to a relay under this token.
     pub(super) fn request_addr(&mut self, token: [u8; 8]) -> oneshot::Receiver<SocketAddr> {
         self.addr_requests.retain(|_, request| !request.is_closed());
         let (sender, receiver) = oneshot::channel();
@@ -305,16 +306,16 @@ impl PendingProbes {
         receiver
     }
 
-    /// A relay has answered.
+    /// Completes an address request with the relay's reply.
     pub(super) fn observed(&mut self, token: [u8; 8], addr: SocketAddr) {
         if let Some(request) = self.addr_requests.remove(&token) {
-            // Nobody may wait any more.
+            // The requester may have stopped waiting.
             let _ = request.send(addr);
         }
     }
 
-    /// Begins to look for a way to the node at the other end of a connection through a relay. The
-    /// receiver is told the address at which that node answers.
+    /// Starts searching for a direct path to the peer of a relayed connection. The returned
+    /// receiver gets the address at which the peer answers.
     pub(crate) fn begin(
         &mut self,
         link: LinkToken,
@@ -338,14 +339,16 @@ impl PendingProbes {
         self.searches.remove(&link);
     }
 
-    /// Whether the node was found already, if this node looks for it. A probe of this node itself, which has come back
-    /// from an address that both have in their own networks, is none of another node.
+    /// Whether a path to the node was already found, or `None` if this node is not searching for
+    /// it. Ignores this node's own probes, which loop back if both nodes have the same address in
+    /// their private networks.
     pub(super) fn is_found(&self, link: LinkToken, from: NodeIdPrefix) -> Option<bool> {
         let search = self.searches.get(&link).filter(|search| search.node == from)?;
         Some(search.found.borrow().is_some())
     }
 
-    /// The node answers at this address. The first answer is from the fastest way.
+    /// Records that the node answered at this address. The first answer is kept, because it came
+    /// over the fastest path.
     pub(super) fn found(&mut self, link: LinkToken, from: NodeIdPrefix, addr: SocketAddr) {
         if self.is_found(link, from) == Some(false)
             && let Some(search) = self.searches.get(&link)
@@ -385,7 +388,7 @@ mod tests {
         let to_second = Forwarding::To { addr: addr(2).into(), link: [2; 8], from: node(1) };
         assert_eq!(forward(&mut table, 1, 2), to_second);
         assert_eq!(forward(&mut table, 9, 2), Forwarding::Drop);
-        // The node has two connections for a moment, and either may end first.
+        // The node briefly has two connections, and either may close first.
         table.add_link([3; 8], node(2), addr(3).into());
         table.set_addr([3; 8], addr(4).into());
         let to_new = Forwarding::To { addr: addr(4).into(), link: [3; 8], from: node(1) };

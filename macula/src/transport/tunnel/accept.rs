@@ -1,4 +1,4 @@
-//! The TCP port of a relay: [`TunnelListener`].
+//! [`TunnelListener`], a relay's TCP listener.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,9 +22,9 @@ use crate::identity::tunnel_tls;
 use crate::limits::TUNNELS;
 use crate::transport::memory::MemoryListener;
 
-/// The connections that wait in the system until they are accepted.
+/// Size of the accept backlog.
 const BACKLOG: i32 = 1024;
-/// The pause after a connection could not be accepted, as when the process has too many files.
+/// Backoff after an accept error, such as file descriptor exhaustion.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts the tunnels of other nodes.
@@ -64,7 +64,7 @@ impl TunnelListener {
     /// Returns the task that serves the next connection.
     ///
     /// # Errors
-    /// The connection was not accepted. Later ones may be.
+    /// Accepting the connection failed. Later calls may succeed.
     pub(crate) async fn accept(&mut self) -> io::Result<BoxFuture<'static, ()>> {
         let accepted = self.listener.accept().await;
         if accepted.is_err() {
@@ -77,7 +77,7 @@ impl TunnelListener {
         let (socket, tls) = (Arc::clone(&self.socket), self.tls.clone());
         let serve = async move {
             let (began, time) = (Instant::now(), socket.limits.admission_timeout);
-            // Boxed, so that an open tunnel does not keep the room for its handshake.
+            // Boxed, so that an open tunnel does not retain the memory of its handshake.
             match timeout(time, upgrade(&socket, &tls, stream, peer).boxed()).await {
                 Ok(Ok((open, stream))) => {
                     tokio::select! {
@@ -123,7 +123,8 @@ fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
         // `[::]` also accepts IPv4, where the system allows that.
         let _ = socket.set_only_v6(false);
     }
-    // Lets a restarted relay have its port at once. Windows needs no such option, and would let two programs share the port.
+    // Lets a restarted relay rebind its port immediately. Windows does not need the option, and
+    // would let two programs share the port.
     socket.set_reuse_address(!cfg!(windows))?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
@@ -149,7 +150,7 @@ async fn upgrade(
 }
 
 impl OpenTunnel {
-    /// The tunnel of an admitted node outlasts its connection, since the node may make another one.
+    /// An admitted node's tunnel outlives its TCP connection, because the node may reconnect.
     async fn serve(&self, stream: TlsStream, permit: OwnedSemaphorePermit) {
         let error = self.carry(stream).await;
         drop(permit);

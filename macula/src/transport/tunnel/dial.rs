@@ -1,4 +1,4 @@
-//! Opens a tunnel to a relay, and replaces its connection when that ends.
+//! Opens a tunnel to a relay, and reconnects when its TCP connection closes.
 
 use std::fmt;
 use std::io;
@@ -21,16 +21,18 @@ use super::{TunnelId, http};
 use crate::identity::tunnel_tls;
 use crate::text::Safe;
 
-/// The least time from one connection of a tunnel to the next. It doubles with each failure, up to the second value.
+/// Initial and maximum reconnect backoff: the minimum time between a tunnel's connections, which
+/// doubles after each failure.
 const RECONNECT_INTERVAL: (Duration, Duration) =
     (Duration::from_millis(500), Duration::from_secs(4));
 
 /// A TCP port at which a relay may listen.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct TunnelTarget {
-    /// The name or the IP address that proxies and TLS are told.
+    /// The host name or IP address sent to proxies and used for TLS.
     pub(crate) host: String,
-    /// The address that is dialled without a proxy. `None` if the name was not found: a proxy may know it.
+    /// The address to dial without a proxy. `None` if the name did not resolve locally, though a
+    /// proxy may resolve it.
     pub(crate) ip: Option<IpAddr>,
     pub(crate) port: u16,
 }
@@ -55,7 +57,7 @@ impl TunnelSocket {
     /// Opens a tunnel. Returns its address, and the task that runs it for as long as it is needed.
     ///
     /// # Errors
-    /// No relay has answered within the dial timeout.
+    /// Fails if no relay answers within the dial timeout.
     pub(crate) async fn dial(
         self: &Arc<Self>,
         target: &TunnelTarget,
@@ -73,7 +75,8 @@ impl TunnelSocket {
         Ok((addr, run.boxed()))
     }
 
-    /// Whether a proxy is asked for this host. It may find a name that this machine does not.
+    /// Whether this host is reached through a proxy, which may resolve names that this machine
+    /// cannot.
     pub(crate) fn has_proxy(&self, host: &str) -> bool {
         !matches!(self.proxy(host), Ok(None))
     }
@@ -83,7 +86,7 @@ impl TunnelSocket {
         Proxy::for_host(host, &variable).map_err(io::Error::other)
     }
 
-    /// Returns a stream on which datagrams follow, and the other end of its TCP connection.
+    /// Returns a stream that is ready for datagrams, and the remote address of its TCP connection.
     fn connect<'a>(
         &'a self,
         target: &'a TunnelTarget,
@@ -129,7 +132,7 @@ impl TunnelSocket {
             },
             Err(error) => error.to_string(),
         };
-        // The variable may be meant for another network.
+        // The proxy variable may be meant for another network.
         let direct = timeout(self.limits.dial_timeout / 2, direct).await;
         direct.ok().and_then(Result::ok).ok_or_else(|| io::Error::other(failed))
     }
@@ -159,7 +162,8 @@ async fn send_request(stream: &mut dyn ByteStream, request: &str) -> io::Result<
 }
 
 impl OpenTunnel {
-    /// Proxies end long connections. QUIC goes on if a new one comes in time, since the address stays.
+    /// Reconnects, because proxies close long-lived connections. The tunnel's address is stable, so
+    /// QUIC continues if reconnection is fast enough.
     async fn keep_connected(&self, first: TlsStream, target: &TunnelTarget, id: TunnelId) {
         let (mut connected, mut interval) = (Ok(first), RECONNECT_INTERVAL.0);
         loop {

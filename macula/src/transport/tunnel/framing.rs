@@ -4,7 +4,7 @@
 
 use crate::limits::TUNNEL_DATAGRAM;
 
-/// Appends a datagram with its length. One that no tunnel carries is lost.
+/// Appends a length-prefixed datagram. An empty or oversized datagram is dropped.
 pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
     if let Ok(len @ 1..=TUNNEL_DATAGRAM) = u16::try_from(datagram.len()) {
         out.extend_from_slice(&len.to_le_bytes());
@@ -12,13 +12,13 @@ pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
     }
 }
 
-/// The first datagram and what follows it, if it is complete.
+/// Splits off the first datagram, if it is complete.
 pub(crate) fn first_datagram(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u16::from_le_bytes(*len).into())
 }
 
-/// The number of bytes that the complete datagrams at the beginning take. `None` if a length is not allowed.
+/// The total length of the leading complete datagrams, or `None` if a length prefix is invalid.
 pub(crate) fn complete_len(bytes: &[u8]) -> Option<usize> {
     let mut left = bytes;
     while let Some(len) = left.first_chunk() {

@@ -1,5 +1,6 @@
-//! The HTTP with which a tunnel begins: `CONNECT` for a proxy, and an upgrade for the relay (RFC 9110, sections 9.3.6
-//! and 7.8). A reverse proxy can pass the upgrade on, so a relay can share its port with web sites.
+//! A tunnel's HTTP handshake: `CONNECT` for a proxy, and an upgrade for the relay (RFC 9110,
+//! sections 9.3.6 and 7.8). A reverse proxy can forward the upgrade, so a relay can share its port
+//! with web sites.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -16,7 +17,7 @@ const ID_HEADER: &str = "Macula-Tunnel";
 
 pub(super) const SWITCHING: &str =
     "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: macula/1\r\n\r\n";
-/// The answer to any other request, such as that of a person who tries the port with `curl`.
+/// The response to any other request, such as a manual test with `curl`.
 pub(super) const UPGRADE_REQUIRED: &str = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade, close\r\n\
     Upgrade: macula/1\r\nContent-Type: text/plain\r\nContent-Length: 17\r\n\r\nThis is a relay.\n";
 
@@ -35,7 +36,7 @@ pub(super) fn connect_request(authority: &str, credentials: Option<&str>) -> Str
     format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{login}\r\n")
 }
 
-/// The tunnel for which a request asks, if it asks for one.
+/// The tunnel id of an upgrade request, or `None` for any other request.
 pub(crate) fn requested_tunnel(head: &str) -> Option<TunnelId> {
     let header = |wanted: &str| {
         let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
@@ -52,7 +53,7 @@ pub(crate) fn status(head: &str) -> Option<u16> {
     head.strip_prefix("HTTP/1.")?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-/// Reads a request or a response up to its empty line, and not a byte more.
+/// Reads the head of a request or response up to the blank line, without reading ahead.
 pub(super) async fn read_head(stream: &mut dyn ByteStream) -> io::Result<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {

@@ -1,8 +1,9 @@
-//! Datagrams over TCP, for networks that let nothing else pass.
+//! Datagrams over TCP, for networks that block everything else.
 //!
-//! A *tunnel* is a TLS connection from a node to a relay that carries datagrams. Both ends know it by a
-//! [`TunnelId::addr`], so QUIC and the relay socket see one more address. QUIC inside proves who is at the other end,
-//! and repeats what a broken connection has lost.
+//! A *tunnel* is a TLS connection from a node to a relay that carries datagrams. Both ends identify
+//! it by a virtual address, [`TunnelId::addr`], so QUIC and the relay socket see it as just another
+//! address. The inner QUIC connection authenticates the peer, and retransmits data lost when the
+//! TCP connection breaks.
 
 mod accept;
 mod dial;
@@ -17,19 +18,20 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 pub(crate) use self::accept::TunnelListener;
 pub(crate) use self::dial::TunnelTarget;
 
-/// The port that firewalls and proxies let pass.
+/// The port that firewalls and proxies allow.
 pub(crate) const HTTPS_PORT: u16 = 443;
 
-/// The first part of the addresses of tunnels. It is of the range for local use (RFC 4193), and never routed.
+/// The prefix of tunnel addresses. It is in the unique local range (RFC 4193), and never routed.
 const PREFIX: u16 = 0xfd6f;
 const TUNNEL_PORT: u16 = 7;
 
-/// Names a tunnel. The node chooses it, and sends it again when it replaces a broken connection.
+/// Identifies a tunnel. The dialling node chooses the id, and sends it again when it reconnects.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct TunnelId(pub(crate) u128);
 
 impl TunnelId {
-    /// The address that stands for the tunnel. It does not show the id, with which one could take the tunnel over.
+    /// The tunnel's virtual address. It does not reveal the id, which would allow hijacking the
+    /// tunnel.
     fn addr(self) -> SocketAddr {
         let mut ip = [0; 16];
         blake3::Hasher::new().update(&self.0.to_le_bytes()).finalize_xof().fill(&mut ip);
@@ -38,10 +40,10 @@ impl TunnelId {
     }
 }
 
-/// Whether the address stands for a tunnel. It means nothing to other nodes than its two ends.
+/// Whether this is a tunnel's virtual address, which is meaningful only to the tunnel's two ends.
 pub(crate) fn is_tunnel(addr: &SocketAddr) -> bool {
     addr.port() == TUNNEL_PORT && matches!(addr.ip(), IpAddr::V6(ip) if ip.segments()[0] == PREFIX)
 }
 
-/// The IP address with which the record of a relay names its TCP port.
+/// The marker IP address under which a relay's record advertises its TCP port.
 pub(crate) const TCP_PORT_MARK: IpAddr = IpAddr::V6(Ipv6Addr::new(PREFIX, 0, 0, 0, 0, 0, 0, 0));

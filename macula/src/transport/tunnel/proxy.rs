@@ -1,4 +1,4 @@
-//! Reads from the environment which proxy to use, as `curl` does.
+//! Reads the proxy configuration from the environment, as `curl` does.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
-/// The first of them that is set counts.
+/// In order of precedence.
 const PROXY_VARIABLES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 const EXCEPTION_VARIABLES: [&str; 2] = ["no_proxy", "NO_PROXY"];
-/// That of `curl`.
+/// The default proxy port of `curl`.
 const DEFAULT_PORT: u16 = 1080;
 
 /// An HTTP proxy.
@@ -24,7 +24,7 @@ pub(crate) struct Proxy {
     pub(super) credentials: Option<String>,
 }
 
-/// The text is left out, since it may contain a password.
+/// An invalid proxy URL. The URL is omitted, because it may contain a password.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{0}` is no HTTP proxy: write `http://host:port` or `http://user:password@host:port`")]
 pub(crate) struct ProxyUrlError(&'static str);

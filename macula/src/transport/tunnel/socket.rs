@@ -1,4 +1,5 @@
-//! A socket that sends some datagrams through tunnels: [`TunnelSocket`]. It lies between the relay socket and UDP.
+//! [`TunnelSocket`], which sends some datagrams through tunnels. It sits between the relay socket
+//! and UDP.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
@@ -23,17 +24,17 @@ use crate::limits::{Limits, SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE, TUNNEL_READS};
 use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
 
-/// The time for the packets with which QUIC closes a connection.
+/// Grace period for the packets with which QUIC closes a connection.
 const LAST_PACKETS_TIME: Duration = Duration::from_millis(200);
 
-/// Whole datagrams with their lengths, and the tunnel through which they came.
+/// A tunnel's address, and complete length-prefixed datagrams received through it.
 type Arrival = (SocketAddr, Bytes);
 
 /// A UDP socket that also has tunnels.
 #[derive(Debug)]
 pub(crate) struct TunnelSocket {
     udp: Arc<dyn AsyncUdpSocket>,
-    /// The network of the streams, if it is not the real one.
+    /// The in-memory network for streams, or `None` for real TCP.
     pub(super) memory: Option<MemoryNetwork>,
     pub(super) limits: Limits,
     tunnels: Mutex<BTreeMap<SocketAddr, Arc<Tunnel>>>,
@@ -44,7 +45,7 @@ pub(crate) struct TunnelSocket {
 #[derive(Debug)]
 struct Inbox {
     arrivals: mpsc::Receiver<Arrival>,
-    /// What is left of the last arrival.
+    /// The unread remainder of the last arrival.
     rest: Option<Arrival>,
     /// The last read was from tunnels, so UDP is read first.
     is_turn_of_udp: bool,
@@ -56,20 +57,20 @@ pub(super) struct Tunnel {
     pub(super) addr: SocketAddr,
     /// The other end of the TCP connection, which may be a proxy.
     peer: SocketAddr,
-    /// Datagrams with their lengths, which wait for the connection.
+    /// Length-prefixed datagrams waiting to be written to the connection.
     unsent: Mutex<Vec<u8>>,
     has_unsent: Notify,
-    /// A node of the realm has proved itself through it.
+    /// A node of the realm has authenticated through this tunnel.
     is_admitted: AtomicBool,
-    /// The connection takes bytes more slowly than they come.
+    /// The TCP connection cannot keep up with outgoing data.
     pub(super) is_congested: AtomicBool,
-    /// The connection of QUIC in it has ended.
+    /// The inner QUIC connection has closed.
     ended: CancellationToken,
-    /// Another connection has come with the same id.
+    /// A new connection has arrived with the same id.
     replaced: CancellationToken,
 }
 
-/// Keeps a tunnel in its socket.
+/// Keeps a tunnel registered in its socket.
 #[derive(Debug)]
 pub(super) struct OpenTunnel {
     pub(super) socket: Arc<TunnelSocket>,
@@ -87,7 +88,7 @@ impl TunnelSocket {
         Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox }
     }
 
-    /// Adds a tunnel. It takes the place and the waiting datagrams of one with the same id.
+    /// Adds a tunnel. It replaces any tunnel with the same id, and inherits its queued datagrams.
     pub(super) fn open(self: &Arc<Self>, id: TunnelId, peer: SocketAddr) -> OpenTunnel {
         let mut tunnel = Tunnel {
             addr: id.addr(),
@@ -118,14 +119,14 @@ impl TunnelSocket {
         }
     }
 
-    /// Ends the tunnel at this address after its last packets.
+    /// Closes the tunnel at this address after its last packets.
     pub(crate) fn end(&self, addr: SocketAddr) {
         if let Some(tunnel) = self.tunnels.lock().get(&addr) {
             tunnel.ended.cancel();
         }
     }
 
-    /// The other end of the TCP connection, if the address stands for an open tunnel.
+    /// The remote address of the TCP connection, if `addr` belongs to an open tunnel.
     pub(crate) fn peer_at(&self, addr: SocketAddr) -> Option<SocketAddr> {
         self.tunnels.lock().get(&addr).map(|tunnel| tunnel.peer)
     }
@@ -136,7 +137,7 @@ impl Tunnel {
         self.is_admitted.load(Relaxed)
     }
 
-    /// Queues datagrams. Those without room are lost, as at a router, so that QUIC sends more slowly.
+    /// Queues datagrams. A full queue drops them, like a router, so that QUIC slows down.
     fn send(&self, transmit: &Transmit<'_>) {
         let is_congested =
             self.is_congested.load(Relaxed) && !cfg!(mutant = "long_queue_for_slow_tcp");
@@ -165,7 +166,8 @@ impl Tunnel {
 }
 
 impl OpenTunnel {
-    /// Resolves when no peer was admitted within `time_to_admit`, or the tunnel was ended or replaced.
+    /// Resolves when no peer was admitted within `time_to_admit`, or the tunnel was closed or
+    /// replaced.
     pub(super) async fn until_unneeded(&self, time_to_admit: Duration) {
         let tunnel = &self.tunnel;
         let unneeded = async {
@@ -189,7 +191,7 @@ impl Drop for OpenTunnel {
 }
 
 impl Inbox {
-    /// Fills buffers with what has come through tunnels, and returns how many.
+    /// Fills `bufs` with datagrams from tunnels, and returns the number filled.
     fn read(
         &mut self,
         cx: &mut Context<'_>,
@@ -214,8 +216,8 @@ impl Inbox {
     }
 }
 
-/// Moves the first datagram into the buffer, and those behind it that are equally long and fit. Returns the length of
-/// all and of one. The first one is cut if it does not fit, as by the kernel.
+/// Moves the first datagram into `buf`, followed by any of equal length that fit. Returns the total
+/// length and the stride. An oversized first datagram is truncated, as by the kernel.
 fn fill(buf: &mut [u8], datagrams: &mut Bytes) -> (usize, usize) {
     let (mut len, mut stride) = (0, 0);
     while let Some((datagram, rest)) = first_datagram(datagrams) {

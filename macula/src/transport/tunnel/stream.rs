@@ -1,4 +1,4 @@
-//! Carries the datagrams of a tunnel on a stream, each behind its length.
+//! Carries a tunnel's length-prefixed datagrams on a byte stream.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -18,24 +18,25 @@ use tokio::time::timeout;
 use super::framing::complete_len;
 use super::socket::OpenTunnel;
 
-/// The most bytes of a record of TLS.
+/// The maximum size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
-/// A connection is congested when a write takes longer. TCP loses nothing, so QUIC would fill any queue before a slow
-/// line, and its pings would wait for seconds.
+/// A connection counts as congested when a write takes longer than this. TCP is lossless, so QUIC
+/// would fill any queue in front of a slow link, and its pings would wait for seconds.
 const CONGESTION_TIME: Duration = Duration::from_millis(50);
-/// The most bytes that wait in the system before they are sent, for the same reason.
+/// Limit on unsent bytes in the kernel, for the same reason.
 #[cfg(target_os = "linux")]
 const UNSENT_IN_SYSTEM: u32 = 32 << 10;
 
-/// A connection of TCP, or of a network in memory.
+/// A TCP connection, real or in-memory.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// Boxed, since each future that passes it on would keep room for its 1.2 KB.
+/// Boxed, because every future that holds the stream would otherwise grow by 1.2 KB.
 pub(crate) type TlsStream = Box<tokio_rustls::TlsStream<Box<dyn ByteStream>>>;
 
-/// Sets a TCP connection up for datagrams. Errors are ignored: they mean that the peer has gone, which the first read shows.
+/// Configures a TCP connection for datagrams. Errors are ignored: they mean that the peer has
+/// disconnected, which the first read reports.
 pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
     let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]
@@ -44,7 +45,7 @@ pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
 }
 
 impl OpenTunnel {
-    /// Passes datagrams on in both directions, and returns why the stream has ended.
+    /// Forwards datagrams in both directions, and returns why the stream closed.
     pub(super) async fn carry(&self, stream: TlsStream) -> io::Error {
         let (reader, writer) = tokio::io::split(stream);
         let Err(error) = tokio::select! {

@@ -142,7 +142,7 @@ fn headers_are_long_when_a_value_or_all_of_them_exceed_the_limits_of_old_release
             headers.insert(key, &"v".repeat(*length)).unwrap();
         }
         assert_eq!(headers.is_long(), is_long, "{lengths:?}");
-        // An optional header never decides whether a node takes the call.
+        // An optional header never affects whether a node accepts the call.
         assert_eq!(headers.insert_optional("trace", "1"), lengths != [1020; 4], "{lengths:?}");
         assert_eq!(headers.insert_optional("state", &"s".repeat(2000)), is_long, "{lengths:?}");
         assert_eq!(headers.is_long(), is_long, "{lengths:?}");

@@ -1,4 +1,4 @@
-//! Tests that calls are queued only if their turn comes in time.
+//! Tests that calls are queued only if they would get a slot in time.
 
 use super::*;
 
@@ -26,13 +26,13 @@ async fn queue_refuses_calls_that_cannot_finish_in_time() {
         Entry::Refused { retry_after } => retry_after,
         other => panic!("{other:?}"),
     };
-    // 100 ms for the one that runs, a quarter more, and 100 ms for itself.
+    // 100 ms for the running call, a 25% margin, and 100 ms for the new call.
     assert_eq!(retry_after(enters(224 * MS)), 100 * MS);
     let Entry::Queued(first) = enters(225 * MS) else { panic!("225 ms are enough") };
     assert_eq!(retry_after(enters(349 * MS)), 200 * MS);
     let Entry::Queued(second) = enters(350 * MS) else { panic!("350 ms are enough") };
-    // If calls usually take longer than there is time, their handlers move deadlines: then a
-    // turn in time is enough, and without it nothing is.
+    // If calls usually take longer than the time left, their handlers extend deadlines. Getting a
+    // slot in time is then both necessary and sufficient.
     assert_eq!(retry_after(enters(99 * MS)), 300 * MS);
     let Entry::Queued(late) = enters(Duration::ZERO) else { panic!("its caller will notice") };
     let Entry::Queued(patient) = gate.enter() else { panic!("it waits as long as it takes") };
@@ -57,8 +57,8 @@ async fn queue_refuses_no_calls_when_samples_are_few_or_outdated() {
         tokio::time::advance(100 * MS).await;
         drop(running);
     }
-    // The next call is refused, and so are some later ones; after many calls the samples are
-    // outdated again.
+    // The next call is rejected, and so are some later ones; after many calls the samples are stale
+    // again.
     for calls in 0..3 * u32::from(STALE_AFTER) {
         let running = admitted(&gate);
         tokio::time::advance(100 * MS).await;
@@ -88,7 +88,7 @@ async fn queue_admits_calls_again_when_they_have_become_faster() {
     let mut refused = 0;
     for call in 0.. {
         let running = admitted(&gate);
-        // Several ask meanwhile, which must not keep the one that runs from being timed.
+        // Calls that arrive meanwhile must not prevent the running call from being sampled.
         let sent_away =
             (0..3).filter(|_| matches!(gate.enter_for(|| 1000 * MS), Entry::Refused { .. }));
         let sent_away = sent_away.count();
@@ -109,7 +109,7 @@ async fn nested_gates_add_their_expected_waits() {
     sample_hold_time(&slow, 100 * MS).await;
     sample_hold_time(&quick, 10 * MS).await;
     sample_hold_time(&service, 100 * MS).await;
-    // The quick ones went through it, too.
+    // The quick calls also passed through the service's gate.
     (0..1000).for_each(|_| service.held.add(100 * MS));
     let waits = |gate: &Arc<Gate>, left: Duration| match gate.enter_for(move || left) {
         Entry::Queued(waiting) => Some(waiting),
@@ -117,14 +117,14 @@ async fn nested_gates_add_their_expected_waits() {
         Entry::Admitted(_) => panic!("a place is free"),
     };
     let running = admitted(&service);
-    // The service is full, the method is not: the wait is one at the service, and the call as
-    // long as those of its method.
+    // The service is full, the method is not: the wait is estimated from the service, and the hold
+    // time from the method.
     assert!(waits(&quick, 134 * MS).is_none());
     assert_eq!((service.running(), quick.running()), (1, 0));
     let one = waits(&quick, 135 * MS).unwrap();
     assert_eq!((service.queued(), quick.running()), (1, 1));
-    // Now the method is full, too. Each of its calls waits for two others at the service: 200 ms,
-    // and then runs for 10 ms. This one waits for one of them, then for the same again.
+    // Now the method is full, too. Each of its calls waits 200 ms for two others at the service,
+    // and then runs for 10 ms. The new call waits for one such call, and then takes as long itself.
     assert!(waits(&quick, 522 * MS).is_none());
     let two = waits(&quick, 523 * MS).unwrap();
     assert_eq!((service.queued(), quick.queued()), (1, 1));
@@ -134,9 +134,9 @@ async fn nested_gates_add_their_expected_waits() {
     }
 }
 
-/// Runs 100 000 steps in which calls of equal duration arrive with more or less time left. Queued
-/// calls for one slot finish in time. Refused calls would not have, apart from the margin of a
-/// quarter of the wait. A call that finds a free slot is admitted without a check.
+/// Runs 100 000 steps in which calls of equal duration arrive with varying deadlines. Calls queued
+/// for the single slot finish in time. Rejected calls would not have, apart from the 25% margin on
+/// the wait. A call that finds a free slot is admitted without a check.
 #[tokio::test(start_paused = true)]
 async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_refused() {
     const HELD: Duration = MS.saturating_mul(10);
@@ -168,14 +168,14 @@ async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_refused()
                 (Entry::Refused { .. }, Some(_)) if line.len() == 30 => full += 1,
                 (Entry::Refused { .. }, Some((until, _))) => {
                     let wait = *until - now + HELD * line.len() as u32;
-                    // The one that runs counts in full.
+                    // The running call counts in full.
                     assert!((wait + HELD) * 5 / 4 + HELD > left, "step {step}");
                     sent_away += 1;
                 }
                 (other, _) => panic!("step {step}: {other:?}"),
             }
         }
-        // Now and then one of them goes.
+        // Occasionally drop a queued call.
         if rng.random_range(0..20) == 0 && !line.is_empty() {
             drop(line.remove(rng.random_range(0..line.len())));
         }

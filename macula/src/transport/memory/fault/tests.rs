@@ -13,7 +13,7 @@ fn path(seed: u64) -> SimulatedPath {
     SimulatedPath::new(seed, addr(1), addr(2))
 }
 
-/// Any moment will do, and there is no other way to have one.
+/// An arbitrary instant; there is no other way to create one.
 #[allow(clippy::disallowed_methods)]
 fn moment() -> Instant {
     Instant::now()
@@ -52,7 +52,7 @@ fn independent_losses_have_the_configured_share() {
     assert!((9_500..10_500).contains(&lost(&datagrams)), "{}", lost(&datagrams));
     let bursts = bursts(&datagrams);
     let mean = lost(&datagrams) as f64 / bursts.len() as f64;
-    // Of independent losses, 1 / (1 - 0.1).
+    // For independent losses, the mean burst length is 1 / (1 - 0.1).
     assert!((1.07..1.15).contains(&mean), "{mean}");
 }
 
@@ -66,7 +66,7 @@ fn loss_bursts_have_the_configured_share_and_mean_length() {
         let mean = lost(&datagrams) as f64 / bursts.len() as f64;
         assert!((found / share - 1.0).abs() < 0.1, "{share}: {found}");
         assert!((mean / length - 1.0).abs() < 0.1, "{length}: {mean}");
-        // They end at random: some are thrice as long as the mean, and none endless.
+        // Burst lengths are random: some are three times the mean, and none is endless.
         let longest = *bursts.iter().max().unwrap() as f64;
         assert!((3.0 * length..30.0 * length).contains(&longest), "{length}: {longest}");
     }
@@ -85,7 +85,7 @@ fn a_burst_ends_when_the_fault_is_taken_back() {
     let mut path = path(1);
     assert_eq!(lost(&send_many(&mut path, &Faults::none().burst_loss(1.0, 1.0), 10)), 10);
     assert_eq!(lost(&send_many(&mut path, &Faults::none(), 1)), 0);
-    // And does not go on where it was when another begins.
+    // The old burst does not resume when burst loss is configured again.
     assert_eq!(lost(&send_many(&mut path, &Faults::none().burst_loss(1e-9, 1e9), 100)), 0);
 }
 
@@ -160,7 +160,7 @@ fn outages_are_skipped_after_a_long_time_without_traffic() {
     let (mut path, start) = (path(1), moment());
     let tiny = Faults::none().outages(0.5, Duration::from_nanos(1));
     path.next(&tiny, 1, start);
-    // 32 million million of them, if they were counted.
+    // 32 trillion outages, if they were simulated individually.
     path.next(&tiny, 1, start + Duration::from_secs(1 << 15));
     let endless = Faults::none().outages(0.5, Duration::MAX);
     path.next(&endless, 1, start + Duration::from_secs(1 << 16));
@@ -175,13 +175,13 @@ fn outages_are_skipped_after_a_long_time_without_traffic() {
 fn bandwidth_limit_delays_datagrams_and_drops_those_that_would_wait_too_long() {
     let faults = Faults::none().bandwidth(10_000).delay(ms(5));
     let (mut path, now) = (path(1), moment());
-    // Each takes 100 ms; those that would wait for more than five before them are lost.
+    // Each takes 100 ms; datagrams queued behind more than five others are lost.
     let together: Vec<ArrivalDelays> = (0..10).map(|_| path.next(&faults, 1000, now)).collect();
     let through = (1..=6).map(|n| [Some(ms(100 * n + 5)), None]);
     assert_eq!(together, through.chain([LOST; 4]).collect::<Vec<_>>());
-    // After 150 ms there is room for one more, behind those on their way.
+    // After 150 ms the queue has capacity for one more.
     assert_eq!(path.next(&faults, 1000, now + ms(150)), [Some(ms(555)), None]);
-    // An idle way takes a datagram however long it is.
+    // An idle path accepts a datagram of any length.
     assert_eq!(path.next(&faults, 20_000, now + ms(10_000)), [Some(ms(2005)), None]);
     assert_eq!(path.next(&Faults::none(), 1000, now + ms(10_000)), AT_ONCE);
 }
@@ -223,7 +223,7 @@ fn faults() -> impl Strategy<Value = Faults> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Whatever came before, a datagram fares by its number and the faults of its moment.
+    /// A datagram's outcome depends only on its sequence number and the current faults.
     #[test]
     fn earlier_faults_do_not_change_the_random_numbers_of_later_datagrams(
         seed: u64,
@@ -239,7 +239,7 @@ proptest! {
         prop_assert_eq!(hurt.next(&faults, 1000, now), calm.next(&faults, 1000, now));
     }
 
-    /// Nothing arrives before its delay, or after all that can hold it up.
+    /// No datagram arrives before its delay, or after the sum of all possible delays.
     #[test]
     fn datagrams_arrive_between_their_delay_and_the_sum_of_all_delays(
         seed: u64,

@@ -37,7 +37,7 @@ fn send(socket: &TunnelSocket, destination: SocketAddr, contents: &[u8], size: u
     socket.try_send(&transmit).unwrap();
 }
 
-/// The datagrams that come until nothing has come for a second, with their senders.
+/// Receives datagrams and their senders until the socket has been idle for a second.
 async fn receive(socket: &TunnelSocket) -> Vec<(SocketAddr, Vec<u8>)> {
     let (mut room, mut datagrams) = (vec![0; 4000], Vec::new());
     loop {
