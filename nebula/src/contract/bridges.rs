@@ -1,16 +1,17 @@
-//! The names and headers on which callers and bridges agree: see [`bridging`](crate::bridging).
+//! Names and headers of the protocol between callers and bridges: see
+//! [`bridging`](crate::bridging).
 
 use nebula_util::fnv;
 
-/// The service and the method that each node of a bridge lists. Nobody calls it.
+/// The marker service and method that each node of a bridge advertises. It is never called.
 pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");
 
-/// The key in the metadata of a service that a bridge offers. Its value names the clusters that serve it, between
-/// commas. For [`BRIDGE_METHOD`], it is the bridge's own cluster.
+/// Metadata key of a bridged service. The value is a comma-separated list of the clusters that
+/// serve it. For [`BRIDGE_METHOD`], it is the bridge's local cluster.
 pub const CLUSTERS_METADATA: &str = "nebula.clusters";
 
-/// The header with the clusters that a call has left, the first one first, between commas. Calls that a handler
-/// makes inherit it.
+/// Header that lists the clusters that a call has left, in order and comma-separated. Nested calls
+/// made by a handler inherit it.
 pub const VIA_HEADER: &str = "nebula-via";
 
 /// The header with the [`CallHints`] of a call to a bridge.
@@ -28,12 +29,12 @@ pub fn any_cluster(service: &str) -> String {
     format!("{ANY_CLUSTER}{service}")
 }
 
-/// The number by which requests name a method.
+/// The wire id of a method.
 pub const fn method_id(service: &str, method: &str) -> u64 {
     fnv::method_id(service, method)
 }
 
-/// The number by which requests to a bridge name a method. A name with `@` has its cluster already.
+/// The wire id of a method in requests to a bridge. A name with `@` already includes its cluster.
 pub(crate) fn bridged_method_id(service: &str, method: &str) -> u64 {
     let prefix = if service.contains('@') { "" } else { ANY_CLUSTER };
     let parts = [prefix, service, "/", method];
@@ -48,20 +49,21 @@ pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
     }
 }
 
-/// What a bridge has to know of a call, since it does not know the contract.
+/// Properties of a call that a bridge needs, since it does not know the contract.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct CallHints {
     /// The method may run twice.
     pub is_idempotent: bool,
-    /// The caller could repeat the call elsewhere, so it does not want to wait for a silent node.
+    /// The caller could retry the call elsewhere, so it does not wait for an unresponsive node.
     pub leaves_if_silent: bool,
     /// The method takes or returns a stream, or may do so.
     pub has_streams: bool,
 }
 
 impl CallHints {
-    /// Reads the value of [`HINTS_HEADER`]. Without one, it returns what is safe for any method.
+    /// Parses the value of [`HINTS_HEADER`]. Without the header, returns hints that are safe for
+    /// any method.
     pub fn read(header: Option<&str>) -> Self {
         let letters = header.unwrap_or("s");
         let is_idempotent = letters.contains('i');

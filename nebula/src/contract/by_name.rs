@@ -1,5 +1,4 @@
-//! Contracts by name: those that a node serves or calls, and those under another name than their
-//! own.
+//! Lookup by name of the contracts that a node serves or calls, and renamed contracts.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -21,51 +21,52 @@ use crate::contract::schemas::MethodSchemas;
 /// The header value that requests a description.
 pub(crate) const DESCRIBE: &str = "describe";
 
-/// A service as its author wrote it. `Display` shows it like a Rust trait.
+/// A service as declared in its source. `Display` formats it like a Rust trait.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ServiceDescription {
-    /// Its wire name.
+    /// The wire name of the service.
     pub name: String,
-    /// The version of the instance that was asked; empty if it has none.
+    /// The version of the instance that replied; empty if it has none.
     pub version: String,
     /// The documentation of the trait; may be empty.
     pub docs: String,
-    /// Its methods, in the order of the trait.
+    /// The methods, in declaration order.
     pub methods: Vec<MethodDescription>,
     /// The JSON schemas of the structs and enums in its methods. Needs the feature `json`.
     #[cfg(feature = "json")]
     #[serde(default)]
     pub definitions: SchemaDefinitions,
-    /// Whether it is [keyed](crate::keyed), so that each call needs the header [`KEY_HEADER`](crate::call::KEY_HEADER).
+    /// Whether the service is [keyed](crate::keyed), so that each call needs the header
+    /// [`KEY_HEADER`](crate::call::KEY_HEADER).
     #[serde(default)]
     pub keyed: bool,
 }
 
-/// A method as its author wrote it. Its types are given by their names in Rust.
+/// A method as declared in its source. Types are given by their Rust names.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MethodDescription {
-    /// Its wire name.
+    /// The wire name of the method.
     pub name: String,
-    /// Its documentation; may be empty.
+    /// The documentation of the method; may be empty.
     pub docs: String,
-    /// Its arguments, in order.
+    /// The arguments, in order.
     pub arguments: Vec<ArgumentDescription>,
-    /// The type that it returns.
+    /// The return type.
     pub returns: String,
-    /// The type of its own error, if it has one.
+    /// The method's error type, if it has one.
     pub error: Option<String>,
-    /// Whether it can safely run twice.
+    /// Whether the method can safely run twice.
     pub idempotent: bool,
     /// The timeout of a call that sets none.
     pub timeout: Duration,
-    /// The longest silence of its stream, if it sets one. Nodes of 0.1.0-beta do not say it.
+    /// The idle timeout of the method's stream, if set. Nodes of 0.1.0-beta do not report it.
     #[serde(default)]
     pub idle: Option<Duration>,
-    /// Whether it takes a stream.
+    /// Whether the method takes a stream.
     pub takes_stream: bool,
-    /// Whether it returns a stream.
+    /// Whether the method returns a stream.
     pub returns_stream: bool,
     /// The JSON schemas of its types. Needs the feature `json`. Nodes without it, nodes of 0.1.0-beta
     /// and nebula's own services have none.
@@ -78,9 +79,9 @@ pub struct MethodDescription {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ArgumentDescription {
-    /// Its name, which a call by name can use.
+    /// The name of the argument, which a call by name can use.
     pub name: String,
-    /// Its type.
+    /// The type of the argument.
     pub ty: String,
 }
 
@@ -155,7 +156,7 @@ impl fmt::Display for MethodDescription {
     }
 }
 
-/// Writes documentation as comments, so that it cannot be taken for anything else.
+/// Writes documentation as comments, so that it cannot be mistaken for other output.
 fn write_docs(f: &mut fmt::Formatter<'_>, indent: &str, docs: &str) -> fmt::Result {
     docs.lines().try_for_each(|line| match line.trim_end() {
         "" => writeln!(f, "{indent}//"),

@@ -1,11 +1,11 @@
-//! The limits of the timeout of a call and of its extensions.
+//! Limits on the timeout of a call and on deadline extensions.
 
 use std::time::Duration;
 
 use macula::rpc::{DeadlineBudget, MAX_EXTENSIONS};
 use tokio::time::Instant;
 
-/// The longest timeout of a call; longer ones are reduced to it.
+/// The maximum timeout of a call; longer timeouts are capped at it.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The default timeout of a call.
@@ -38,7 +38,8 @@ impl CallTimeLimits {
         Self { timeout, extensions, room }
     }
 
-    /// The limits of a call that sets one of the two itself; `None` if it sets neither.
+    /// The limits of a call that overrides the timeout or the extensions; `None` if it overrides
+    /// neither.
     #[inline]
     pub(crate) fn with(&self, timeout: Option<Duration>, extensions: Option<u32>) -> Option<Self> {
         match (timeout, extensions) {
@@ -50,7 +51,8 @@ impl CallTimeLimits {
         }
     }
 
-    /// The term of a call that starts at `started`, inside a call with the deadline `outer`.
+    /// The deadline budget of a call that starts at `started`, nested in a call with the deadline
+    /// `outer`.
     #[inline]
     pub(crate) fn term(&self, started: Instant, outer: Option<Instant>) -> DeadlineBudget {
         let Self { timeout, extensions, room } = *self;

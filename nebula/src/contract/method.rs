@@ -103,7 +103,7 @@ impl MethodInfo {
         self
     }
 
-    /// Sets the type of the method's own errors, as written.
+    /// Sets the method's error type, as written.
     pub const fn fails_with(mut self, error: &'static str) -> Self {
         self.source.error = Some(error);
         self
@@ -147,21 +147,21 @@ impl MethodInfo {
         self
     }
 
-    /// Ends streams on which nothing moves for this time, in milliseconds.
+    /// Sets the idle timeout of the method's streams, in milliseconds.
     pub const fn idle_ms(mut self, milliseconds: u64) -> Self {
         self.idle_ms = Some(milliseconds);
         self
     }
 
-    /// Sets the version of the method. Another version has another key, even if the types are the
-    /// same.
+    /// Sets the version of the method. A different version has a different signature key, even if
+    /// the types are the same.
     pub const fn version(mut self, version: u32) -> Self {
         self.version = version;
         self.key = signature_key(self.signature, version);
         self
     }
 
-    /// Moves the method to a service of another name.
+    /// Moves the method to a service with a different name.
     pub(crate) fn belongs_to(&mut self, service: &'static str) {
         self.service = service;
         self.id = method_id(service, self.name);
@@ -172,17 +172,17 @@ impl MethodInfo {
         self.service
     }
 
-    /// Its wire name.
+    /// The wire name of the method.
     pub const fn method_name(&self) -> &'static str {
         self.name
     }
 
-    /// The normalised text of its arguments and reply.
+    /// The normalised signature: arguments and reply.
     pub const fn signature(&self) -> &'static str {
         self.signature
     }
 
-    /// The names of its arguments; empty if they are unknown.
+    /// The argument names; empty if they are unknown.
     pub const fn arguments(&self) -> &'static [&'static str] {
         self.arguments
     }
@@ -192,13 +192,13 @@ impl MethodInfo {
         self.source
     }
 
-    /// Its id on the wire. It is computed from `Service/method` alone, so the order of methods does
-    /// not matter.
+    /// The wire id of the method. It is computed from `Service/method` alone, so the order of
+    /// methods does not matter.
     pub const fn wire_id(&self) -> u64 {
         self.id
     }
 
-    /// The key of its signature. Two nodes whose keys differ do not decode each other's bodies.
+    /// The signature key. Two nodes whose keys differ do not decode each other's bodies.
     pub const fn key(&self) -> [u8; 8] {
         self.key
     }
@@ -209,37 +209,37 @@ impl MethodInfo {
         self.shorter.iter().map(move |signature| signature_key(signature, version))
     }
 
-    /// Its index within its service.
+    /// The index of the method within its service.
     pub const fn position(&self) -> u16 {
         self.index
     }
 
-    /// Whether it can safely run twice.
+    /// Whether the method can safely run twice.
     pub const fn is_idempotent(&self) -> bool {
         self.idempotent
     }
 
-    /// Whether its handlers run in tasks of their own from the start.
+    /// Whether each handler is spawned as a separate task from the start.
     pub const fn is_spawned(&self) -> bool {
         self.spawn
     }
 
-    /// Whether it takes or returns a stream.
+    /// Whether the method takes or returns a stream.
     pub const fn has_streams(&self) -> bool {
         self.takes_stream || self.returns_stream
     }
 
-    /// Whether it takes a stream.
+    /// Whether the method takes a stream.
     pub const fn takes_a_stream(&self) -> bool {
         self.takes_stream
     }
 
-    /// Whether it returns a stream.
+    /// Whether the method returns a stream.
     pub const fn returns_a_stream(&self) -> bool {
         self.returns_stream
     }
 
-    /// The reason why a call by name is refused before it runs, if it is. `reads_stream` tells if its
+    /// The reason to reject a call by name before it runs, if any. `reads_stream` is whether the
     /// caller reads a stream.
     pub(crate) const fn refuses_call_by_name(&self, reads_stream: bool) -> Option<&'static str> {
         match self {
@@ -253,12 +253,12 @@ impl MethodInfo {
         }
     }
 
-    /// Whether its handlers begin in the task of their caller.
+    /// Whether handlers start inline, in the caller's task.
     pub(crate) const fn runs_in_place(&self) -> bool {
         !self.spawn && !self.takes_stream && !self.returns_stream
     }
 
-    /// The time after which a stream on which nothing moves ends, if it is set.
+    /// The idle timeout of the method's streams, if set.
     pub const fn idle_timeout(&self) -> Option<Duration> {
         match self.idle_ms {
             Some(milliseconds) => Some(Duration::from_millis(milliseconds)),

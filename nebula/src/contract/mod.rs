@@ -30,7 +30,8 @@ macro_rules! shared_attributes {
             self
         }
 
-        /// Limits how many handlers run at once on a node: for a service, of all methods together.
+        /// Limits the number of concurrent handlers on a node. For a service, the limit covers all
+        /// methods together.
         pub const fn max_concurrent(mut self, bodies: u32) -> Self {
             self.max_concurrent = Some(bodies);
             self
@@ -55,37 +56,37 @@ macro_rules! shared_attributes {
             self
         }
 
-        /// Sets the policy by which a call to one node chooses the node.
+        /// Sets the load-balancing policy of unicast calls.
         pub const fn policy(mut self, policy: Policy) -> Self {
             self.policy = Some(policy);
             self
         }
 
-        /// Lets calls wait until their deadline while no provider is known.
+        /// Makes calls wait until their deadline while no provider is known.
         pub const fn wait_for_provider(mut self) -> Self {
             self.wait = Some(ProviderWaitLimit::ToDeadline);
             self
         }
 
-        /// Lets calls fail at once while no provider is known.
+        /// Makes calls fail immediately while no provider is known.
         pub const fn no_wait(mut self) -> Self {
             self.wait = Some(ProviderWaitLimit::No);
             self
         }
 
-        /// Cancels calls that are still running after a decision.
+        /// Cancels stragglers: calls that are still running once the outcome is decided.
         pub const fn stragglers_cancel(mut self) -> Self {
             self.stragglers = Some(Stragglers::Cancel);
             self
         }
 
-        /// Lets calls that are still running after a decision finish.
+        /// Lets stragglers finish: calls that are still running once the outcome is decided.
         pub const fn stragglers_finish(mut self) -> Self {
             self.stragglers = Some(Stragglers::Finish);
             self
         }
 
-        /// The default timeout of its calls.
+        /// The default timeout of calls.
         pub const fn default_timeout(&self) -> Option<Duration> {
             match self.timeout_ms {
                 Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
@@ -93,22 +94,22 @@ macro_rules! shared_attributes {
             }
         }
 
-        /// The number of its handlers that may run at once on a node, if it is set.
+        /// The maximum number of concurrent handlers on a node, if set.
         pub const fn concurrency(&self) -> Option<u32> {
             self.max_concurrent
         }
 
-        /// The number of its calls that may wait in the queue of a node, if it is set.
+        /// The maximum number of queued calls on a node, if set.
         pub const fn queue_len(&self) -> Option<u32> {
             self.queue
         }
 
-        /// Its default selector in the short form.
+        /// The default selector, in the short form.
         pub const fn selector(&self) -> Option<&'static str> {
             self.on
         }
 
-        /// The policy by which its calls choose a node, if it is set.
+        /// The load-balancing policy, if set.
         pub const fn chosen_by(&self) -> Option<Policy> {
             self.policy
         }
@@ -117,7 +118,7 @@ macro_rules! shared_attributes {
             self.wait
         }
 
-        /// The handling of calls that are still running after a decision, if it is set.
+        /// The handling of stragglers, if set.
         pub const fn stragglers(&self) -> Option<Stragglers> {
             self.stragglers
         }
@@ -140,7 +141,7 @@ pub enum Stragglers {
     /// The calls are cancelled. Running handlers are dropped at their next await, and requests that
     /// were not sent yet are not sent.
     Cancel,
-    /// The calls run in the background until they end, or until the deadline of the call. Their
+    /// The calls run in the background until they finish, or until the deadline of the call. Their
     /// replies are dropped. Requests that were not sent yet are sent.
     Finish,
 }
@@ -161,8 +162,8 @@ pub(crate) enum ProviderWaitLimit {
 ///
 /// # Panics
 ///
-/// If the text is not a valid selector. This means that the macro and this crate are of different
-/// releases.
+/// If the string is not a valid selector. This means that the macro and this crate are from
+/// different releases.
 pub fn parse_selector(text: &'static str) -> Selector {
     match text.parse() {
         Ok(selector) => selector,
@@ -240,7 +241,7 @@ impl ServiceInfo {
         self
     }
 
-    /// Like [`global`](Self::global), with the path of the module that has the trait.
+    /// Like [`global`](Self::global), with the path of the module that defines the trait.
     pub const fn global_in(mut self, module: &'static str) -> Self {
         self.module = module;
         self.global()
@@ -252,7 +253,7 @@ impl ServiceInfo {
         self
     }
 
-    /// Declares that it has one object for each key.
+    /// Marks the service as keyed: it has one actor per key.
     pub const fn keyed(mut self) -> Self {
         self.keyed = true;
         self
@@ -270,42 +271,42 @@ impl ServiceInfo {
         self
     }
 
-    /// Its documentation.
+    /// The documentation of the service.
     pub const fn docs(&self) -> &'static str {
         self.docs
     }
 
-    /// The path of the module that has the trait; empty if it is unknown.
+    /// The path of the module that defines the trait; empty if it is unknown.
     pub(crate) const fn module(&self) -> &'static str {
         self.module
     }
 
-    /// Its wire name.
+    /// The wire name of the service.
     pub const fn service_name(&self) -> &'static str {
         self.name
     }
 
-    /// Its methods, in the order of their indexes.
+    /// The methods, in index order.
     pub const fn methods(&self) -> &'static [&'static MethodInfo] {
         self.methods
     }
 
-    /// Whether it is advertised to the cluster.
+    /// Whether the service is advertised to the cluster.
     pub const fn is_global(&self) -> bool {
         self.global
     }
 
-    /// Whether it runs on one node of the cluster at a time.
+    /// Whether the service runs on one node of the cluster at a time.
     pub const fn is_singleton(&self) -> bool {
         self.singleton
     }
 
-    /// Whether it has one object for each key.
+    /// Whether the service has one actor per key.
     pub const fn is_keyed(&self) -> bool {
         self.keyed
     }
 
-    /// Whether its client implements the trait itself.
+    /// Whether the client implements the service trait itself.
     pub const fn is_transparent(&self) -> bool {
         self.transparent
     }
@@ -349,8 +350,8 @@ impl ServiceInfo {
     }
 }
 
-/// Whether a service belongs to nebula itself, such as those that carry events and locks. Its calls
-/// are not counted in the [figures](crate::nodes::Runtime) of a node.
+/// Whether a service is internal to nebula, such as the services for events and locks. Calls to it
+/// are not counted in the [statistics](crate::nodes::Runtime) of a node.
 ///
 /// ```
 /// # use nebula::diagnostics::is_internal_service;
@@ -361,10 +362,10 @@ pub const fn is_internal_service(name: &str) -> bool {
         || matches!(name.as_bytes().first_chunk(), Some(b"event:"))
 }
 
-/// The name of the service. Nodes of 0.1.0-alpha, the first release, do not serve it.
+/// The name of the diagnostics service. Nodes of 0.1.0-alpha, the first release, do not serve it.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 
-/// The name of the service that voters serve.
+/// The name of the lock service, which Raft voters serve.
 pub(crate) const LOCK_SERVICE: &str = "nebula.locks";
 
 #[cfg(test)]

@@ -6,28 +6,29 @@ use std::str::FromStr;
 
 use super::sticky_key::StickyKey;
 
-/// The order in which a call to one node tries the nodes that serve the method.
+/// Load-balancing policy: the order in which a unicast call tries the providers of the method.
 ///
-/// It can be set on a call, a client, an attribute of the method or its service, or the node, and
-/// the most specific one applies: `users.find(1).policy(Policy::RoundRobin)`, `users.with(|o|
-/// o.policy(..))`, `#[api(policy = "round_robin")]`, `#[service(policy = "round_robin")]`,
-/// `Node::builder("web").policy(..)`. It orders nodes and excludes none: with every policy, a node
-/// that does not respond or has recently failed two calls in a row comes last. Calls to several
-/// nodes (`all`, `first`, `quorum`) go to all of them, so it has no effect there.
+/// The policy can be set on a call, a client, an attribute of the method or its service, or the
+/// node, and the most specific setting applies: `users.find(1).policy(Policy::RoundRobin)`,
+/// `users.with(|o| o.policy(..))`, `#[api(policy = "round_robin")]`,
+/// `#[service(policy = "round_robin")]`, `Node::builder("web").policy(..)`. A policy orders nodes
+/// and excludes none: with every policy, a node that is unresponsive or has recently failed two
+/// calls in a row comes last. Multicast calls (`all`, `first`, `quorum`) go to all of the nodes, so
+/// the policy has no effect on them.
 ///
 /// With `LocalFirst` and `LeastLoaded`, up to 64 concurrent calls of a method that runs for at most
-/// 20 µs go to the same other node within a millisecond, because they share packets then.
+/// 20 µs go to the same remote node within a millisecond, so that they share packets.
 ///
-/// Errors of the method and panics do not count as failures of the node. A node on which each call
-/// fails at once therefore looks idle: `LeastLoaded` and `LocalFirst` prefer it, and of two nodes
-/// it may get four of five calls. Shut such a node down, or use `RoundRobin` or `Random`, which
-/// give it no more than its share.
+/// Method errors and panics do not count as failures of the node. A node on which every call fails
+/// immediately therefore looks idle: `LeastLoaded` and `LocalFirst` prefer it, and of two nodes it
+/// may get four of five calls. Shut such a node down, or use `RoundRobin` or `Random`, which give
+/// it no more than its share.
 ///
-/// In attributes and text, the names are those of the variants in `snake_case`.
+/// In attributes and strings, a policy is written as the variant name in `snake_case`.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Policy {
-    /// This node if it serves the method, then the less loaded of two random nodes, and so on.
+    /// The local node if it serves the method, then the less loaded of two random nodes, and so on.
     #[default]
     LocalFirst,
     /// Each node in turn, by name, including this one. All calls of a method from this node with
@@ -37,15 +38,16 @@ pub enum Policy {
     RoundRobin,
     /// A random order of all nodes, including this one.
     Random,
-    /// The less loaded of two random nodes, and so on, including this node.
+    /// Power of two choices: the less loaded of two random nodes, and so on, including the local
+    /// node.
     LeastLoaded,
     /// The node to which a key is assigned: see [`Policy::sticky`].
     Sticky(StickyKey),
-    /// This node if it serves the method, then by smoothed round-trip time. Nodes within 10 % plus
-    /// half a millisecond of the closest one are ordered like by `LeastLoaded`. Nodes with an
-    /// unknown time come last, but one call in 16 tries one of them first, to measure it.
+    /// The local node if it serves the method, then by smoothed round-trip time (RTT). Nodes within
+    /// 10 % plus half a millisecond of the closest node are ordered as by `LeastLoaded`. Nodes with
+    /// an unknown RTT come last, but one call in 16 tries one of them first, to measure it.
     Closest,
-    /// The node that has the object of a key. Calls get it with their key.
+    /// The node that hosts the actor of a key. Set on a call together with its key.
     #[doc(hidden)]
     Keyed(StickyKey),
 }
@@ -60,10 +62,11 @@ impl Policy {
         matches!(self, Self::Keyed(_))
     }
 
-    /// Calls with the same key go to the same node, from all callers that know the same nodes.
-    /// While that node is gone or fails, they go to the next one, which is also the same for all
-    /// callers. Adding a node to n others moves about one key in n + 1, all of them to the new
-    /// node.
+    /// Routes calls with the same key to the same node, by rendezvous hashing.
+    ///
+    /// This holds across all callers that know the same nodes. While that node is gone or failing,
+    /// calls go to the next node, which is also the same for all callers. Adding a node to n others
+    /// moves about one key in n + 1, all of them to the new node.
     ///
     /// The hash of a key is the same on every machine and in every release: integers are hashed in
     /// little-endian order, and `usize` as `u64`. It depends on the `Hash` implementation of the
@@ -106,7 +109,7 @@ impl FromStr for Policy {
     }
 }
 
-/// The text is not a [`Policy`].
+/// The string is not a valid [`Policy`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownPolicy {
@@ -116,7 +119,7 @@ pub enum UnknownPolicy {
          closest and, in code, `Policy::sticky(key)`"
     )]
     Name(Box<str>),
-    /// `sticky` needs a key, which text cannot contain.
+    /// `sticky` needs a key, which a string cannot provide.
     #[error("`sticky` needs a key, which a text cannot give: use `Policy::sticky(key)`")]
     LacksKey,
 }

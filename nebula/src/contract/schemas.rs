@@ -11,16 +11,16 @@ use serde_json::Value;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MethodSchemas {
-    /// The object that has the arguments by their names.
+    /// An object with one property per argument.
     pub arguments: Value,
-    /// The result without its `Result`, or one item of the stream that it returns.
+    /// The return type without its `Result`, or one item of the returned stream.
     pub returns: Value,
-    /// Its own error, also that of an item, if it has one.
+    /// The error type of the method, including that of stream items, if there is one.
     pub error: Option<Value>,
-    /// If a gateway sends the [status](crate::IntoStatus) of the error in its place: the HTTP status
-    /// codes and the codes that samples of the error had. Others are possible.
+    /// Set if a gateway replaces the error with its [status](crate::IntoStatus): the HTTP status
+    /// codes and error codes seen in samples of the error. Others are possible.
     pub statuses: Option<BTreeSet<(u16, String)>>,
-    /// The parts whose form was not found, each with the reason. They accept more than the method does.
-    /// Those of an error that has `statuses` are not listed.
+    /// The parts whose schema could not be inferred, each with the reason. Their schemas accept
+    /// more than the method does. Gaps in an error that has `statuses` are not listed.
     pub gaps: Vec<String>,
 }

@@ -1,8 +1,8 @@
 //! Assigns keys to nodes by rendezvous hashing.
 //!
-//! Promise: callers that know the same nodes rank them equally for a key, on every machine and in
-//! every release. When a node leaves, only its keys move, each to the next node of its ranking. A
-//! node that joins takes a fair share of the keys and moves no others.
+//! Guarantee: callers that know the same nodes rank them identically for a key, on every machine
+//! and in every release. When a node leaves, only its keys move, each to the next node of its
+//! ranking. A node that joins takes a fair share of the keys and moves no others.
 //!
 //! Source: D. Thaler and C. Ravishankar, "Using name-based mappings to increase hit rates" (1998).
 //! The hashes are FNV-1a with the finalizer of SplitMix64. They are not secure against attackers
@@ -18,7 +18,8 @@ use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 pub struct StickyKey(u64);
 
 impl StickyKey {
-    /// The number of parts into which an [exclusive](crate::Service::exclusive) service divides its keys.
+    /// The number of shards into which an [exclusive](crate::Service::exclusive) service divides
+    /// its keys.
     pub const PARTS: usize = 64;
 
     /// The hash of a key, as for [`Policy::sticky`](crate::Policy::sticky).
@@ -33,12 +34,12 @@ impl StickyKey {
         self.0
     }
 
-    /// The number of its part, below [`PARTS`](Self::PARTS).
+    /// The shard index of the key, below [`PARTS`](Self::PARTS).
     pub fn part(self) -> usize {
         (self.0 % Self::PARTS as u64) as usize
     }
 
-    /// The hash that all keys of its part share.
+    /// The hash that all keys of this key's shard share.
     #[must_use]
     pub fn of_part(self) -> Self {
         Self(mix(self.part() as u64))
@@ -151,8 +152,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
-        /// A node that joins takes about one key of n and moves no others; one that leaves gives up
-        /// only its own.
+        /// A node that joins takes about one key in n and moves no others; a node that leaves loses
+        /// only its own keys.
         #[test]
         fn sticky_keys_move_only_to_a_new_node(count in 1_u64..12, first: u64) {
             let all: Vec<_> = (0..=count).map(|number| id(first.wrapping_add(number))).collect();

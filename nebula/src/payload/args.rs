@@ -1,8 +1,8 @@
 //! Encodes and decodes the arguments of a method.
 //!
-//! Other releases may know fewer arguments. If the last arguments of a method are `Option`s, the
-//! method can be called with the key of its full signature, and with the keys of the shorter
-//! signatures. The arguments that a shorter signature lacks are `None`.
+//! Other releases may know fewer arguments. If the trailing arguments of a method are `Option`s,
+//! the method can be called with the signature key of the full signature or of any shorter one. The
+//! arguments that a shorter signature lacks are `None`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -28,7 +28,7 @@ use crate::contract::MethodInfo;
 
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///
-/// With names, the arguments are a map, so that they are found even if their order has changed.
+/// In the named encoding, the arguments are a map, so they can be reordered.
 pub trait Args: Sized + Send + 'static {
     /// Appends the arguments to `out`. `names` are the argument names of the method.
     fn encode(&self, format: Format, names: &[&str], out: &mut Vec<u8>) -> Result<(), Unencodable>;
@@ -43,7 +43,7 @@ pub trait Args: Sized + Send + 'static {
     /// describes the problem.
     #[cfg(feature = "json")]
     fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String>;
-    /// Returns the functions with which the schemas of the arguments are found.
+    /// Returns the functions used to infer the schemas of the arguments.
     #[cfg(feature = "json")]
     fn schema_types() -> &'static [ReadFn];
 }
@@ -259,7 +259,7 @@ pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
 /// `None`, encoded by position.
 const NONE: u8 = 0;
 
-/// Adds the missing arguments to those of a call with this key.
+/// Fills in the arguments that a call with this signature key lacks.
 ///
 /// # Errors
 ///
@@ -298,8 +298,8 @@ pub(crate) fn complete_args(
     }
 }
 
-/// Removes the last arguments, which are encoded with names, for a node that does not know them.
-/// Returns `None` if one of them has a value.
+/// Removes trailing arguments from the named encoding, for a node that does not know them. Returns
+/// `None` if one of them has a value.
 pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
     let (given, mut entries) = take_map_head(args).ok()?;
     let (names, values) = split_args(args).ok()?;

@@ -12,8 +12,9 @@
 //! - `describe`: the method does not run. The reply is the
 //!   [description](crate::contract::description) of its service.
 //!
-//! A call in JSON whose caller reads a stream has the header `nebula-stream`. With the header `nebula-errors: public`, an
-//! own error that has a [status](crate::Status) is replaced by its public part: `{"Err": {"nebula.status": status}}`.
+//! A JSON call whose caller reads a stream has the header `nebula-stream`. With the header
+//! `nebula-errors: public`, a method error that has a [status](crate::Status) is replaced by its
+//! public part: `{"Err": {"nebula.status": status}}`.
 //!
 //! A reply has the encoding of its call, unless its own header names another one.
 
@@ -36,13 +37,14 @@ use crate::payload::values::{CallPayload, TypedPayload};
 pub(crate) const HEADER: &str = "nebula-codec";
 /// The header of a call in JSON whose caller reads a stream.
 pub(crate) const STREAM_HEADER: &str = "nebula-stream";
-/// Asks for the time that the method runs, and has it in the reply, in microseconds.
+/// In a request, asks for the run time of the method. In the reply, carries that time in
+/// microseconds.
 pub(crate) const RUN_TIME_HEADER: &str = "nebula-run-time";
 /// The header of a call in JSON whose result leaves the cluster, and its value.
 pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
 #[cfg(feature = "json")]
 pub(crate) const PUBLIC: &str = "public";
-/// The only key of an own error in JSON that stands for a status.
+/// The only key of a JSON method error that represents a status.
 #[cfg(feature = "json")]
 pub(crate) const STATUS_KEY: &str = "nebula.status";
 /// The header value for JSON.
@@ -64,7 +66,7 @@ pub enum CallCodec {
     /// Used by tools, which do not know the types.
     #[cfg(feature = "json")]
     Json,
-    /// The same, but an own error of the method is replaced by its public status, if it has one.
+    /// Like `Json`, but a method error is replaced by its public status, if it has one.
     #[cfg(feature = "json")]
     PublicJson,
 }
@@ -87,7 +89,8 @@ impl CallCodec {
         }
     }
 
-    /// Returns the encoding that the headers name, and removes what belongs to it: it is not for the handler.
+    /// Returns the encoding that the headers name, and removes the codec headers, which are not
+    /// meant for the handler.
     pub(crate) fn take_from(headers: &mut Headers) -> Result<Self, HandlerError> {
         let codec = Self::from_headers(headers)?;
         if codec != Self::Postcard {
@@ -169,8 +172,8 @@ impl CallCodec {
     }
 }
 
-/// Returns the reason why arguments in the encoding of this name cannot be decoded. Gateways know
-/// the reason for JSON by its text.
+/// Returns the reason why arguments in the named encoding cannot be decoded. Gateways match on the
+/// message for JSON.
 fn unsupported(name: &str) -> String {
     match name {
         JSON => {

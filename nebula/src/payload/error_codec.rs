@@ -1,4 +1,4 @@
-//! What the caller and the gateway get for the error in a reply.
+//! Converts the error in a reply for the caller and for the gateway.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -17,7 +17,7 @@ use crate::status::{IntoStatus, Status};
 pub trait ErrorCodec<E>: 'static {
     /// The type that the caller gets.
     type Error: Send + 'static;
-    /// Whether the error has any values.
+    /// Whether the error type is inhabited.
     const CAN_FAIL: bool = true;
 
     /// Converts the error for the caller.
@@ -62,7 +62,8 @@ impl<E: IntoStatus + Send + 'static> ErrorCodec<E> for StatusError {
     }
 
     fn status(error: &E) -> Option<Status> {
-        // The status of a string is internal, but a method that returns one means it to be read.
+        // The status of a string is internal, but a method that returns a `String` error intends it
+        // to be read.
         (TypeId::of::<E>() != TypeId::of::<String>()).then(|| error.public())
     }
 }

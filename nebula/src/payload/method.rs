@@ -7,17 +7,17 @@ use crate::payload::streams::input::MethodInput;
 
 /// One method of a service. `#[service]` generates a unit struct for each method marked `#[api]`.
 pub trait Method: Sized + Send + Sync + 'static {
-    /// The service it belongs to.
+    /// The service that the method belongs to.
     type Api: Service;
-    /// Its arguments, without `&self`, `cx` and the stream.
+    /// The arguments, without `&self`, `cx` and the stream.
     type Args: Args;
-    /// The stream that it takes as an argument; `()` if it takes none.
+    /// The input stream; `()` if the method takes none.
     type Input: MethodInput;
     /// The return type of the method, as it is sent.
     type Reply: Send + 'static;
     /// Whether the return type is a `Result`.
     type Shape: ShapeOf<Self::Reply>;
-    /// Its names, ids and defaults.
+    /// The names, ids and defaults of the method.
     const INFO: &'static MethodInfo;
 }
 

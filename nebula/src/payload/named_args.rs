@@ -1,8 +1,8 @@
 //! Arguments in JSON: by position as in `[42]`, or by name as in `{"id": 42}`.
 //!
-//! An error names the field at which decoding has failed, such as `.to.zip` or `.lines[2]`. For
-//! that, the text is read up to the position of the error. A deserializer that tracks the path
-//! would be compiled once more for each type of each method.
+//! An error names the field at which decoding failed, such as `.to.zip` or `.lines[2]`. The path is
+//! found by rescanning the JSON up to the position of the error, because a path-tracking
+//! deserializer would be monomorphized again for each type of each method.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -16,13 +16,13 @@ use serde_json::value::RawValue;
 use super::args::wrong_count;
 use super::whole_numbers::as_integers;
 
-/// Decodes arguments one after the other. One that is not given is read from `null`, so that it may
-/// be optional.
+/// Decodes arguments in sequence. A missing argument is decoded from `null`, so that it may be
+/// optional.
 pub(crate) struct JsonArgs<'j> {
     /// In the order of the method.
     given: Vec<Option<&'j RawValue>>,
     names: &'j [&'j str],
-    /// The position of the next one.
+    /// The position of the next argument.
     at: usize,
 }
 
@@ -31,7 +31,7 @@ impl<'j> JsonArgs<'j> {
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the method has no such arguments.
+    /// Returns a message if the arguments do not match the method.
     pub(crate) fn new(json: &'j [u8], takes: usize, names: &'j [&'j str]) -> Result<Self, String> {
         let given = match json.trim_ascii_start().first() {
             Some(b'{') => in_order(json, names)?,
@@ -92,7 +92,7 @@ fn in_order<'j>(json: &'j [u8], names: &[&str]) -> Result<Vec<Option<&'j RawValu
     })
 }
 
-/// Collects the entries of a JSON object, in their order. A name may be there twice.
+/// Collects the entries of a JSON object, in order. Names may be duplicated.
 struct NamedArgsVisitor;
 
 impl<'j> Visitor<'j> for NamedArgsVisitor {
@@ -107,7 +107,7 @@ impl<'j> Visitor<'j> for NamedArgsVisitor {
     }
 }
 
-/// The most bytes of a path, so that the reason has room behind it.
+/// Maximum length of a path in bytes, which leaves space for the reason after it.
 const MAX_PATH: usize = 200;
 
 /// A list or an object that is open at some position.
@@ -126,8 +126,8 @@ pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) 
     let lines = json.split_inclusive('\n').take(line.saturating_sub(1));
     let end = json.floor_char_boundary(lines.map(str::len).sum::<usize>() + column);
     let read = json.get(..end).unwrap_or_default().trim_end();
-    // A value of the wrong type is refused before it is read. The check of a type, such as that of
-    // `try_from`, is reported behind the comma that follows the item.
+    // A value of the wrong type is rejected before it is consumed. A validation error, such as from
+    // `try_from`, is reported after the comma that follows the item.
     let read = match reason.starts_with("invalid type") {
         true => read,
         false => read.strip_suffix(',').unwrap_or(read),
@@ -135,7 +135,7 @@ pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) 
     (path_at_end(read), reason.to_owned())
 }
 
-/// The path of the value that is being read at the end of this beginning of a JSON text.
+/// The path of the value that is being parsed at the end of this JSON prefix.
 fn path_at_end(read: &str) -> String {
     let (mut open, mut text_from, mut is_escaped) = (Vec::new(), None, false);
     for (at, byte) in read.bytes().enumerate() {

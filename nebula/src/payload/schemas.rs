@@ -24,7 +24,7 @@ pub(crate) type ReadErrorFn =
 #[derive(Debug)]
 pub struct ReplyTypes {
     pub(crate) value: ReadFn,
-    /// That of the method, and that of the items of its stream.
+    /// The error type of the method, and the error type of its stream items.
     pub(crate) errors: [Option<ReadErrorFn>; 2],
 }
 
@@ -60,7 +60,7 @@ impl MethodSchemas {
             let schema = find(&mut read, &name_of(name), Direction::Read, definitions);
             gaps.extend(definitions.gaps(name, &schema));
             properties.insert((*name).to_owned(), schema);
-            // An argument that is left out is read from `null`.
+            // An omitted argument is decoded from `null`.
             required.extend((!takes_null(&mut read)).then_some(*name));
         }
         let arguments = json!({
@@ -75,7 +75,7 @@ impl MethodSchemas {
         let errors = types.reply.errors.into_iter().flatten();
         let mut errors: Vec<_> =
             errors.map(|it| find_error(it, &name_of("error"), definitions)).collect();
-        // Of a stream with two errors, clients see the type of the one that has no status.
+        // If a stream has two error types, clients see the one that has no status.
         if errors.iter().any(|(_, statuses)| statuses.is_none()) {
             errors.retain(|(_, statuses)| statuses.is_none());
         }
@@ -100,7 +100,7 @@ fn find_error(
     let mut statuses = None::<BTreeSet<_>>;
     let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
         if let Some(status) = unlogged(|| read(from, written))? {
-            // An error that has a status inside it has only repeated the sample.
+            // An error that wraps a status has only echoed the sample.
             let own = (status.code() != TEXT).then(|| (status.http(), status.code().to_owned()));
             statuses.get_or_insert_default().extend(own);
         }

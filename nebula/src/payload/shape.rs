@@ -49,8 +49,8 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     fn shape() -> Result<u64, ShapeError>;
     /// Returns samples of the reply, encoded with names, as many as can be found.
     fn samples() -> Vec<Vec<u8>>;
-    /// Returns the functions with which the schemas of the reply are found. It is the reply of `M`,
-    /// or an item of its stream.
+    /// Returns the functions used to infer the schemas of the reply, which is the reply of `M` or
+    /// an item of its stream.
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes;
     /// Splits the reply into value and error.
@@ -70,7 +70,7 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
         let _ = reply;
         None
     }
-    /// The same for an item, if the reply is a stream.
+    /// Like `error_status`, for an item of a streaming reply.
     fn item_status(item: &dyn Any) -> Option<Status> {
         let _ = item;
         None

@@ -1,9 +1,8 @@
-//! The key of a method's types, with which two nodes check that their types are equal.
+//! The types key of a method: a fingerprint with which two nodes check that their types are equal.
 //!
-//! Nodes find each other by the key of a method's signature. That key covers the types as they are
-//! written in the trait: `User` stays `User` whatever its fields. The key of the *types* covers all
-//! fields and variants. Values are sent by position only between nodes with the same key of the
-//! types.
+//! Nodes find each other by a method's signature key, which covers the types as they are written in
+//! the trait: `User` stays `User` whatever its fields. The *types* key covers all fields and
+//! variants. Values are encoded by position only between nodes with the same types key.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
@@ -51,12 +50,12 @@ impl TypesKey {
     }
 }
 
-/// The header of a call by position that contains the key of its types, for a node whose release
-/// may not support such keys.
+/// The header that carries the types key of a positionally encoded call, for a node whose release
+/// may not support types keys.
 pub(crate) const TYPES_HEADER: &str = "nebula-types";
-/// The key of types that need names.
+/// The key of types that must be encoded with names.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
-/// The error if the types of this node have another key than those of the call.
+/// The error message if the local types key differs from that of the call.
 pub(crate) const OTHER_TYPES: &str = "the types of the method are others here";
 
 /// Formats a key for this header.

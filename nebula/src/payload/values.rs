@@ -44,7 +44,7 @@ use crate::status::Status;
 #[cfg(feature = "json")]
 use crate::status::withheld::for_service;
 
-/// The arguments and the reply of one call, for the side that makes the call.
+/// The arguments and the reply of one call, on the client side.
 pub(crate) trait CallPayload: Any + Send {
     /// Returns the arguments: a tuple, or a value in JSON. Returns `None` once a handler has taken
     /// them.
@@ -56,7 +56,7 @@ pub(crate) trait CallPayload: Any + Send {
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
     /// Returns the key of the types of the method, if it is known: see [`types`](super::types).
     fn types(&self) -> TypesKey;
-    /// Whether the reply is the method's own error.
+    /// Whether the reply is a method error.
     fn is_error(&mut self) -> bool;
     /// Returns the values in the types of the method. Returns `None` if they are in JSON.
     fn values(&mut self) -> Option<&mut dyn TypedPayload>;
@@ -68,7 +68,7 @@ pub(crate) trait CallPayload: Any + Send {
     fn open(&mut self, stream: &mut dyn Any);
 }
 
-/// The arguments and the reply in the types of the method, for the side that serves the call.
+/// The typed arguments and reply of one call, on the server side.
 pub(crate) trait TypedPayload: CallPayload {
     /// Decodes the arguments, and stores them.
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
@@ -82,7 +82,8 @@ pub(crate) trait TypedPayload: CallPayload {
     fn item_status(&self) -> (&'static str, WriteStatus);
     /// Returns samples of the reply, encoded with names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
-    /// Returns the functions with which its schemas are found, unless it is a method of nebula itself.
+    /// Returns the functions used to infer the method's schemas; `None` for nebula's internal
+    /// methods.
     #[cfg(feature = "json")]
     fn schema_types(&self) -> Option<MethodTypes>;
     /// Returns samples of all arguments, encoded with names.
@@ -96,7 +97,7 @@ pub(crate) trait TypedPayload: CallPayload {
     fn read_input_sample(&self, bytes: &[u8]) -> Result<(), Malformed>;
     /// Returns the whole return value of the method.
     fn reply(&mut self) -> Option<&mut dyn Any>;
-    /// Returns the content of `Ok`, or the whole reply if it is no `Result`.
+    /// Returns the content of `Ok`, or the whole reply if it is not a `Result`.
     fn value(&mut self) -> Option<&mut dyn Any>;
     /// Sets the reply. `value` is an `Option<T>`, and is taken if `T` is the type of the reply, or
     /// the type of its `Ok`.
@@ -315,7 +316,7 @@ impl<M: Method> TypedPayload for CallValues<M> {
     }
 }
 
-/// Appends the error in JSON that stands for a public status.
+/// Appends the JSON error that represents a public status.
 #[cfg(feature = "json")]
 fn encode_status(status: Status, out: &mut Vec<u8>) -> Result<(), Unencodable> {
     encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)

@@ -1,9 +1,10 @@
-//! Writes numbers such as `27.0` and `1e3` as integers, which they are in JSON Schema.
+//! Rewrites numbers such as `27.0` and `1e3` as integers, since JSON Schema treats them as
+//! integers.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-/// The number of digits of the largest integer of Rust.
+/// The number of digits of Rust's largest integer.
 const MAX_DIGITS: usize = 39;
 
 /// Returns the valid JSON with integers for all whole numbers, or `None` if that changes nothing.
@@ -25,7 +26,7 @@ pub(super) fn as_integers(json: &str) -> Option<String> {
     (out != json).then_some(out)
 }
 
-/// The length of a text up to and with its closing quote.
+/// The length of a string, up to and including its closing quote.
 fn text_length(text: &str) -> Option<usize> {
     let mut is_escaped = false;
     let is_end = |byte| {
@@ -36,7 +37,7 @@ fn text_length(text: &str) -> Option<usize> {
     Some(text.bytes().position(is_end)? + 1)
 }
 
-/// The digits of a number without a sign, if it is whole. No digit is lost to a float.
+/// The digits of an unsigned number, if it is whole. Avoids floats, so no precision is lost.
 fn integer(number: &str) -> Option<String> {
     if number.starts_with('"') {
         return None;

@@ -17,29 +17,28 @@ use crate::status::Status;
 /// The maximum number of rules.
 const MAX_RULES: usize = 256;
 
-/// Refuses calls depending on the caller, as [`Denied`](crate::CallError::Denied) with the status
-/// `forbidden` and the rule that applied. Refused calls have not been executed.
+/// Rejects calls based on the caller, as [`Denied`](crate::CallError::Denied) with the status
+/// `forbidden` and the rule that applied. Rejected calls have not been executed.
 ///
-/// The rules are checked in order, and the first one that matches the caller and the method
-/// decides. If none matches, the call is refused, or allowed after
-/// [`allow_others`](Self::allow_others).
+/// Rules are checked in order, and the first one that matches the caller and the method decides. If
+/// none matches, the call is rejected, unless [`allow_others`](Self::allow_others) is set.
 ///
-/// **Only the id of a node is authenticated.** A node holds the secret key of its id, and no other
-/// node can claim that id. Its name and tags are its own claims: every node that is admitted to the
-/// realm can call itself `web-1` and carry the tag `admin`. Rules by name and tag protect against
-/// mistakes of honest nodes; against dishonest nodes, use ids.
+/// **Only the node id is authenticated.** A node holds the secret key of its id, so no other node
+/// can claim that id. Its name and tags are self-reported: every node that is admitted to the realm
+/// can call itself `web-1` and carry the tag `admin`. Rules by name and tag protect against
+/// mistakes of honest nodes; against malicious nodes, use ids.
 ///
 /// The first calls of a new node may arrive before its name and tags are known. If a rule by name
-/// or tag would be checked next, such a call is refused without being executed, and the caller
+/// or tag would be checked next, such a call is rejected without being executed, and the caller
 /// retries it or tries another node.
 ///
 /// Calls from the serving node itself are not checked, since code in its process could call the
-/// object directly. [`judge_this_node`](Self::judge_this_node) checks its id, name and tags like
-/// those of other nodes. A caller without a node is not authenticated, and is refused as
+/// implementation directly. [`judge_this_node`](Self::judge_this_node) checks its id, name and tags
+/// like those of other nodes. A caller without a node is not authenticated, and is rejected as
 /// `unauthorized` unless a rule for all callers ([`Who::Anyone`]) allows it.
 ///
-/// Its name is `access`, and its section of the configuration, [`AuthorizeConfig`], is
-/// `[plugins.access]`, which may be changed while the service runs:
+/// The plugin is named `access`. Its configuration section, [`AuthorizeConfig`], is
+/// `[plugins.access]`, and may be changed while the service runs:
 ///
 /// ```toml
 /// [plugins.access]
@@ -101,7 +100,7 @@ impl AuthorizeConfig {
 }
 
 impl Authorize {
-    /// Creates a plugin without rules, which refuses all calls.
+    /// Creates a plugin without rules, which rejects all calls.
     pub fn new() -> Self {
         let config =
             AuthorizeConfig { rules: Vec::new(), others: Verdict::Deny, judge_this_node: false };
@@ -193,7 +192,7 @@ impl Plugin for Authorize {
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        // A rule with an unknown method is probably a typing error, and would protect nothing.
+        // An unknown method in a rule is probably a typo, and the rule would protect nothing.
         self.settings.load(host, |config| {
             require_methods(host, config.rules.iter().flat_map(Rule::exact_methods))
         })

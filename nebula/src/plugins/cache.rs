@@ -25,15 +25,15 @@ const MOST_ENTRIES: u32 = 1_000_000;
 /// The default and the maximum number of bytes.
 const BYTES: u64 = 64 << 20;
 const MOST_BYTES: u64 = 1 << 40;
-/// The longest time for which a reply is kept: 30 days.
+/// The maximum time to live: 30 days.
 const LONGEST_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
-/// Keeps replies for some time, and answers calls of the same method with the same arguments from
-/// them. The method does not run for such calls.
+/// Caches replies for a time to live, keyed by method and arguments. The method does not run on a
+/// cache hit.
 ///
-/// The methods must be named, since an `idempotent` method may write, and a write that is answered
-/// from the cache does not happen. Only replies of `idempotent` methods can be cached. An `Err` of
-/// a method is not cached. Arguments are equal if their encodings are.
+/// Cached methods must be listed explicitly, since an `idempotent` method may write, and a cache
+/// hit skips the write. Only replies of `idempotent` methods can be cached. An `Err` of a method is
+/// not cached. Arguments are equal if their encodings are.
 ///
 /// **The cache ignores the headers of a call by default. If a method reads a header, such as
 /// `tenant`, name it with [`vary`](Self::vary); otherwise one tenant receives replies that were
@@ -42,17 +42,17 @@ const LONGEST_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// [Reply headers](crate::Context::reply_header) are not cached: a reply from the cache has none,
 /// unless a plugin above sets them again.
 ///
-/// A reply may be outdated for as long as [`ttl`](Self::ttl). After a change,
-/// [`clear`](Self::clear) removes all replies at once, and those of calls in progress are not
-/// cached. A clone is another handle of the same cache: give one to the method that writes.
+/// A reply may be stale for up to the [`ttl`](Self::ttl). After a change, [`clear`](Self::clear)
+/// removes all replies immediately, and replies of calls in flight are not cached. A clone is
+/// another handle to the same cache: give one to the method that writes.
 ///
 /// All callers get the same replies unless [`per_caller`](Self::per_caller) is set, and the plugins
-/// below this one do not see these calls. [`Authorize`](super::Authorize) still applies: it refuses
-/// in its `before` hook, which always runs first.
+/// below this one do not see cache hits. [`Authorize`](super::Authorize) still applies: it rejects
+/// calls in its `before` hook, which always runs first.
 ///
 /// Limits: 1024 replies and 64 MiB including keys by default. The least recently used replies are
-/// removed first, and a reply that takes more than an eighth of the bytes is not cached. The cache
-/// is cleared when the service stops. Its section of the configuration, [`CacheConfig`], is
+/// evicted first, and a reply that takes more than an eighth of the bytes is not cached. The cache
+/// is cleared when the service stops. Its configuration section, [`CacheConfig`], is
 /// `[plugins.cache]`.
 ///
 /// ```
@@ -77,7 +77,7 @@ struct ReplyCacheInner {
 /// The section `[plugins.cache]`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct CacheConfig {
-    /// The time to live of a reply, in milliseconds: from one to 30 days. A change also applies to
+    /// The time to live of a reply, in milliseconds: from 1 ms to 30 days. A change also applies to
     /// replies that are already cached.
     pub ttl_ms: u64,
     /// The wire names of the methods whose replies are cached.
@@ -92,17 +92,18 @@ pub struct CacheConfig {
     pub per_caller: bool,
     /// The headers that a reply depends on, with keys in lower case.
     pub vary: Vec<String>,
-    /// Whether only one of several equal calls runs at a time.
+    /// Whether identical concurrent calls are coalesced, so that only one runs at a time.
     pub single_flight: bool,
 }
 
-/// The cached replies and the calls in progress.
+/// The cached replies and the calls in flight.
 #[derive(Debug, Default)]
 struct ReplyCacheState {
     replies: ExpiringLruCache,
     /// Incremented by each `clear`: replies of calls that began before are not cached.
     epoch: u64,
-    /// With `single_flight`, the calls that run, with tokens that are cancelled when they end.
+    /// With `single_flight`, the calls in flight, each with a token that is cancelled when the call
+    /// ends.
     in_flight: BTreeMap<ReplyCacheKey, CancellationToken>,
 }
 
@@ -141,8 +142,8 @@ impl CacheConfig {
 }
 
 impl Cache {
-    /// Creates a cache with this time to live, in whole milliseconds from one to 30 days, and
-    /// without any method yet.
+    /// Creates a cache with this time to live, in whole milliseconds from 1 ms to 30 days. No
+    /// method is cached yet.
     pub fn ttl(ttl: Duration) -> Self {
         let config = CacheConfig {
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
@@ -187,7 +188,7 @@ impl Cache {
         self.with(|config| config.max_bytes = bytes)
     }
 
-    /// Returns to each caller only replies to its own calls. Callers without a node count as one.
+    /// Caches replies separately for each caller. Callers without a node count as one caller.
     #[must_use]
     pub fn per_caller(self) -> Self {
         self.with(|config| config.per_caller = true)
@@ -200,9 +201,11 @@ impl Cache {
         self.with(|config| config.vary.push(header.into()))
     }
 
-    /// Runs only one of several equal calls at a time; the others wait for its reply. If that reply
-    /// cannot be cached, all calls that wait by then run at once instead of one after the other. A
-    /// method that calls itself with the same arguments waits for itself until the deadline.
+    /// Coalesces identical concurrent calls: one runs, and the others wait for its reply.
+    ///
+    /// If that reply cannot be cached, all calls that are waiting by then run concurrently instead
+    /// of one after the other. A method that calls itself with the same arguments waits for itself
+    /// until the deadline.
     #[must_use]
     pub fn single_flight(self) -> Self {
         self.with(|config| config.single_flight = true)
@@ -215,7 +218,7 @@ impl Cache {
         Self::with_config(config)
     }
 
-    /// Removes all replies. Those of calls in progress are not cached.
+    /// Removes all replies. Replies of calls in flight are not cached.
     pub fn clear(&self) {
         let mut state = self.0.state.lock();
         state.replies.clear();
@@ -234,15 +237,15 @@ impl Cache {
 }
 
 impl ReplyCacheInner {
-    /// Answers the call from the cache. Returns whether there was a reply.
+    /// Answers the call from the cache. Returns whether it was a hit.
     fn answer(&self, call: &mut Inbound<'_>, key: &ReplyCacheKey) -> bool {
         let ttl = self.settings.current().ttl_ms.saturating_mul(1_000_000);
         let reply = self.state.lock().replies.get(key, self.clock.nanos(), ttl).cloned();
         reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
     }
 
-    /// Registers this call as the one that runs for the key, or returns the token of the one that
-    /// does.
+    /// Registers this call as the one in flight for the key, or returns the token of the call that
+    /// already is.
     fn flight(&self, key: &ReplyCacheKey) -> Result<SingleFlightGuard<'_>, CancellationToken> {
         match self.state.lock().in_flight.entry(key.clone()) {
             Entry::Occupied(taken) => Err(taken.get().clone()),
@@ -349,7 +352,8 @@ impl Plugin for Cache {
     }
 }
 
-/// Checks that the service has the named methods, that there are some, and that all are idempotent.
+/// Checks that the service has the named methods, that there is at least one, and that all are
+/// idempotent.
 fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
     require_methods(host, &config.methods)?;
     if config.methods.is_empty() && !config.all_idempotent {

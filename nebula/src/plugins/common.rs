@@ -1,5 +1,5 @@
-//! What the ready-made plugins share: their settings, their clock, and the names that spans and
-//! metrics give to the outcomes of calls.
+//! Shared parts of the built-in plugins: settings, a clock, and the outcome labels for spans and
+//! metrics.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use crate::error::{Error, Result};
 use crate::service::plugin::{Ended, Host, Refusal, Updated};
 
-/// The settings of a plugin: those set in code until it starts, then those in force.
+/// The settings of a plugin: the values set in code until it starts, then the effective
+/// configuration.
 #[derive(Debug)]
 pub(super) struct PluginSettings<C> {
     code: C,
@@ -41,8 +42,8 @@ where
         Some(Schema::checked(self.code.clone(), check))
     }
 
-    /// Loads the configuration in force, at the start of the plugin and after each change, unless
-    /// `check` finds that it does not fit the service.
+    /// Loads the effective configuration, at plugin start and after each change, unless `check`
+    /// rejects it for this service.
     pub(super) fn load(
         &self,
         host: &Host,
@@ -124,7 +125,7 @@ pub(super) fn outcome(ended: Ended<'_>) -> &'static str {
     }
 }
 
-/// The reason of a refusal: its status code, if it has one. The full message is for the caller
+/// The reason for a rejection: its status code, if it has one. The full message is for the caller
 /// only.
 pub(super) fn reason(refusal: &Refusal) -> &str {
     match refusal {

@@ -13,20 +13,22 @@ use super::common::{PluginSettings, require_methods};
 use crate::error::Result;
 use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
-/// The default time after which callers should retry, since the duration of calls is unknown.
+/// The default retry delay for callers, since the duration of calls is unknown.
 const RETRY_AFTER_MS: u32 = 10;
 
-/// Lets a number of calls run at once, and refuses the others as
-/// [`Overloaded`](crate::CallError::Overloaded). Refused calls have not been executed. Calls are
-/// never queued; use the attributes `max_concurrent` and `queue` of the contract for that. Unlike
-/// those, this limit can be changed while the service runs.
+/// Limits the number of concurrent calls, and sheds the excess as
+/// [`Overloaded`](crate::CallError::Overloaded).
 ///
-/// A call counts from this plugin to its end, however it ends. Time in plugins above this one does
-/// not count, and calls that those answer or refuse are not seen. Tasks that a call spawns and
-/// leaves behind do not count either.
+/// Rejected calls have not been executed. Calls are never queued; use the contract attributes
+/// `max_concurrent` and `queue` for that. Unlike those attributes, this limit can be changed while
+/// the service runs.
 ///
-/// Its section of the configuration, [`ConcurrencyLimitConfig`], is `[plugins.concurrency_limit]`.
-/// A lower limit ends no running call; new ones are refused until enough have ended.
+/// A call counts from the time it reaches this plugin until it ends, whatever the outcome. Time in
+/// plugins above this one does not count, nor do calls that those plugins answer or reject. Tasks
+/// that a call spawns and that outlive it do not count either.
+///
+/// Its configuration section, [`ConcurrencyLimitConfig`], is `[plugins.concurrency_limit]`.
+/// Lowering the limit cancels no running call; new calls are rejected until enough have finished.
 ///
 /// ```
 /// use nebula::plugins::ConcurrencyLimit;
@@ -45,9 +47,9 @@ pub struct ConcurrencyLimit {
 pub struct ConcurrencyLimitConfig {
     /// The limit for all methods together, at least one; no limit by default.
     pub limit: Option<u32>,
-    /// Additional limits of single methods, at least one.
+    /// Additional per-method limits, each at least one.
     pub methods: BTreeMap<String, u32>,
-    /// The time after which refused callers should retry, in milliseconds; 10 by default.
+    /// The retry delay for rejected callers, in milliseconds; 10 by default.
     pub retry_after_ms: u32,
 }
 

@@ -1,10 +1,10 @@
-//! Layers of the crate `tower` as plugins.
+//! Adapts `tower` layers as plugins.
 //!
-//! A layer wraps owned requests with the lifetime `'static`, but a call is borrowed and cannot be
-//! moved into one. The innermost service therefore only sends a request to the plugin, which polls
-//! the layer's future and the call side by side, runs the call, and sends the result back. The
-//! method is always polled by the plugin, whether the layer keeps its futures, drops them or spawns
-//! them, and it is dropped when the layer does not wait for it any more.
+//! A layer wraps owned `'static` requests, but a call is borrowed and cannot be moved into one. The
+//! innermost service therefore only sends a request to the plugin, which polls the layer's future
+//! and the call concurrently, runs the call, and sends the result back. The method is always polled
+//! by the plugin, whether the layer keeps, drops or spawns its futures, and is dropped when the
+//! layer stops waiting for it.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -24,10 +24,10 @@ use tower_service::Service;
 
 use crate::service::plugin::{Around, Plugin, Refusal};
 
-/// The error type that services of `tower` convert into.
+/// The error type that `tower` services convert into.
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// A [`Layer`] of the crate `tower` around the calls of a service. Needs the feature `tower`.
+/// Wraps the calls of a service in a `tower` [`Layer`]. Needs the feature `tower`.
 ///
 /// The layer is applied once, and the resulting service is cloned for each call, as is usual with
 /// `tower`; state such as counters must therefore be shared between clones. The layer receives a
@@ -36,7 +36,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// a layer that retries receives an error the second time. A layer that drops its inner future
 /// cancels the method.
 ///
-/// A layer that fails refuses the call: with the [`Refusal`] that it received or created, otherwise
+/// A layer that fails rejects the call: with the [`Refusal`] that it received or created, otherwise
 /// with [`Refusal::Failed`], unless [`refuse_with`](Self::refuse_with) maps the error.
 ///
 /// Each call needs additional channels in both directions. A custom plugin is cheaper where it is
@@ -79,7 +79,7 @@ pub enum TowerReply {
         /// Whether the reply is the method's own `Err`.
         is_error: bool,
     },
-    /// Another reply, in its wire encoding.
+    /// A replacement reply, in its wire encoding.
     Encoded(Bytes),
 }
 
@@ -110,7 +110,7 @@ where
         self
     }
 
-    /// Converts the layer's own errors into the refusal that the caller receives.
+    /// Maps the layer's errors to the `Refusal` that the caller receives.
     #[must_use]
     pub fn refuse_with(mut self, refusal: fn(BoxError) -> Refusal) -> Self {
         self.refusal = refusal;
@@ -129,7 +129,7 @@ impl TowerCall {
         self.method
     }
 
-    /// Whether running the method twice does no harm.
+    /// Whether the method can safely run twice.
     pub fn is_idempotent(&self) -> bool {
         self.idempotent
     }
@@ -139,7 +139,7 @@ impl TowerCall {
         self.caller
     }
 
-    /// The arguments in their wire encoding, after [`TowerPlugin::with_args`].
+    /// The arguments in their wire encoding, if [`TowerPlugin::with_args`] is set.
     pub fn args(&self) -> Option<&Bytes> {
         self.args.as_ref()
     }
@@ -165,7 +165,7 @@ impl Service<TowerCall> for TowerNext {
     }
 }
 
-/// Downcasts the error to a refusal, or wraps its text in one.
+/// Downcasts the error to a `Refusal`, or wraps its message in one.
 fn into_refusal(error: BoxError) -> Refusal {
     match error.downcast() {
         Ok(refusal) => *refusal,

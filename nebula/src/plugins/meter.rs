@@ -1,4 +1,4 @@
-//! Counts and durations of calls, for the facade of the crate `metrics`.
+//! Call counts and durations, reported through the `metrics` facade.
 
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -11,30 +11,30 @@ use crate::contract::MethodInfo;
 use crate::error::Result;
 use crate::service::plugin::{Around, Finished, Host, Plugin, Refusal};
 
-/// Records the number of calls of a service and their durations through the facade of the crate
-/// `metrics`, for any recorder that is installed there. Needs the feature `metrics`.
+/// Records call counts and durations of a service through the `metrics` facade, for whichever
+/// recorder is installed. Needs the feature `metrics`.
 ///
 /// | name | kind | labels | is |
 /// |---|---|---|---|
-/// | `nebula_calls_total` | counter | `service`, `method`, `outcome` | calls that have ended |
-/// | `nebula_call_seconds` | histogram | `service`, `method` | how long they took, in seconds |
-/// | `nebula_calls_in_flight` | gauge | `service`, `method` | calls that run now |
+/// | `nebula_calls_total` | counter | `service`, `method`, `outcome` | finished calls |
+/// | `nebula_call_seconds` | histogram | `service`, `method` | call duration, in seconds |
+/// | `nebula_calls_in_flight` | gauge | `service`, `method` | calls in flight |
 ///
 /// The labels are wire names, and `outcome` is one of `replied`, `failed` (the method's own `Err`),
 /// `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked` and
 /// `cancelled`. So each method has eleven series, independent of callers and arguments.
 ///
-/// All calls that reach the plugins are counted, including those that another plugin refuses or
-/// answers. The duration is measured from the first plugin to the end, without the time spent in
-/// queues. Calls in flight are those that have reached this plugin. Calls refused at admission are
+/// All calls that reach the plugins are counted, including those that another plugin rejects or
+/// answers. The duration is measured from the first plugin to the end, excluding time spent in
+/// queues. Calls in flight are those that have reached this plugin. Calls rejected at admission are
 /// not counted.
 ///
-/// The series of all methods are registered when the service starts, so install the recorder
-/// before. A call then needs no look-up and no allocation for them, except the one of an `around`
+/// The series of all methods are registered when the service starts, so install the recorder first.
+/// Recording a call then needs no lookup and no allocation, except the allocation for the `around`
 /// hook.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// By the position of the method.
+    /// Indexed by method position.
     methods: OnceLock<Box<[Option<MethodMetrics>]>>,
 }
 

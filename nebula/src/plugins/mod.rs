@@ -1,22 +1,22 @@
-//! Plugins that most services need.
+//! Built-in plugins that most services need.
 //!
 //! | plugin | does | hook |
 //! |---|---|---|
-//! | [`RateLimit`] | lets so many calls a second through | `before` |
-//! | [`ConcurrencyLimit`] | lets so many calls run at once | `around` |
-//! | [`Timeout`] | ends calls that take too long | `around` |
-//! | [`Cache`] | gives replies again | `around` |
-//! | [`Authorize`] | refuses calls by who makes them | `before` |
+//! | [`RateLimit`] | limits calls per second | `before` |
+//! | [`ConcurrencyLimit`] | limits concurrent calls | `around` |
+//! | [`Timeout`] | cancels calls that take too long | `around` |
+//! | [`Cache`] | caches replies | `around` |
+//! | [`Authorize`] | allows or rejects calls by caller | `before` |
 //! | [`Tracing`] | runs each call in a span | `around`, `after` |
-//! | `Metrics`, with the feature `metrics` | counts calls and their times | `around`, `after` |
-//! | `TowerPlugin`, with the feature `tower` | lays a layer of `tower` around calls | `around` |
+//! | `Metrics`, with the feature `metrics` | records call counts and durations | `around`, `after` |
+//! | `TowerPlugin`, with the feature `tower` | wraps calls in a `tower` layer | `around` |
 //!
-//! All `before` hooks of a service run before all `around` hooks; among hooks of one kind, those of
-//! the plugin that was added first run first. So a call that is refused by a rate limit or a rule
-//! is never looked up in a cache, does not count towards the concurrency limit, and gets no span.
+//! All `before` hooks of a service run before all `around` hooks; hooks of one kind run in the
+//! order in which their plugins were added. So a call that is rejected by a rate limit or a rule is
+//! never looked up in a cache, does not count towards the concurrency limit, and gets no span.
 //!
-//! Each has a section in the settings of its service, which may be changed while the service
-//! runs. Values set in code apply where the settings have none:
+//! Each plugin has a section in the configuration of its service, which may be changed while the
+//! service runs. Values set in code are the defaults:
 //!
 //! ```
 //! # use std::time::Duration;

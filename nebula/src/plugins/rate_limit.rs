@@ -14,17 +14,18 @@ use super::logic::buckets::{KeyedTokenBuckets, TokenBucketConfig};
 use crate::error::Result;
 use crate::service::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 
-/// Lets a number of calls per second through, and refuses the others as
-/// [`Overloaded`](crate::CallError::Overloaded). Refused calls have not been executed, and their
-/// error contains the time after which a retry can succeed. Calls are never queued.
+/// Limits calls per second, and rejects the excess as [`Overloaded`](crate::CallError::Overloaded).
 ///
-/// It is a token bucket: after a pause, up to *burst* calls may arrive at once; in any time `t` at
-/// most `burst + per_second × t` calls pass. With [`per_caller`](Self::per_caller) each calling
-/// node has its own bucket, for up to 4096 nodes; further nodes share one bucket with callers that
-/// have no node. Calls of the node itself count as well.
+/// Rejected calls have not been executed, and their error contains the delay after which a retry
+/// can succeed. Calls are never queued.
 ///
-/// Its section of the configuration, [`RateLimitConfig`], is `[plugins.rate_limit]`, and may be
-/// changed while the service runs; tokens that were used stay used.
+/// The limiter is a token bucket: after an idle period, up to *burst* calls pass immediately; in
+/// any time `t` at most `burst + per_second × t` calls pass. With [`per_caller`](Self::per_caller)
+/// each calling node has its own bucket, for up to 4096 nodes; further nodes share one bucket with
+/// callers that have no node. Calls from the local node count as well.
+///
+/// Its configuration section, [`RateLimitConfig`], is `[plugins.rate_limit]`, and may be changed
+/// while the service runs; a change does not refund used tokens.
 ///
 /// ```
 /// use nebula::plugins::RateLimit;
@@ -45,7 +46,7 @@ pub struct RateLimit {
 pub struct RateLimitConfig {
     /// The average number of calls per second: from 0.001 to a million.
     pub per_second: f64,
-    /// The maximum number of calls at once after a pause: from one to a million. The default is the
+    /// The maximum burst after an idle period: from one to a million calls. The default is the
     /// number of calls per second, at least one.
     pub burst: Option<u32>,
     /// Whether each calling node has its own limit.
@@ -82,8 +83,8 @@ impl RateLimit {
         }
     }
 
-    /// Sets how many calls may arrive at once after a pause, from one to a million. The default is
-    /// the number of calls per second.
+    /// Sets the maximum burst after an idle period, from one to a million calls. The default is the
+    /// number of calls per second.
     #[must_use]
     pub fn burst(mut self, calls: u32) -> Self {
         self.settings.change(|config| config.burst = Some(calls));
@@ -97,8 +98,8 @@ impl RateLimit {
         self
     }
 
-    /// Sets another name than `rate_limit`, so that a service can have two limits: one for each
-    /// caller, and one for all.
+    /// Overrides the plugin name `rate_limit`, so that a service can have two limits: one per
+    /// caller, and one overall.
     #[must_use]
     pub fn named(mut self, name: impl Into<Cow<'static, str>>) -> Self {
         self.name = name.into();

@@ -1,4 +1,4 @@
-//! A timeout for methods, set by the service.
+//! A server-side timeout for methods.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,20 +13,22 @@ use super::common::{PluginSettings, require_methods};
 use crate::error::Result;
 use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
-/// The longest limit, in milliseconds: what a call may take at most.
+/// The maximum limit, in milliseconds, which is the maximum duration of a call.
 const LONGEST_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Ends calls that take longer than a limit of the service: the handler is dropped at its next
-/// await, and the call ends as [`Deadline`](crate::CallError::Deadline). The method has begun then,
-/// and the error contains that: changes that it has made remain.
+/// Cancels calls that exceed a server-side timeout.
 ///
-/// The time starts at this plugin, so time in the admission queue is not included, and a handler
+/// The handler is dropped at its next await, and the call fails with
+/// [`Deadline`](crate::CallError::Deadline). The error reports that the method had started: changes
+/// that it has made remain.
+///
+/// The timer starts at this plugin, so time in the admission queue is not included, and a handler
 /// that [extends](crate::Context::extend) its call does not extend this limit. The caller's
-/// deadline applies as well: a limit never lengthens it. Calls made inside the handler end with it;
-/// the remaining time that they see is that of the caller.
+/// deadline applies as well: a limit never lengthens it. Nested calls are cancelled with the
+/// handler; the remaining time that they see is the caller's.
 ///
-/// Its section of the configuration, [`TimeoutConfig`], is `[plugins.timeout]`. A change applies to
-/// the calls that begin after it.
+/// Its configuration section, [`TimeoutConfig`], is `[plugins.timeout]`. A change applies to calls
+/// that start after it.
 ///
 /// ```
 /// use std::time::Duration;
@@ -40,12 +42,12 @@ pub struct Timeout {
     settings: PluginSettings<TimeoutConfig>,
 }
 
-/// The section `[plugins.timeout]`. Times are in milliseconds, from one to 24 hours.
+/// The section `[plugins.timeout]`. Times are in milliseconds, from 1 ms to 24 hours.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct TimeoutConfig {
-    /// The limit of methods that have none of their own; no limit by default.
+    /// The limit for methods without a per-method limit; no limit by default.
     pub limit_ms: Option<u64>,
-    /// The limits of single methods, which replace the limit for all.
+    /// Per-method limits, which override `limit_ms`.
     pub methods: BTreeMap<String, u64>,
 }
 
@@ -67,8 +69,8 @@ impl TimeoutConfig {
 }
 
 impl Timeout {
-    /// Sets the limit for each method that has none of its own; in whole milliseconds, from one to
-    /// 24 hours.
+    /// Sets the limit for all methods without a per-method limit, in whole milliseconds from 1 ms
+    /// to 24 hours.
     pub fn new(limit: Duration) -> Self {
         Self::with_limit(Some(millis(limit)))
     }
@@ -82,8 +84,8 @@ impl Timeout {
         Self { settings: PluginSettings::new(TimeoutConfig { limit_ms, methods: BTreeMap::new() }) }
     }
 
-    /// Sets the limit for the method with this wire name, which replaces the limit for all. The
-    /// service does not start if it has no such method.
+    /// Sets the limit for the method with this wire name, overriding the general limit. The service
+    /// does not start if it has no such method.
     #[must_use]
     pub fn method(mut self, name: impl Into<String>, limit: Duration) -> Self {
         self.settings.change(|config| {

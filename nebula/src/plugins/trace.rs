@@ -13,30 +13,30 @@ use super::common::{PluginSettings, outcome, reason};
 use crate::error::Result;
 use crate::service::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Refusal, Updated};
 
-/// Runs each call in a span of the crate `tracing`, called `call`, with the target `nebula::call`.
-/// Everything that the method logs is inside it, on any thread.
+/// Runs each call in a `tracing` span named `call`, with the target `nebula::call`. Everything that
+/// the method logs is inside the span, on any thread.
 ///
 /// | field | is |
 /// |---|---|
 /// | `service`, `method` | wire names |
-/// | `caller` | the name of the node that asks, as it announced it; not there without a node |
-/// | `caller_id` | the first ten digits of its id, which is proved |
-/// | `trace_id`, `span_id` | those of [`Context::trace`](crate::Context::trace), if the call belongs to a trace |
-/// | `outcome` | once it has ended: `replied`, `failed` (the method's own `Err`), `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked`, `cancelled` |
-/// | `elapsed_us` | how long it ran within this plugin, in microseconds |
-/// | `error` | why, if a plugin refused it |
+/// | `caller` | the self-reported name of the calling node; absent if the caller has no node |
+/// | `caller_id` | the first ten digits of the caller's authenticated node id |
+/// | `trace_id`, `span_id` | the ids of [`Context::trace`](crate::Context::trace), if the call belongs to a trace |
+/// | `outcome` | once the call has ended: `replied`, `failed` (the method's own `Err`), `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked`, `cancelled` |
+/// | `elapsed_us` | the duration of the call within this plugin, in microseconds |
+/// | `error` | the reason, if a plugin rejected the call |
 ///
-/// Without any plugin, a node emits a span for each call at the level `debug`, which joins the call
-/// to the caller's span (`nebula.serve`, in the guide on traces). This plugin is for one service,
-/// has a level that can be changed at run time, and records more about the end: how long the call
-/// ran, which plugin's refusal ended it, and whether the reply is the method's own error. Where
-/// both are enabled, this span is inside the other one, whose ids it contains.
+/// Even without a plugin, a node emits a `debug` span for each call, which links the call to the
+/// caller's span (`nebula.serve`, in the guide on traces). This plugin applies to one service, has
+/// a level that can be changed at run time, and records more about the outcome: how long the call
+/// ran, which plugin rejection ended it, and whether the reply is a method error. If both are
+/// enabled, this span is nested in `nebula.serve`, whose ids it contains.
 ///
-/// It never contains arguments or replies. A call that is refused in a `before` hook, or by a
-/// plugin above this one, has no span. Each refusal is also an event with the same target and
-/// level. The event has no fields `caller_id`, `trace_id`, `span_id` and `elapsed_us`.
+/// The span never contains arguments or replies. A call that is rejected in a `before` hook, or by
+/// a plugin above this one, has no span. Each rejection also emits an event with the same target
+/// and level, without the fields `caller_id`, `trace_id`, `span_id` and `elapsed_us`.
 ///
-/// The default level is `info`. Its section of the configuration, [`TracingConfig`], is
+/// The default level is `info`. The configuration section, [`TracingConfig`], is
 /// `[plugins.tracing]`. If no subscriber is interested in that level, a call only costs the check.
 ///
 /// ```
@@ -57,7 +57,7 @@ pub struct TracingConfig {
     pub level: Verbosity,
 }
 
-/// A level of the crate `tracing`, or none.
+/// A `tracing` level, or off.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verbosity {
@@ -145,7 +145,7 @@ fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
     span
 }
 
-/// Records the end of a call in its span, also if its future is dropped.
+/// Records the end of a call in its span, even if its future is dropped.
 struct SpanEndGuard {
     span: Span,
     began: Instant,
@@ -210,7 +210,7 @@ impl Plugin for Tracing {
     }
 
     fn after(&self, call: &mut Finished<'_>) {
-        // Some of the refused calls have no span.
+        // Some rejected calls have no span.
         let Ended::Refused(refusal) = call.ended() else { return };
         let level = self.settings.current().level;
         let (service, method, caller) = (call.service(), call.method(), call.caller());

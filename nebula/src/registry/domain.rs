@@ -1,4 +1,4 @@
-//! Values that outlive the services of a node, which several threads update one after the other.
+//! Values that outlive the services of a node, with updates serialized across threads.
 //!
 //! The lock is only held for a read or a swap, never while application code runs. Instead, an
 //! update holds a [`ValueUpdateGuard`] for its value: other writers of that value wait for it, and
@@ -16,11 +16,11 @@ use nebula_util::panics::panic_message;
 use super::error::ValueError;
 use super::tables::{ErasedValue, ValuesByDomain};
 
-/// Values by key, in a namespace of their own: [`Registry::domain`](super::Registry::domain).
+/// A namespace of values by key: see [`Registry::domain`](super::Registry::domain).
 ///
-/// They stay until they are removed or the node is [shut down](crate::Node::shutdown), independent
-/// of the services that use them. They are local to this node and never sent. A clone is another
-/// handle of the same domain.
+/// Values stay until they are removed or the node is [shut down](crate::Node::shutdown),
+/// independent of the services that use them. They are local to this node and never sent. A clone
+/// is another handle to the same domain.
 ///
 /// A value has the type with which it was put: `put("hits", 0)` puts an `i32`.
 ///
@@ -58,11 +58,11 @@ use super::tables::{ErasedValue, ValuesByDomain};
 /// unspecified.
 ///
 /// Inside an update, reads are allowed. Another update, [`increment`](Self::increment) or
-/// [`insert_unique`](Self::insert_unique) is refused there as [`ValueError::Nested`];
-/// [`put`](Self::put) and [`remove`](Self::remove) take effect at once. If they change a value that
-/// is being updated, on any thread, that update ends with [`ValueError::Overtaken`]. So updates
-/// never wait for each other. An update that waits for a thread which writes the same value
-/// deadlocks.
+/// [`insert_unique`](Self::insert_unique) is rejected with [`ValueError::Nested`];
+/// [`put`](Self::put) and [`remove`](Self::remove) take effect immediately. If they change a value
+/// that is being updated, on any thread, that update fails with [`ValueError::Overtaken`]. So a
+/// running update never waits for another. An update that waits for a thread which writes the same
+/// value deadlocks.
 #[derive(Clone)]
 pub struct Domain {
     pub(super) name: Arc<str>,
@@ -70,7 +70,7 @@ pub struct Domain {
 }
 
 impl Domain {
-    /// Its name.
+    /// The name of the domain.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -90,15 +90,15 @@ impl Domain {
         self.values.now().get(&self.name, key).is_some()
     }
 
-    /// Puts a value in place of the previous one, of any type. Returns the previous one if it has
-    /// the same type.
+    /// Stores a value, replacing any previous value of any type. Returns the previous value if it
+    /// has the same type.
     pub fn put<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Option<Arc<T>> {
         let value = ErasedValue::new(Arc::new(value));
         let before = self.values.wait_until_idle(&self.name, key).put(&self.name, key, value);
         before?.get()
     }
 
-    /// Puts a value unless there is one, of any type. Returns whether it did.
+    /// Stores a value unless the key has one, of any type. Returns whether it was stored.
     pub fn put_new<T: Send + Sync + 'static>(&self, key: &str, value: T) -> bool {
         self.put_value(key, ErasedValue::new(Arc::new(value)))
     }
@@ -129,8 +129,8 @@ impl Domain {
         Ok(sum)
     }
 
-    /// Changes a value, and returns the result of `change`. Updates of one value run one after the
-    /// other; see [Blocking](Self#blocking).
+    /// Updates a value, and returns the result of `change`. Updates of one value are serialized;
+    /// see [Blocking](Self#blocking).
     ///
     /// `change` works on a clone, which replaces the value at the end. It should be short, since
     /// other threads may wait for it.
@@ -168,7 +168,7 @@ impl Domain {
     /// Inserts a value at the front of a `Vec<T>` unless an equal one is there. Returns whether it
     /// did. Creates the list if there is no value yet.
     ///
-    /// It compares with all elements and copies them, so it is for short lists.
+    /// This compares and copies all elements, so use it for short lists only.
     ///
     /// # Errors
     ///
@@ -299,7 +299,7 @@ impl DomainStore {
         self.values.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the values after the update of this one, if any, has ended. A thread that runs an
+    /// Locks the values once any update of this value has finished. A thread that is running an
     /// update does not wait.
     pub(crate) fn wait_until_idle(
         &self,

@@ -51,7 +51,7 @@ pub enum ValueError {
         key: Box<str>,
         /// The type of the value.
         found: &'static str,
-        /// The type that it should have had.
+        /// The expected type.
         expected: &'static str,
     },
     /// The sum is less than `i64::MIN` or more than `i64::MAX`.
@@ -63,7 +63,7 @@ pub enum ValueError {
         key: Box<str>,
         /// The value.
         value: i64,
-        /// The summand.
+        /// The increment.
         by: i64,
     },
     /// The code that changes the value panicked.

@@ -1,4 +1,5 @@
-//! Values that a node stores by name: each node has one among its [extensions](crate::Node::extensions).
+//! A node-local registry of named values. Each node has one among its
+//! [extensions](crate::Node::extensions).
 //!
 //! ```
 //! use nebula::Registry;
@@ -8,14 +9,14 @@
 //! assert_eq!(*registry.domain("billing").get_or("rate", 0_u32), 19);
 //! ```
 //!
-//! Promise: three tables that are local to this node and never sent. A *name* belongs to one value
-//! and is free again when its guard is dropped. A *key* is shared by any number of values, each
-//! until its guard is dropped. A *domain* keeps values by key until the node is shut down. A value
-//! is only found with its exact type.
+//! Guarantee: the three tables are local to this node and never sent. A *name* belongs to one value
+//! and is released when its guard is dropped. A *key* is shared by any number of values, each until
+//! its guard is dropped. A *domain* keeps values by key until the node is shut down. A value is
+//! only found with its exact type.
 //!
-//! Limits: none of its own. It grows with what the program stores; names that are made from data of
-//! a peer need a limit where they are made. Any text is a valid name, key or domain, including the
-//! empty one.
+//! Limits: none. The registry grows with what the program stores, so code that derives names from
+//! peer data must bound them. Any string is a valid name, key or domain, including the empty
+//! string.
 
 // Each table is behind a lock that is only held for a read or a swap. No application code runs
 // under a lock: a value is created before and dropped after. An update of a domain's value holds an
@@ -37,9 +38,10 @@ pub use error::{NameTaken, ValueError};
 pub(crate) use tables::ErasedValue;
 use tables::{SharedNameTable, UniqueNameTable};
 
-/// Values by name, for all code that runs on a node: each node has one among its [extensions](crate::Node::extensions). A
-/// clone is another handle of the same registry; [`Registry::default`] creates one without a node,
-/// for tests.
+/// Named values, shared by all code that runs on a node.
+///
+/// Each node has a registry among its [extensions](crate::Node::extensions). A clone is another
+/// handle to the same registry; [`Registry::default`] creates one without a node, for tests.
 ///
 /// Values of a single service are better kept in its
 /// [extensions](crate::ServiceHandle::extensions).
@@ -87,8 +89,8 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Registers a value under a unique name, until the returned guard is dropped; that includes a
-    /// task that is aborted or panics.
+    /// Registers a value under a unique name until the returned guard is dropped, which also
+    /// happens when its task is aborted or panics.
     ///
     /// # Errors
     ///
@@ -114,7 +116,7 @@ impl Registry {
         self.names.lock().get(name).is_some()
     }
 
-    /// Adds a value to a key, after the others, until the returned guard is dropped.
+    /// Appends a value to a key, until the returned guard is dropped.
     pub fn add<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Added<T> {
         let value = Arc::new(value);
         let number = self.groups.lock().add(key, ErasedValue::new(Arc::clone(&value)));

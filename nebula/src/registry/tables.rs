@@ -1,8 +1,8 @@
 //! The tables of the registry: values by domain and key, names with one value each, and keys that
 //! any number of values share.
 //!
-//! An update that runs application code has a number, which is stored beside the value until it
-//! ends. Any other write of the value removes the number, and the update then has no effect.
+//! An update that runs application code has a number, which is stored with the value until the
+//! update ends. Any other write of the value removes the number, and the update then has no effect.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{fmt, mem};
 
-/// The values of a node. Drop the values that its functions return without holding the lock.
+/// The domain values of a node. Release the lock before dropping a value that a method returns.
 #[derive(Debug, Default)]
 pub(crate) struct ValuesByDomain {
     /// By domain, then by key. No domain is empty.

@@ -249,7 +249,7 @@ fn insert_unique_catches_panics_of_comparisons() {
     assert_eq!(billing.get::<Vec<Odd>>("odd").unwrap().len(), 2);
 }
 
-/// Updates never wait for each other, so nested ones are refused.
+/// Updates never wait for each other, so nested updates are rejected.
 #[test]
 fn nested_updates_are_refused() {
     let registry = Registry::default();

@@ -1,4 +1,4 @@
-//! Describes a service that this node serves. Its schemas are found once, on a thread that may block.
+//! Describes a local service. Its schemas are inferred once, on a thread that may block.
 
 use std::sync::Arc;
 
@@ -15,18 +15,18 @@ use crate::contract::schemas::MethodSchemas;
 #[cfg(feature = "json")]
 use crate::payload::schemas::MethodTypes;
 
-/// The longest description with schemas, in bytes. A longer one has none.
+/// Maximum size of a description with schemas, in bytes. A larger description omits the schemas.
 #[cfg(feature = "json")]
 const MAX_BYTES: usize = 2 << 20;
 
-/// A description, and the same in CBOR.
+/// A description and its CBOR encoding.
 pub(crate) struct Described {
     #[cfg(feature = "json")]
     pub(crate) description: ServiceDescription,
     pub(crate) encoded: Result<Bytes, Unencodable>,
 }
 
-/// The description, for which all who ask at the same time wait.
+/// The future of a description, shared by concurrent requests.
 #[cfg(feature = "json")]
 pub(crate) type SharedDescription = Shared<BoxFuture<'static, Arc<Described>>>;
 
@@ -69,7 +69,8 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
     served.description().get_or_init(begin).clone()
 }
 
-/// `types` has the names of the arguments and the types of each method. `None` if it gets too large.
+/// `types` holds the argument names and types of each method. Returns `None` if the description
+/// gets too large.
 #[cfg(feature = "json")]
 fn with_schemas(
     mut description: ServiceDescription,

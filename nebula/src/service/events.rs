@@ -42,7 +42,7 @@ pub struct ServiceEvent {
     pub old: Arc<ServiceStatus>,
     /// The new status.
     pub new: Arc<ServiceStatus>,
-    /// When it changed, by the clock of this machine.
+    /// The local wall-clock time of the change.
     pub at: SystemTime,
 }
 
@@ -53,7 +53,8 @@ impl fmt::Display for ServiceEvent {
     }
 }
 
-/// The events of a node since this value was made by [`Node::events`](crate::Node::events).
+/// A subscription to the events of a node, starting at the call of
+/// [`Node::events`](crate::Node::events).
 #[derive(Debug)]
 #[must_use = "nobody is told unless `next` is awaited"]
 pub struct Events {
@@ -67,12 +68,13 @@ impl Events {
         Self { services: bus.subscribe(), members: Some(members) }
     }
 
-    /// The next event; `None` when the node has stopped and all events have been read. Events of
-    /// services are in order, and so are events of nodes, but the order between the two is not
-    /// defined. It is cancel safe.
+    /// The next event; `None` when the node has stopped and all events have been read.
     ///
-    /// A receiver that falls behind by 256 events of services, or 1024 of nodes, gets the number of
-    /// [missed](NodeEvent::Missed) events and continues with the oldest event that is left.
+    /// Service events are ordered, and so are node events, but the order between the two is
+    /// unspecified. This method is cancel safe.
+    ///
+    /// A receiver that lags by 256 service events, or 1024 node events, gets the number of
+    /// [missed](NodeEvent::Missed) events and continues with the oldest retained event.
     pub async fn next(&mut self) -> Option<NodeEvent> {
         loop {
             let member = or_pending(self.members.as_mut().map(broadcast::Receiver::recv));

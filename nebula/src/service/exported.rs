@@ -1,5 +1,5 @@
-//! Serves calls of other nodes: decodes the arguments, runs the call through the same admission
-//! gates as local calls, and encodes the reply.
+//! Serves remote calls: decodes the arguments, runs the call through the same admission gates as
+//! local calls, and encodes the reply.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -31,8 +31,8 @@ use crate::payload::streams::output::HandlerOutput;
 use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
 use crate::payload::values::TypedPayload;
 
-/// Handles the calls of other nodes to the service in a slot. The plugins of the service may change
-/// meanwhile.
+/// Handles remote calls to the service in a slot. The plugins of the service may change at any
+/// time.
 pub(crate) struct ExportedService {
     slot: Arc<ServiceSlot>,
     /// Identifies the exported service: a call that its gates admitted is never run by a later
@@ -40,12 +40,12 @@ pub(crate) struct ExportedService {
     core: Arc<ServiceCore>,
     /// The method index at each position of the exported list.
     indices: Vec<u16>,
-    /// The keys of the types of the methods, computed when a caller first asks for them.
+    /// The types key of each method, computed on first request.
     types: Vec<OnceLock<TypesKey>>,
-    /// Samples of the replies, computed when a caller first asks for them.
+    /// Samples of the replies, computed on first request.
     samples: Vec<OnceLock<Bytes>>,
     callers: CallerDirectory,
-    /// Whether it is a service of nebula itself.
+    /// Whether the service is internal to nebula.
     is_internal: bool,
 }
 
@@ -137,7 +137,7 @@ impl ExportedService {
         self.slot.open().filter(|served| Arc::ptr_eq(served.core(), &self.core))
     }
 
-    /// Returns the key of the types of a method, by its position in the exported list.
+    /// Returns the types key of a method, by its position in the exported list.
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {
         let types = self.types.get(method)?;
         if let Some(types) = types.get() {
@@ -195,7 +195,7 @@ fn description(served: &ServedService) -> Handled {
     }))
 }
 
-/// Returns a reply whose body is encoded with names, and whose headers say so.
+/// Returns a reply with a body in the named encoding and the matching header.
 fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
     headers.insert(HEADER, CBOR).map_err(|full| HandlerError::Unwritable(full.to_string()))?;
     Ok(rpc::Answer { body, headers })
@@ -206,7 +206,7 @@ fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, Handle
 enum CallEncoding {
     /// By position. The caller has the same types, and also decodes a reply with names.
     SameTypes,
-    /// By position. The caller has 0.1.0-alpha, which decodes replies by position only.
+    /// By position. The caller runs 0.1.0-alpha, which decodes replies by position only.
     OldRelease,
     /// With names, or in JSON.
     Other(CallCodec),
@@ -221,8 +221,8 @@ impl CallEncoding {
     }
 }
 
-/// Starts a call of another node, and completes it if it does not wait for anything. Its arguments
-/// are decoded first, so that a call with invalid arguments has certainly not run.
+/// Starts a remote call, and completes it inline if it does not wait for anything. The arguments
+/// are decoded first, so a call with invalid arguments is guaranteed not to have run.
 #[inline]
 fn start_call(
     served: Arc<ServedService>,
@@ -329,10 +329,10 @@ impl rpc::Handler for ExportedService {
         let began = is_timed.then(Instant::now);
         let mut handled =
             self.try_start(call, key).unwrap_or_else(|error| Handled::Done(Err(error)));
-        // A method that waits for something gives no time: it does not occupy its thread.
+        // A method that waits reports no run time, since it does not occupy its thread.
         if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
             let micros = began.elapsed().as_micros().to_string();
-            // A reply whose headers are full has no time.
+            // The run time is omitted if the reply headers are full.
             answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
         }
         handled

@@ -1,4 +1,4 @@
-//! The reason why a call has no reply, from the handler or the connection to the caller.
+//! Why a call has no reply, as propagated from the handler or the connection to the caller.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -10,27 +10,26 @@ use nebula_util::panics::panic_message;
 
 use super::plugin::Refusal;
 
-/// The reason why one run of a method has no reply. Results have it in a box, so that they stay
-/// small.
+/// Why one execution of a method has no reply. It is boxed in results, to keep them small.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// In the words of the protocol, also for a service of this process.
+    /// A protocol-level error, also used for in-process services.
     Rpc(RpcError),
-    /// A plugin refused the call, or refused its reply if the call was `executed`.
+    /// A plugin rejected the call, or its reply if the call was `executed`.
     Refused { refusal: Refusal, executed: bool },
-    /// The time of the call is over, or so nearly that no other node is to be asked.
+    /// The call has timed out, or is too close to its deadline to try another node.
     Late(Phase, Executed),
     /// The caller no longer waits.
     Cancelled(Phase, Executed),
     /// The arguments exceed the limit of this node, so they cannot be sent to any node.
     TooLarge { limit: usize },
-    /// This node has as many calls with streams to that one as it may.
+    /// This node has reached its limit of streaming calls to the remote node.
     TooManyStreams { retry_after: Duration },
     /// The arguments cannot be encoded, for this reason.
     Unwritable(String),
-    /// The node cannot read the arguments into its types, which have this key.
+    /// The remote node cannot decode the arguments into its types, which have this types key.
     OtherArguments { theirs: [u8; 8], why: String },
-    /// This node could not read the replies of that one, whose types have this key.
+    /// This node could not decode the replies of the remote node, whose types have this types key.
     OtherReplies { theirs: [u8; 8], why: String },
     /// The reply cannot be decoded, for this reason.
     Undecodable(String),
@@ -45,7 +44,7 @@ impl Failure {
         RpcError::Panicked(panic_message(panic)).into()
     }
 
-    /// How far the call had come, and whether the method ran.
+    /// The phase that the call reached, and whether the method ran.
     pub(crate) fn progress(&self) -> (Phase, Executed) {
         match self {
             Self::Rpc(error) => (error.phase(), error.executed()),
@@ -66,7 +65,7 @@ impl Failure {
         let error = match self {
             Self::Rpc(error) => error,
             Self::Refused { refusal, executed } => refusal.into_rpc_error(executed),
-            // The others arise where a call is made.
+            // The other variants only arise on the client side.
             other => return HandlerError::Panicked(format!("{other:?}")),
         };
         match error {
@@ -80,7 +79,8 @@ impl Failure {
             RpcError::Overloaded { retry_after } => HandlerError::Overloaded { retry_after },
             RpcError::Draining => HandlerError::Draining,
             RpcError::Deadline { phase: Phase::Queue } => HandlerError::Expired,
-            // The method began and was stopped. Whoever stopped it may have set a `StopReason`.
+            // The method started and was stopped. The code that stopped it may have set a
+            // `StopReason`.
             _ => HandlerError::Overran,
         }
     }

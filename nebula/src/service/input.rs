@@ -141,7 +141,7 @@ pub trait Converts<R>: 'static {
     fn convert(returned: R) -> Self::Sent;
 }
 
-/// Sends a return value as it is.
+/// Sends a return value unchanged.
 pub(crate) struct Unchanged;
 
 impl<R> Converts<R> for Unchanged {

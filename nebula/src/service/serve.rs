@@ -160,7 +160,7 @@ pub trait Dispatch: Send + Sync + 'static {
     fn contract(&self) -> TypeId;
     /// Starts the method with the index `method`.
     fn dispatch(&self, method: u16, input: &mut Input<'_>) -> Started;
-    /// Returns a weak reference to the same service. It refuses calls once the implementation is
+    /// Returns a weak reference to the same service, which rejects calls once the implementation is
     /// dropped.
     fn lent(&self) -> Arc<dyn Dispatch>;
 }

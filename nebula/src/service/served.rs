@@ -44,12 +44,12 @@ pub(crate) struct ServedService {
 
 /// The state that is shared by all values of one service, whatever their plugins.
 pub(crate) struct ServiceCore {
-    /// The gate of the methods without one of their own. If the service sets a limit, it applies
-    /// to all methods.
+    /// The admission gate for methods without a dedicated gate. If the service sets a limit, it
+    /// applies to all methods.
     shared: Arc<Gate>,
-    /// The gates of the other methods, by method index.
+    /// The dedicated gates of the other methods, by method index.
     own: Box<[Option<Arc<Gate>>]>,
-    /// Each of these gates once.
+    /// The dedicated gates, without duplicates.
     others: Vec<Arc<Gate>>,
     /// The flags [`CLOSED`] and [`HELD`].
     closed: AtomicU8,
@@ -106,7 +106,7 @@ impl ServedService {
         self.info
     }
 
-    /// Its description, once somebody has asked for it.
+    /// The description of the service, computed on first request.
     #[cfg(feature = "json")]
     pub(super) fn description(&self) -> &OnceLock<SharedDescription> {
         &self.core.description
@@ -139,24 +139,24 @@ impl ServedService {
         self.core.grace.get_or_init(|| grace);
     }
 
-    /// Its version; empty if none is set.
+    /// The version of the service; empty if none is set.
     pub(crate) fn version(&self) -> &str {
         let own = self.core.version.get().map(|version| &**version);
         own.or(self.info().version_text()).unwrap_or_default()
     }
 
-    /// Sets its version. Only the first call has an effect.
+    /// Sets the version. Only the first call has an effect.
     pub(crate) fn set_version(&self, version: &str) {
         self.core.version.get_or_init(|| version.into());
     }
 
-    /// Whether it refuses new calls at present.
+    /// Whether the service currently rejects new calls.
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.core.closed.load(SeqCst) != 0
     }
 
-    /// Refuses new calls from now on.
+    /// Rejects new calls from now on.
     pub(crate) fn close(&self) {
         self.core.closed.fetch_or(CLOSED, SeqCst);
         self.core.closing.notify_waiters();
@@ -178,8 +178,8 @@ impl ServedService {
         self.core.closed.fetch_and(!CLOSED, SeqCst);
     }
 
-    /// Refuses new calls until [`resume`](Self::resume) is called, whether the service is open or
-    /// not. Calls that were admitted before may still start.
+    /// Rejects new calls until [`resume`](Self::resume) is called, whether the service is open or
+    /// not. Calls that were already admitted may still start.
     pub(crate) fn hold(&self) {
         self.core.closed.fetch_or(HELD, SeqCst);
     }
@@ -212,7 +212,7 @@ impl ServedService {
         others.fold(load(shared, shared.running()), usize::saturating_add)
     }
 
-    /// How many calls may run at once and how many may wait, unless their method has limits of its own.
+    /// The concurrency limit and queue capacity for methods that set no limits of their own.
     pub(crate) fn limits(&self) -> (u32, u32) {
         let running = self.info.concurrency().unwrap_or(DEFAULT_CONCURRENT);
         (running, self.info.queue_len().unwrap_or(DEFAULT_QUEUE))
@@ -236,7 +236,7 @@ impl ServiceCore {
         };
         let (running, queue) = bounds(info.concurrency(), info.queue_len());
         let shared = Gate::new(running, queue);
-        // Streams may last for days, and must not use up the places of short calls.
+        // Streams may last for days, and must not use up the permits of short calls.
         let streams = Gate::new(running, queue);
         let own = info.by_index(|method| {
             let bounded = method.concurrency().is_some() || method.queue_len().is_some();

@@ -1,4 +1,4 @@
-//! The state of a node that its services share, and these services by name.
+//! The node state that services share, and the registry of local services by name.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -101,14 +101,14 @@ impl LocalServiceRegistry {
         self.0.lock().taken.values().flatten().cloned().collect()
     }
 
-    /// Refuses new services from now on, and returns the existing ones.
+    /// Rejects new services from now on, and returns the existing ones.
     pub(crate) fn close(&self) -> Vec<ServiceHandle> {
         let mut names = self.0.lock();
         names.closed = true;
         names.taken.values().flatten().cloned().collect()
     }
 
-    /// Whether new services are refused.
+    /// Whether new services are rejected.
     pub(crate) fn is_closed(&self) -> bool {
         self.0.lock().closed
     }
@@ -116,7 +116,7 @@ impl LocalServiceRegistry {
 
 impl NameReservation<'_> {
     /// Registers the service under the reserved name. If the registry was closed meanwhile, the
-    /// service is refused, so that none is missed during a shutdown.
+    /// service is rejected, so that a shutdown misses no service.
     pub(crate) fn fill(mut self, service: ServiceHandle) -> Result<(), ServiceError> {
         let mut names = self.services.0.lock();
         if names.closed {

@@ -61,7 +61,7 @@ impl ServerSpan {
         Some(Box::new(Self { span, outcome: "cancelled" }))
     }
 
-    /// Records that the call was refused before it started.
+    /// Records that the call was rejected before it started.
     pub(super) fn refused(mut self) {
         self.outcome = "refused";
     }

@@ -1,4 +1,4 @@
-//! Serves a call of another node whose method takes or returns a stream.
+//! Serves a remote call whose method takes or returns a stream.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use crate::payload::streams::output::EncodedItems;
 use crate::payload::values::TypedPayload;
 use crate::service::running::RunningCall;
 
-/// After so many full buffers, other tasks of the thread have their turn.
+/// The number of full buffers after which the task yields to other tasks of the thread.
 const BUFFERS_PER_TURN: usize = 8;
 
-/// A running call with the place where its handler puts items.
+/// A running call, with the buffer for its handler's items.
 pub(crate) struct StreamingCall {
     pub(crate) control: CallControl,
     pub(crate) call: RunningCall,
     pub(crate) values: Box<dyn TypedPayload>,
     pub(crate) items: Arc<Mutex<EncodedItems>>,
-    /// The time after which a caller that reads nothing is given up.
+    /// The idle timeout for a caller that reads nothing.
     pub(crate) idle: Option<Duration>,
     pub(crate) stop: StopRule,
 }
@@ -62,14 +62,14 @@ impl StreamingCall {
         self.stop.poll(sent, task).map(|reason| self.stopped(reason))
     }
 
-    /// Returns the error of a stopped handler, in whose place the caller gets this reason.
+    /// Returns the error of a stopped handler. The caller gets `reason` instead of that error.
     fn stopped(&self, reason: StopReason) -> HandlerError {
         self.control.set_stop_reason(reason);
         HandlerError::Overran
     }
 
-    /// Sends the items of the handler, which has just been polled with this result, and their end. If
-    /// the handler fails, the caller gets the items before the error.
+    /// Sends the items of the handler, and then the end of the stream. `polled` is the result of
+    /// the handler's latest poll. If the handler fails, the caller gets the items before the error.
     async fn send(
         &mut self,
         writer: &mut ItemWriter,
@@ -109,7 +109,7 @@ impl StreamingCall {
         .await
     }
 
-    /// Lets the handler go on while there is room for its items. Returns how it has ended, if it has.
+    /// Polls the handler while the item buffer has capacity. Returns its result if it has finished.
     fn poll_items(
         &mut self,
         polled: &mut Option<Poll<Result<Headers, HandlerError>>>,
@@ -132,7 +132,7 @@ impl StreamingCall {
     }
 }
 
-/// The fault of a method whose items nobody reads.
+/// The error when the caller does not read the returned stream.
 fn unread(_: ItemsError) -> HandlerError {
     HandlerError::Unwritable(
         "the caller does not read the stream that the method returns".to_owned(),

@@ -1,4 +1,4 @@
-//! Decides when the handler of a call with streams is stopped, for callers here and on other nodes.
+//! Decides when to stop the handler of a streaming call, for local and remote callers.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::payload::streams::input::InputSlot;
 use crate::service::served::ServedService;
 
-/// A stream that has sent nothing for this time ends when its service closes.
+/// A stream that has been idle for this time is stopped when its service closes.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// Lower bound of the server's timeout for a method with `#[api(idle)]` that leaves its input unread.
@@ -27,7 +27,7 @@ pub(crate) struct StopRule {
     /// Resolves when the service is closed.
     closed: BoxFuture<'static, ()>,
     grace: Duration,
-    /// Runs once the service is closed.
+    /// The grace timer, started once the service is closed.
     last: Option<Pin<Box<Sleep>>>,
     quiet: IdleTimer,
 }
@@ -51,8 +51,8 @@ impl StopRule {
         }
     }
 
-    /// Resolves if the input fails. To be polled right after the handler: it is the end of the call
-    /// even if the method has returned, which may not know that its input is cut off.
+    /// Resolves if the input fails. Poll this right after the handler: the failure ends the call
+    /// even if the method has returned, since the method may not know that its input was aborted.
     pub(crate) fn poll_input(&self, task: &Task<'_>) -> Poll<StopReason> {
         let Some(input) = self.input.as_ref().map(|input| input.progress()) else {
             return Poll::Pending;
@@ -63,8 +63,8 @@ impl StopRule {
             .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))
     }
 
-    /// Resolves when the time of the handler is over. `sent` is `None` until it has opened its
-    /// stream, and then changes while that moves.
+    /// Resolves when the handler must be stopped because its time has run out. `sent` is `None`
+    /// until the handler has opened its stream, and then changes while the stream makes progress.
     pub(crate) fn poll(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<StopReason> {
         let input = self.input.as_ref().map(|input| input.progress());
         if sent.is_none() {
@@ -82,8 +82,9 @@ impl StopRule {
         self.poll_closing(sent, task).map(|()| StopReason::Closing)
     }
 
-    /// Resolves when the stream would keep its service from closing. One that moves may end by itself
-    /// within nine tenths of the grace period. One that waits, for example for news, ends sooner.
+    /// Resolves when the stream would keep its service from closing. An active stream has 90 % of
+    /// the grace period to finish. An idle stream, such as one waiting for updates, is stopped
+    /// sooner.
     fn poll_closing(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<()> {
         if self.last.is_none() {
             ready!(self.closed.poll_unpin(task));
@@ -96,10 +97,10 @@ impl StopRule {
     }
 }
 
-/// Measures for how long nothing has moved.
+/// Measures the time without progress.
 #[derive(Debug)]
 pub(crate) struct IdleTimer {
-    /// None for any time.
+    /// `None` means no limit.
     limit: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
     is_running: bool,
@@ -112,13 +113,13 @@ impl IdleTimer {
         Self { limit, timer: None, is_running: false, progress: 0 }
     }
 
-    /// Something has moved, or nothing has to.
+    /// Resets the timer, because there was progress or none is expected.
     pub(crate) fn reset(&mut self) {
         self.is_running = false;
     }
 
-    /// Resolves when nothing has moved for the whole time. `progress` changes whenever something
-    /// moves.
+    /// Resolves when there has been no progress for the whole limit. `progress` is a value that
+    /// changes with each step of progress.
     pub(crate) fn poll(&mut self, progress: u64, task: &mut Task<'_>) -> Poll<()> {
         let Some(limit) = self.limit else { return Poll::Pending };
         if std::mem::replace(&mut self.progress, progress) != progress {

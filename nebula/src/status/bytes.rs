@@ -1,8 +1,8 @@
-//! The formats of a status: those of serde, and one of limited size, which is sent beside a reply.
+//! Encodings of a status: the serde formats, and a size-limited one that is sent alongside a reply.
 //!
-//! Promise: the result of [`Status::to_bytes`] is within the limit and can be decoded. The code,
-//! the HTTP status code, the reference and the `internal` mark are never lost, and truncated texts
-//! end with `…`. [`Status::from_bytes`] accepts untrusted input.
+//! Guarantee: the result of [`Status::to_bytes`] is within the limit and can be decoded. The code,
+//! the HTTP status code, the reference and the `internal` flag are never lost, and truncated
+//! strings end with `…`. [`Status::from_bytes`] accepts untrusted input.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -23,7 +23,7 @@ const MESSAGE: usize = 1024;
 const VALUE: usize = 256;
 const KEY: usize = 64;
 /// The size of everything but the data: code, message, lengths and HTTP status code of up to 3
-/// bytes each, reference and mark.
+/// bytes each, reference and flag.
 const HEAD: usize = MAX_CODE + MESSAGE + 4 * 3 + 17 + 1;
 /// The encoded lengths of a key and its value.
 const LENGTHS: usize = 2 * 2;
@@ -32,13 +32,13 @@ const LENGTHS: usize = 2 * 2;
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MalformedStatus {
-    /// There are more than [`MAX_BYTES`].
+    /// The input is longer than [`MAX_BYTES`].
     #[error(
         "a status has at most {MAX_BYTES} bytes, this one has {0}: it was not written by this \
              library"
     )]
     TooLong(usize),
-    /// They are truncated, have trailing bytes, or contain invalid UTF-8.
+    /// The input is truncated, has trailing bytes, or contains invalid UTF-8.
     #[error("the bytes are no status: run the same release on both sides")]
     Unreadable,
     /// The code is invalid.
@@ -92,7 +92,7 @@ impl Status {
     }
 }
 
-/// This cannot fail: postcard refuses only lists of unknown length, and there are none.
+/// This cannot fail: postcard rejects only sequences of unknown length, and there are none.
 fn encoded(status: &Status) -> Vec<u8> {
     postcard::to_allocvec(status).unwrap_or_default()
 }
@@ -133,7 +133,7 @@ struct BinaryStatus<'a> {
     internal: bool,
 }
 
-/// Both formats, for reading.
+/// Deserializes both formats.
 #[derive(serde::Deserialize)]
 #[serde(rename = "Status", expecting = "struct Status")]
 struct Read {
@@ -149,7 +149,7 @@ struct Read {
     internal: bool,
 }
 
-/// Serializes the whole status, also an internal one. Call [`public`](super::IntoStatus::public)
+/// Serializes the whole status, even an internal one. Call [`public`](super::IntoStatus::public)
 /// before sending it to clients outside the cluster.
 impl Serialize for Status {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

@@ -10,7 +10,7 @@ use super::value::{Reference, Status};
 use super::withheld;
 
 /// An error that can be converted into a [`Status`]. Logs and other services of the cluster see the
-/// whole status, all others its public part.
+/// whole status; everyone else sees its public part.
 ///
 /// Derive it ([`derive@crate::IntoStatus`]), or implement [`status`](Self::status). A status is
 /// public unless it is marked as [`internal`](Status::internal) or is an
@@ -52,15 +52,16 @@ pub trait IntoStatus {
         Some(self.status()).filter(Status::is_public).map(Status::with_public_sentence)
     }
 
-    /// The status for clients outside the cluster: its public part, or else an internal error with
-    /// this reference only.
+    /// The status for clients outside the cluster: its public part, or else an internal error that
+    /// carries only this reference.
     fn public_as(&self, reference: Reference) -> Status {
         self.shown().unwrap_or_else(|| Status::withheld(reference))
     }
 
-    /// Like [`public_as`](Self::public_as), with a new random reference. Withheld details are
-    /// logged with it as a warning, in one line with the type of the error, and with the name of the
-    /// service if this runs in one of its handlers or plugins.
+    /// Like [`public_as`](Self::public_as), with a new random reference.
+    ///
+    /// Withheld details are logged as a one-line warning with the reference, the type of the error,
+    /// and the name of the service if this runs in one of its handlers or plugins.
     fn public(&self) -> Status {
         self.shown().unwrap_or_else(|| withheld::withhold(&self.status(), type_name::<Self>()))
     }
@@ -80,7 +81,7 @@ impl IntoStatus for Infallible {
     }
 }
 
-/// An internal status with the code `error`, 500 and the text as its message.
+/// An internal status with the code `error`, HTTP 500 and the string as its message.
 impl IntoStatus for str {
     fn status(&self) -> Status {
         Status::new("error", 500, self.to_owned()).internal()

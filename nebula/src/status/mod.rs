@@ -1,5 +1,5 @@
-//! Contains [`Status`], the outcome of a request in a form for programs and people, and
-//! [`IntoStatus`], which converts errors into it.
+//! [`Status`], the machine- and human-readable outcome of a request, and [`IntoStatus`], which
+//! converts errors into it.
 //!
 //! ```
 //! use nebula::Status;
@@ -8,9 +8,9 @@
 //! assert_eq!((status.code(), status.http()), ("not_found", 404));
 //! ```
 //!
-//! Promise: a [`Status`] has a code for programs, an HTTP status code, a message and data, for
-//! every failure. Details that are not marked as public are never shown outside the cluster: there,
-//! the status has a [`Reference`], under which the log has the details.
+//! Guarantee: for every failure, a [`Status`] has a machine-readable code, an HTTP status code, a
+//! message and data. Details that are not marked as public are never shown outside the cluster:
+//! there, the status has a [`Reference`], a correlation id under which the details are logged.
 //!
 //! Limits: a code has at most 64 bytes. The wire format has at most 4 KiB, and longer statuses are
 //! truncated.

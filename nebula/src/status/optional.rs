@@ -1,7 +1,7 @@
 //! A serde adapter for an optional status inside another wire type.
 //!
-//! A status validates its fields together, so no shape is found for it. In binary formats it is
-//! therefore written as bytes, and the type around it can still be sent by position.
+//! A status validates its fields together, so its shape cannot be inferred. In binary formats it is
+//! therefore written as bytes, so that the enclosing type can still be encoded by position.
 
 use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
@@ -14,7 +14,7 @@ pub(crate) fn serialize<S: Serializer>(status: &Option<Status>, to: S) -> Result
     status.as_ref().map(Status::to_bytes).serialize(to)
 }
 
-/// Bytes that are not a status are read as `None`, so the error around them counts as internal.
+/// Bytes that are not a valid status decode as `None`, so the enclosing error counts as internal.
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Status>, D::Error> {
     if from.is_human_readable() {
         return Option::deserialize(from);

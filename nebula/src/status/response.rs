@@ -1,4 +1,4 @@
-//! Converts a status into an HTTP response of axum.
+//! Converts a status into an axum HTTP response.
 
 use axum_core::body::Body;
 use axum_core::response::{IntoResponse, Response};

@@ -211,7 +211,7 @@ mod calls {
             error.public_as(Reference::from_bits(1)),
             Status::withheld(Reference::from_bits(1))
         );
-        // A method without an error of its own.
+        // A method without an error type.
         let error: CallError = CallError::Deadline(AttemptLog::default());
         assert_eq!(error.public().code(), "timeout");
     }

@@ -1,5 +1,5 @@
-//! The type [`Status`], the built-in statuses, and the [`Reference`] that connects a withheld error
-//! with its entry in the log.
+//! The type [`Status`], the built-in statuses, and the [`Reference`] that correlates a withheld
+//! error with its log entry.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -20,8 +20,8 @@ const INTERNAL_SENTENCE: &str = "internal";
 /// The code of a withheld status.
 pub(super) const INTERNAL: &str = "internal_error";
 
-/// The outcome of a request: a code for programs, an HTTP status code, a message for people, and
-/// data.
+/// The outcome of a request: a machine-readable code, an HTTP status code, a human-readable
+/// message, and data.
 ///
 /// `Display` is one line with the code, the HTTP status code and the message: `not_found (404):
 /// There is no user 7`. Control and other hidden characters are escaped. A withheld status adds its
@@ -48,7 +48,7 @@ pub(super) const INTERNAL: &str = "internal_error";
 /// In JSON, empty parts are left out:
 /// `{"code":"not_found","http":404,"message":"Not found","data":{"user":"7"}}`. An internal status
 /// is serialized with its details, so call `public()` first if it leaves the cluster.
-/// [`to_bytes`](Self::to_bytes) is a short form of limited size.
+/// [`to_bytes`](Self::to_bytes) is a compact, size-limited encoding.
 #[derive(Clone, Eq, PartialEq)]
 pub struct Status(pub(super) Box<StatusFields>);
 
@@ -85,8 +85,8 @@ impl Status {
         Self(Box::new(StatusFields { code, http, message, data, reference: None, internal: false }))
     }
 
-    /// The status for clients outside the cluster in place of an internal one. It contains only the
-    /// reference.
+    /// The status that replaces an internal one for clients outside the cluster. It contains only
+    /// the reference.
     pub fn withheld(reference: Reference) -> Self {
         let mut status = Self::new(INTERNAL, 500, "");
         status.0.reference = Some(reference);
@@ -94,7 +94,7 @@ impl Status {
     }
 
     /// Adds an entry to the data. A second value for a key replaces the first. Values are stored as
-    /// text.
+    /// strings.
     #[must_use = "the status is changed in what is returned"]
     pub fn with(mut self, key: impl Into<String>, value: impl fmt::Display) -> Self {
         self.0.data.insert(key.into(), value.to_string());
@@ -125,7 +125,7 @@ impl Status {
         self
     }
 
-    /// The code for programs: `not_found`.
+    /// The machine-readable code, such as `not_found`.
     pub fn code(&self) -> &str {
         &self.0.code
     }
@@ -135,8 +135,8 @@ impl Status {
         self.0.http
     }
 
-    /// The message for people. It may come from another node, and is not escaped as it is by
-    /// `Display`.
+    /// The human-readable message. It may come from another node and, unlike in `Display`, is not
+    /// escaped.
     pub fn message(&self) -> &str {
         &self.0.message
     }
@@ -151,14 +151,14 @@ impl Status {
         self.0.data.get(key).map(String::as_str)
     }
 
-    /// The reference under which the details are in the log of the node that withheld them. `None`
-    /// if nothing was withheld.
+    /// The reference under which the details are logged on the node that withheld them. `None` if
+    /// nothing was withheld.
     pub fn reference(&self) -> Option<Reference> {
         self.0.reference
     }
 
-    /// Whether it may be shown outside the cluster: it is not marked as internal, and if it is an
-    /// `internal_error`, its details are withheld already.
+    /// Whether the status may be shown outside the cluster: it is not marked as internal, and if it
+    /// is an `internal_error`, its details are already withheld.
     pub fn is_public(&self) -> bool {
         !self.0.internal && (self.0.code != INTERNAL || self.0.reference.is_some())
     }
@@ -327,8 +327,8 @@ fn row(code: &str) -> Option<&'static BuiltinStatus> {
     ROWS.iter().find(|(known, _, _)| *known == code)
 }
 
-/// Identifies one failure whose details are withheld. It has 128 bits, and is unique as long as the
-/// bits are random.
+/// Correlation id of a failure whose details are withheld. It has 128 bits, and is unique as long
+/// as the bits are random.
 ///
 /// `Display` is 32 hexadecimal digits. Serde uses the same text in human-readable formats, and 16
 /// bytes in others.
@@ -336,12 +336,12 @@ fn row(code: &str) -> Option<&'static BuiltinStatus> {
 pub struct Reference(u128);
 
 impl Reference {
-    /// Makes a reference of these bits, which must be random or otherwise unique.
+    /// Creates a reference from these bits, which must be random or otherwise unique.
     pub const fn from_bits(bits: u128) -> Self {
         Self(bits)
     }
 
-    /// Its bits.
+    /// The bits of the reference.
     pub const fn to_bits(self) -> u128 {
         self.0
     }

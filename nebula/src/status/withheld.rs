@@ -8,7 +8,7 @@ use crate::context::current_service;
 thread_local! {
     /// The service whose reply is being made public on this thread.
     static REPLYING: Cell<Option<&'static str>> = const { Cell::new(None) };
-    /// Whether the errors on this thread are samples, which belong into no log.
+    /// Whether the errors on this thread are samples, which must not be logged.
     static IS_SAMPLE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -17,8 +17,8 @@ pub(crate) fn is_public_reply() -> bool {
     REPLYING.get().is_some()
 }
 
-/// Runs code that writes a reply of this service for a client outside the cluster. What it
-/// withholds is logged with the service.
+/// Runs code that writes a reply of this service for a client outside the cluster. Withheld details
+/// are logged with the service name.
 pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> T {
     struct OuterServiceGuard(Option<&'static str>);
     impl Drop for OuterServiceGuard {
@@ -43,7 +43,7 @@ pub(crate) fn unlogged<T>(run: impl FnOnce() -> T) -> T {
     run()
 }
 
-/// Logs the status and returns the one for clients outside the cluster.
+/// Logs the status and returns its replacement for clients outside the cluster.
 pub(super) fn withhold(status: &Status, error: &str) -> Status {
     if IS_SAMPLE.get() {
         return Status::withheld(Reference::from_bits(0));

@@ -74,7 +74,7 @@ proptest! {
 }
 
 proptest! {
-    /// Byte strings that are copied at once have the same encoding as in postcard.
+    /// Byte strings that are copied in bulk have the same encoding as in postcard.
     #[test]
     fn byte_strings_are_encoded_like_postcard(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let args = (bytes.clone(), 7_u32, Bytes::from(bytes.clone()), bytes.clone().into_boxed_slice());

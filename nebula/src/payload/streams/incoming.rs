@@ -1,4 +1,4 @@
-//! The stream that a method takes, and how far it was read.
+//! The input stream of a method, and its read progress.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -27,24 +27,25 @@ use super::output::EncodeItems;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::Shape;
 
-/// A handler that reads is dropped at once when its call is over. Who still reads after this time is a task or a
-/// thread of its own.
+/// A reading handler is dropped immediately when its call ends. A reader that remains after this
+/// time is a separate task or thread.
 const HANDLER_DROP_TIME: Duration = Duration::from_millis(100);
 
-/// So many items count as one operation in the cooperative budget of a task.
+/// The number of items that count as one operation in a task's cooperative budget.
 const READS_PER_BUDGET: u8 = 16;
 
 /// A stream that a method takes as an argument: the items that its caller sends.
 ///
-/// Items arrive in order and without gaps. The end is the end: if the caller fails or goes away, no
-/// more items come and the handler is dropped at its next await, as for any cancelled call.
-/// Reading slowly slows the caller down. A handler that drops it stops the caller from sending.
+/// Items arrive in order and without gaps. End of stream means that the input is complete: if the
+/// caller fails or disconnects, no more items arrive and the handler is dropped at its next await,
+/// as for any cancelled call. A slow reader applies backpressure to the caller. Dropping the
+/// `Incoming` stops the caller from sending.
 ///
-/// A task or a thread of its own reads with [`try_next`](Self::try_next), since it outlives the
-/// handler: it learns that way whether the stream is complete.
+/// A separate task or thread outlives the handler, so it should read with
+/// [`try_next`](Self::try_next), which reports whether the stream is complete.
 ///
-/// A caller passes any [`Stream`] of such items, also the `Incoming` of a call that it serves. A
-/// test makes one with [`new`](Self::new):
+/// A caller passes any [`Stream`] of such items, including the `Incoming` of a call that it serves.
+/// In a test, create an `Incoming` with [`new`](Self::new):
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -78,7 +79,7 @@ const READS_PER_BUDGET: u8 = 16;
 pub struct Incoming<T> {
     /// `None` after the end.
     items: Option<BoxStream<'static, Result<T, String>>>,
-    /// The calls whose handlers read: more than one if a handler has passed the stream on.
+    /// The calls whose handlers read the stream: more than one if a handler has forwarded it.
     calls: Vec<ReadingCall>,
     /// Whether the deadlines of these calls are lifted.
     has_begun: bool,
@@ -86,7 +87,7 @@ pub struct Incoming<T> {
     reads: u8,
     /// How the stream has ended.
     ended: Option<Result<(), String>>,
-    /// One of the calls is over, and its handler was dropped.
+    /// One of the calls has ended, and its handler was dropped.
     is_call_over: bool,
 }
 
@@ -94,7 +95,8 @@ pub struct Incoming<T> {
 struct ReadingCall {
     control: CallControl,
     progress: Arc<InputProgress>,
-    /// Resolves when the call is over, and its handler was dropped. Made when the reader first waits.
+    /// Resolves when the call has ended and its handler was dropped. Created when the reader first
+    /// waits.
     over: Option<BoxFuture<'static, ()>>,
 }
 
@@ -152,8 +154,8 @@ impl<T: Send + 'static, E: fmt::Display + Send + 'static> InputItem<T> for Resul
 }
 
 impl<T: Send + 'static> Incoming<T> {
-    /// Creates the input of a call from a stream of `T` or of `Result<T, E>`. The first error ends
-    /// the call: its caller gets the reason, and its handler is dropped.
+    /// Creates the input of a call from a stream of `T` or of `Result<T, E>`. The first error fails
+    /// the call: the caller gets the reason, and the handler is dropped.
     pub fn new(stream: impl InputStream<Item = impl InputItem<T>>) -> Self {
         let mut stream = Some(stream);
         let same: &mut dyn Any = &mut stream;
@@ -176,15 +178,15 @@ impl<T: Send + 'static> Incoming<T> {
 
     /// The next item; `None` once the caller has sent all of them.
     ///
-    /// If the stream is cut off, the handler is dropped. A task or a thread of its own is ended by
-    /// a panic then, which its `JoinHandle` reports. [`try_next`](Self::try_next) returns an error
-    /// instead.
+    /// If the stream is aborted, the handler is dropped. A separate task or thread panics instead,
+    /// which its `JoinHandle` reports. Use [`try_next`](Self::try_next) to get an error rather than
+    /// a panic.
     pub async fn next(&mut self) -> Option<T> {
         StreamExt::next(self).await
     }
 
-    /// The next item; `None` once the caller has sent all of them. For a reader that must know
-    /// whether it has all of them:
+    /// The next item; `None` once the caller has sent all of them. For a reader that must detect a
+    /// truncated stream:
     ///
     /// ```
     /// use nebula::prelude::*;
@@ -212,21 +214,21 @@ impl<T: Send + 'static> Incoming<T> {
     ///
     /// # Errors
     ///
-    /// [`UnexpectedEof`](io::ErrorKind::UnexpectedEof): the stream is cut off. Its caller has gone, it
-    /// has failed, or the method has replied meanwhile. The text has the reason.
+    /// [`UnexpectedEof`](io::ErrorKind::UnexpectedEof): the stream was aborted. The caller is gone,
+    /// the stream has failed, or the method has already replied. The message gives the reason.
     pub async fn try_next(&mut self) -> io::Result<Option<T>> {
         let item = poll_fn(|task| self.poll_read(task)).await;
         item.transpose().map_err(|reason| io::Error::new(io::ErrorKind::UnexpectedEof, reason))
     }
 
-    /// The handler of this call reads the stream.
+    /// Registers the handler of this call as a reader of the stream.
     pub(super) fn read_by(mut self, control: CallControl, progress: Arc<InputProgress>) -> Self {
         self.has_begun = false;
         self.calls.push(ReadingCall { control, progress, over: None });
         self
     }
 
-    /// Like `poll_item`, but lets other tasks run although the caller always has an item ready.
+    /// Like `poll_item`, but yields to other tasks even if the caller always has an item ready.
     fn poll_read(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
         if self.reads == READS_PER_BUDGET {
             ready!(poll_proceed(task)).made_progress();
@@ -262,7 +264,7 @@ impl<T: Send + 'static> Incoming<T> {
 
     fn poll_items(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
         let Some(items) = &mut self.items else { return Poll::Ready(None) };
-        // The stream is that of the caller, and its panic is not one of the handler.
+        // The stream belongs to the caller, so its panic must not count as a handler panic.
         catch_unwind(AssertUnwindSafe(|| items.as_mut().poll_next(task))).unwrap_or_else(|panic| {
             Poll::Ready(Some(Err(format!("the stream panicked: {}", panic_message(panic)))))
         })
@@ -270,7 +272,7 @@ impl<T: Send + 'static> Incoming<T> {
 }
 
 impl<T> Incoming<T> {
-    /// Resolves when one of its calls is over, and its handler was dropped.
+    /// Resolves when one of the reading calls has ended and its handler was dropped.
     fn poll_over(&mut self, task: &mut Task<'_>) -> Poll<()> {
         self.is_call_over =
             self.is_call_over || self.calls.iter_mut().any(|call| call.poll_over(task).is_ready());
@@ -278,12 +280,12 @@ impl<T> Incoming<T> {
     }
 
     fn end(&mut self, ended: Result<(), String>) {
-        // What happens to the input later does not change how a call has ended.
+        // Later events on the input do not change the outcome of a call that has ended.
         let running = self.calls.iter().filter(|call| !call.control.over().is_cancelled());
         running.for_each(|call| call.progress.end(ended.clone()));
         self.ended = Some(ended);
         let items = self.items.take();
-        // If it panics, everything that it had has arrived.
+        // A panic in `drop` is ignored: all items of the stream have arrived.
         let _ = catch_unwind(AssertUnwindSafe(|| drop(items)));
     }
 }
@@ -297,7 +299,7 @@ impl<T> Drop for Incoming<T> {
 }
 
 impl<T: Wire> Incoming<T> {
-    /// The items that the caller on another node sends.
+    /// Creates the stream of items that a remote caller sends.
     pub(super) fn from_reader(mut reader: ItemReader, codec: CallCodec) -> Self {
         let items = futures_util::stream::poll_fn(move |task| {
             Poll::Ready(match ready!(reader.poll_next(task)) {
@@ -352,7 +354,8 @@ impl<T> fmt::Debug for Incoming<T> {
     }
 }
 
-/// Tells a call how its input is read, also by a task that is not the handler.
+/// Reports the read progress of the input to its call, even if the reader is not the handler's
+/// task.
 #[derive(Debug, Default)]
 pub struct InputProgress {
     ended: OnceLock<(Instant, Result<(), String>)>,
@@ -383,8 +386,8 @@ impl InputProgress {
         self.ended.get()?.1.as_ref().err().map(String::as_str)
     }
 
-    /// Whether the reader has waited for an item since this was last asked. One that still waits is
-    /// woken, and says so again.
+    /// Whether the reader has waited for an item since the last check. A reader that is still
+    /// waiting is woken and sets the flag again.
     pub(crate) fn take_is_awaited(&self) -> bool {
         let is_awaited = self.is_awaited.swap(false, Relaxed);
         self.reader.wake();
@@ -401,7 +404,7 @@ impl InputProgress {
         self.items.fetch_add(1, Relaxed);
     }
 
-    /// Only the first end counts.
+    /// Records the end of the input. Only the first call has an effect.
     pub(super) fn end(&self, ended: Result<(), String>) {
         if self.ended.set((Instant::now(), ended)).is_ok() {
             self.call.wake();

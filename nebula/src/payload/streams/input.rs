@@ -1,4 +1,4 @@
-//! The input of a call until its handler takes it, or it is sent to another node.
+//! Holds the input stream of a call until the handler takes it or it is sent to a remote node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub trait MethodInput: Sized + Send + 'static {
     fn into_slot(self) -> Self::Slot;
     /// Takes the stream for the handler with this context.
     fn take(slot: &Self::Slot, cx: &Context) -> Option<Self>;
-    /// The slot, for code that does not know the type of the items.
+    /// The type-erased slot.
     fn erased(slot: &Self::Slot) -> Option<Arc<dyn InputSlot>>;
     /// Receives the stream of this call from another node.
     fn receive(call: &CallControl, codec: CallCodec) -> Option<Self>;
@@ -110,13 +110,13 @@ impl<T: Wire> MethodInput for Incoming<T> {
     }
 }
 
-/// The input of a call, which may still go to another node if one refuses the call.
+/// The input of a call, which can still fail over to another node if one rejects the call.
 pub trait InputSlot: Send + Sync {
     /// Takes the stream, to send its items.
     fn take(&self) -> Option<Box<dyn EncodeItems>>;
-    /// Whether the stream was taken, so that the call cannot be made again.
+    /// Whether the stream was taken, so that the call cannot be retried.
     fn is_taken(&self) -> bool;
-    /// How the handler in this process has read the stream.
+    /// The read progress of the local handler.
     fn progress(&self) -> &InputProgress;
 }
 

@@ -1,7 +1,8 @@
 //! The encoding of a single item.
 //!
-//! Protocol: an item is one byte for its form, and its value. With 0, the value is encoded like the
-//! arguments of the call. With 1, it has names (CBOR), since it cannot be encoded by position.
+//! Protocol: an item is a format byte followed by the value. With 0, the value is encoded like the
+//! arguments of the call. With 1, it is encoded with names (CBOR), since it cannot be encoded by
+//! position.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -20,14 +21,14 @@ use crate::payload::shape::ShapeOf;
 pub(super) const LIKE_THE_CALL: u8 = 0;
 const NAMED: u8 = 1;
 
-/// The shortest byte string that is sent without a copy. Shorter ones are gathered with others.
+/// Minimum length of a byte string that is sent zero-copy. Shorter ones are batched with others.
 const MIN_SHARED: usize = 16 << 10;
 
-/// Encodes an item of the type `R`, and appends it to those that are sent.
+/// Encodes an item of type `R` and appends it to the send buffer.
 ///
 /// # Errors
 ///
-/// Returns the reason as text if it cannot be encoded.
+/// Returns a message if the item cannot be encoded.
 pub(super) fn write_item<S: ShapeOf<R>, R>(
     mut item: R,
     codec: CallCodec,
@@ -43,7 +44,7 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
                     .inspect_err(|error| needs_names.set(error.needs_names()))
             })?;
             if let Some(long) = &long {
-                // The length of the empty value that is there now takes one byte.
+                // The length prefix of the empty placeholder takes one byte.
                 out.pop();
                 put_byte_string_head(long.len(), codec.format(), out);
             }
@@ -56,7 +57,7 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
     }
 }
 
-/// Takes a long byte string out of an item that is nothing else, and leaves an empty one.
+/// If the item is just a long byte string, takes it and leaves an empty one.
 fn take_long_bytes<S: ShapeOf<R>, R>(item: &mut R, codec: CallCodec) -> Option<Bytes> {
     let value: &mut dyn Any = S::value(item)?;
     let bytes = value.downcast_mut::<Bytes>()?;
@@ -75,7 +76,7 @@ fn encode<S: ShapeOf<R>, R>(
     }
 }
 
-/// Splits a received item into its value and the encoding of that.
+/// Splits a received item into its encoding and its value.
 pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes), Malformed> {
     match item.first() {
         Some(&LIKE_THE_CALL) => Ok((codec, item.slice(1..))),
@@ -88,7 +89,7 @@ pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes)
 ///
 /// # Errors
 ///
-/// Returns the reason as text if it cannot be decoded.
+/// Returns a message if the item cannot be decoded.
 pub(crate) fn read_item<S: ShapeOf<R>, R>(item: &Bytes, codec: CallCodec) -> Result<R, String> {
     let (codec, value) = split(item, codec).map_err(|error| error.to_string())?;
     catch_panic(|| shared_body::read(&value, |bytes| S::decode(bytes, codec.format())))

@@ -1,4 +1,4 @@
-//! Withholds the internal errors among the items of a stream from clients of a gateway.
+//! Hides internal errors in stream items from gateway clients.
 
 use std::any::Any;
 
@@ -11,7 +11,7 @@ use crate::status::withheld::for_service;
 /// Appends the public status of an item as JSON. Returns whether the item is an error that has one.
 pub(crate) type WriteStatus = fn(&dyn Any, &mut Vec<u8>) -> Result<bool, String>;
 
-/// How the errors among the items of one call are sent. For a gateway, it has the service's name.
+/// How the error items of one call are sent. For a gateway call, it holds the service name.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ItemErrors(Option<(&'static str, WriteStatus)>);
 
@@ -24,7 +24,8 @@ impl ItemErrors {
         }
     }
 
-    /// Appends the item with `write`, or its status in its place, behind the byte `form`.
+    /// Appends the byte `form`, followed by the item (encoded with `write`) or the status that
+    /// replaces it.
     ///
     /// # Errors
     ///

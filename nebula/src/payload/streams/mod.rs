@@ -1,7 +1,8 @@
 //! Streams as the input and as the result of methods.
 //!
-//! A handler runs until its last item is sent, so plugins, limits and spans cover all of it. Its
-//! items go to another node, encoded (`service/stream_handler.rs`), or one by one to a caller in this process.
+//! A handler runs until its last item is sent, so plugins, limits and spans cover the whole stream.
+//! Items are encoded for a remote node (`service/stream_handler.rs`), or passed one by one to an
+//! in-process caller.
 
 pub(crate) mod incoming;
 pub(crate) mod input;
@@ -11,7 +12,7 @@ pub(crate) mod output;
 
 use crate::payload::shape::Shape;
 
-/// The input or the reply of a method whose calls can go to several nodes: neither is a stream.
+/// The input or reply of a method that supports multicast calls: neither is a stream.
 #[diagnostic::on_unimplemented(
     message = "a call with a stream goes to one node, and its result is awaited",
     label = "the method takes or returns a stream",

@@ -1,4 +1,4 @@
-//! The items that a handler returns, on their way to their reader.
+//! Delivers the output stream of a handler to its reader.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -22,13 +22,13 @@ use crate::context::Context;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::ShapeOf;
 
-/// The number of items that a handler may be ahead of a reader in this process.
+/// The number of items by which a handler may run ahead of an in-process reader.
 const READ_AHEAD: usize = 1;
 
-/// Items whose type only their methods know.
+/// A type-erased stream of items.
 pub trait EncodeItems: Any + Send {
-    /// Encodes the next item, and appends it to those that are sent. Ready with `None` after the last
-    /// one, and with the reason as text if the item cannot be encoded or the stream has failed.
+    /// Encodes the next item and appends it to the send buffer. Ready with `None` after the last
+    /// item, and with an error message if the item cannot be encoded or the stream has failed.
     fn poll_encode(
         &mut self,
         codec: CallCodec,
@@ -56,7 +56,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> EncodeItems for HandlerItems<S, R> {
     }
 }
 
-/// The place in the context of a call where its handler puts its items.
+/// The sink for the items of a handler, stored in the context of the call.
 pub(crate) struct HandlerOutput {
     reader: OutputReader,
     sent: Arc<AtomicU64>,
@@ -64,7 +64,7 @@ pub(crate) struct HandlerOutput {
 }
 
 enum OutputReader {
-    /// The caller is in this process, and takes the items as they are.
+    /// The caller is in this process, and takes the items unencoded.
     Caller(Mutex<Option<oneshot::Sender<Box<dyn EncodeItems>>>>),
     /// The caller is on another node.
     Node(Arc<Mutex<EncodedItems>>),
@@ -82,8 +82,8 @@ pub(crate) struct EncodedItems {
 }
 
 impl HandlerOutput {
-    /// Adds the place to the context of a call in this process, and returns the number of items
-    /// that were sent, with the other end.
+    /// Adds the sink to the context of an in-process call. Returns the counter of sent items and
+    /// the receiving end.
     pub(crate) fn for_caller(
         cx: &mut Context,
         errors: ItemErrors,
@@ -92,8 +92,8 @@ impl HandlerOutput {
         (Self::add_to(cx, OutputReader::Caller(Mutex::new(Some(sender))), errors), receiver)
     }
 
-    /// Adds the place to the context of a call of another node, and returns the items, which are
-    /// encoded with this codec.
+    /// Adds the sink to the context of a remote call. Returns the buffer of items, which are
+    /// encoded with `codec`.
     pub(crate) fn for_node(
         cx: &mut Context,
         codec: CallCodec,
@@ -116,7 +116,7 @@ impl HandlerOutput {
     }
 }
 
-/// Sends the items of a stream to the caller, until the stream ends or nobody reads it any more.
+/// Sends the items of a stream to the caller, until the stream ends or the reader is gone.
 pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     cx: &Context,
     stream: impl Stream<Item = R>,
@@ -148,8 +148,8 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     }
 }
 
-/// Encodes items as long as there are any, and as there is room. The task that sends them polls again
-/// when there is room.
+/// Encodes items while the stream is ready and the buffer has capacity. The sending task polls
+/// again when capacity frees up.
 fn poll_encode<S: ShapeOf<R>, R: 'static>(
     mut stream: std::pin::Pin<&mut impl Stream<Item = R>>,
     encoded: &Mutex<EncodedItems>,

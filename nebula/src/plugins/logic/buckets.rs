@@ -1,12 +1,12 @@
 //! Token buckets that decide from the current time whether a call may pass.
 //!
-//! A bucket is one number, the time at which it will be full again (the "theoretical arrival time"
-//! of GCRA, ITU-T I.371); the missing tokens are the time until then. Each token taken moves that
-//! time later by the interval of one token. A token is refused if that time would then be further
-//! away than the time in which an empty bucket fills.
+//! A bucket is one number: the time at which it will be full again (the "theoretical arrival time"
+//! of GCRA, ITU-T I.371). The time until then represents the missing tokens. Taking a token
+//! advances that time by one token interval. A request is rejected if that time would then be
+//! further away than an empty bucket takes to fill.
 //!
-//! Promise: in any time `t` at most `burst + rate × t` tokens are taken. A caller that is refused
-//! and retries after the returned time gets a token, if no other caller took one in between.
+//! Guarantee: in any time `t` at most `burst + rate × t` tokens are taken. A rejected caller that
+//! retries after the returned time gets a token, if no other caller took one in between.
 //!
 //! Limits: times are in nanoseconds. The interval of a token is rounded up to whole nanoseconds: at
 //! a million per second, up to a thousandth fewer calls pass than configured, never more.
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// The maximum number of keys with their own bucket.
 pub(crate) const MAX_BUCKETS: usize = 4096;
-/// The minimum interval between searches for full buckets, in nanoseconds, since a search is slow.
+/// The minimum interval between sweeps for full buckets, in nanoseconds, since a sweep is slow.
 const SWEEP_INTERVAL: u64 = 100_000_000;
 
 /// The refill rate and the capacity of a bucket.
@@ -92,8 +92,8 @@ impl<K: Ord> KeyedTokenBuckets<K> {
             return bucket.take(rate, now);
         }
         if self.own.len() >= MAX_BUCKETS && now >= self.sweep {
-            // A full bucket equals a new one. Others are kept, so that a forgotten key does not get
-            // more tokens.
+            // A full bucket equals a new one. Other buckets are kept, because evicting one would
+            // give its key extra tokens.
             self.own.retain(|_, bucket| !bucket.is_full(now));
             self.sweep = now.saturating_add(SWEEP_INTERVAL);
         }
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(buckets.take(Some(MAX_BUCKETS + 1), &rate, 0), Err(SECOND));
         assert_eq!(buckets.take(None, &rate, 0), Err(SECOND));
         assert_eq!(buckets.own.len(), MAX_BUCKETS);
-        // There is room again once the others are full.
+        // Slots free up once the other buckets are full.
         assert_eq!(buckets.take(Some(MAX_BUCKETS), &rate, SECOND), Ok(()));
         assert_eq!(buckets.take(Some(MAX_BUCKETS + 1), &rate, SECOND), Ok(()));
         assert_eq!(buckets.own.len(), 2);

@@ -1,7 +1,7 @@
 //! A least recently used (LRU) cache whose entries expire.
 //!
-//! Promise: [`get`](ExpiringLruCache::get) returns the value that was last inserted under the key, if it is
-//! younger than `ttl`; the cache never exceeds the bounds that were passed last.
+//! Guarantee: [`get`](ExpiringLruCache::get) returns the value that was last inserted under the
+//! key, if it is younger than `ttl`; the cache never exceeds the bounds that were passed last.
 //!
 //! Limits: a maximum number of entries and of bytes. Each entry counts with its key, its value and
 //! the approximate overhead of the tables. An entry that takes more than an eighth of all bytes is
@@ -16,7 +16,7 @@ use hashlink::LinkedHashMap;
 
 /// The approximate overhead of an entry, in addition to its key and value.
 pub(crate) const OVERHEAD: usize = 192;
-/// An entry may take at most one part in this many of all bytes.
+/// An entry may take at most `1 / MAX_SHARE` of the byte limit.
 const MAX_SHARE: usize = 8;
 
 /// The maximum size of the cache.
@@ -63,7 +63,7 @@ impl ExpiringLruCache {
         self.shrink(bounds);
     }
 
-    /// Removes the least recently used entries until the cache is within the bounds.
+    /// Evicts the least recently used entries until the cache is within the bounds.
     pub(crate) fn shrink(&mut self, bounds: LruSizeLimits) {
         while self.entries.len() > bounds.entries || self.bytes > bounds.bytes {
             let Some((_, entry)) = self.entries.pop_front() else { return };

@@ -1,4 +1,4 @@
-//! The decisions of the ready-made plugins, as plain values without a clock.
+//! The decision logic of the built-in plugins, as plain values without a clock.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

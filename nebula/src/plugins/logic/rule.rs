@@ -12,9 +12,9 @@ use crate::context::Caller;
 
 /// A rule that allows or denies methods to callers.
 ///
-/// Its text is `allow` or `deny`, then the callers, and optionally `:` and the wire names of
-/// methods, where `*` at the end of a name matches any suffix. The callers are `*` for all, `#` and
-/// the id of a node in 64 hexadecimal digits, `@` and a name, or `&` and a tag.
+/// The syntax is `allow` or `deny`, then the callers, and optionally `:` and the wire names of
+/// methods, where a trailing `*` matches any suffix. The callers are `*` for all, `#` and a node id
+/// in 64 hexadecimal digits, `@` and a name, or `&` and a tag.
 ///
 /// ```
 /// use nebula::plugins::{Rule, Who};
@@ -39,7 +39,7 @@ pub struct Rule {
 pub enum Verdict {
     /// The call is allowed.
     Allow,
-    /// The call is refused.
+    /// The call is rejected.
     Deny,
 }
 
@@ -50,8 +50,8 @@ pub enum Who {
     Anyone,
     /// The node that holds the key of this id.
     Node(NodeId),
-    /// Nodes that announce this name: `web-1@h1`, or `web-1` on any host; with `*` at the end, all
-    /// whose full names begin with the text before it. Any node can announce any name.
+    /// Nodes that announce this name: `web-1@h1`, or `web-1` on any host. A trailing `*` matches
+    /// full names by prefix. Any node can announce any name.
     Name(String),
     /// Nodes that announce this tag. Any node can announce any tag.
     Tag(String),
@@ -139,7 +139,7 @@ impl Who {
     }
 }
 
-/// Whether a name equals a pattern, or begins with the text before its `*`.
+/// Whether a name equals a pattern, or has the prefix before its `*`.
 fn is_like(name: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(beginning) => name.starts_with(beginning),
@@ -171,7 +171,7 @@ impl FromStr for Rule {
     }
 }
 
-/// Whether a text is a valid name, optionally with a `*` at its end.
+/// Whether a string is a valid name, optionally with a trailing `*`.
 fn is_pattern(text: &str) -> bool {
     let name = text.strip_suffix('*').unwrap_or(text);
     let odd =
@@ -218,7 +218,7 @@ impl TryFrom<String> for Rule {
     }
 }
 
-/// The text is not a valid rule.
+/// The string is not a valid rule.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{}` is no rule: {reason}", rule.escape_debug())]
 pub struct MalformedRule {
@@ -226,7 +226,7 @@ pub struct MalformedRule {
     reason: MalformedRuleReason,
 }
 
-/// Why a text is not a valid rule.
+/// Why a string is not a valid rule.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 enum MalformedRuleReason {
     #[error("it begins with `allow ` or `deny `, as in `allow &web: find`")]

@@ -18,7 +18,7 @@ use crate::service::plugin::{Host, Plugin};
 use crate::service::serve::{Dispatch, Serve};
 use crate::service::served::ServedService;
 
-/// A service before its start: an implementation and its settings.
+/// A service that has not started yet: an implementation and its settings.
 ///
 /// ```
 /// # use nebula::prelude::*;
@@ -49,7 +49,7 @@ use crate::service::served::ServedService;
 #[must_use = "a service does nothing until it is started: `node.serve(service).await?`"]
 pub struct Service {
     pub(super) make: ImplementationSource,
-    /// The contract, under its own name.
+    /// The contract, under its original name.
     info: &'static ServiceInfo,
     /// The type of the generated client.
     contract: TypeId,
@@ -64,9 +64,9 @@ pub struct Service {
     pub(super) patch: Option<Patch>,
     pub(super) paused: bool,
     singleton: bool,
-    /// The settings of its objects, if it is keyed.
+    /// The actor settings, if the service is keyed.
     pub(crate) keyed: Option<Arc<dyn Any + Send + Sync>>,
-    /// A setting of objects that it was given, though it is not keyed.
+    /// An actor setting that was applied although the service is not keyed.
     pub(crate) needs_keyed: Option<&'static str>,
     pub(super) grace: Option<Duration>,
     pub(super) start_limit: Duration,
@@ -122,12 +122,12 @@ impl Service {
         }
     }
 
-    /// Returns whether it was a singleton. It is an ordinary service then.
+    /// Clears the singleton flag, and returns whether the service was a singleton.
     pub(crate) fn take_singleton(&mut self) -> Result<bool, BadServiceName> {
         Ok(std::mem::take(&mut self.singleton) || self.info()?.is_singleton())
     }
 
-    /// Whether it starts paused.
+    /// Whether the service starts paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.paused
     }
@@ -159,14 +159,15 @@ impl Service {
         }
     }
 
-    /// Serves it under this name instead of the name of its contract, so that one node can serve
-    /// several instances of one contract: shards, tenants, a second version beside the first.
-    /// Clients select one by name: `UsersClient::named(&node, "users-eu")?`. Clients without a name
-    /// call the service that has the name of the contract.
+    /// Serves the service under this name instead of the name of its contract.
     ///
-    /// A name has 1 to 128 bytes, without white space, invisible characters and `/`. With any other
-    /// name the start fails. Each name stays in memory until the process ends, so do not build
-    /// names from external input.
+    /// One node can then serve several instances of one contract: shards, tenants, or two versions
+    /// side by side. Clients select one by name: `UsersClient::named(&node, "users-eu")?`. Clients
+    /// without a name call the service that has the name of the contract.
+    ///
+    /// A name has 1 to 128 bytes, and no whitespace, invisible characters or `/`. With any other
+    /// name the service fails to start. Each name stays in memory until the process exits, so do
+    /// not build names from external input.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -205,7 +206,7 @@ impl Service {
         self
     }
 
-    /// Sets the class, a description for people of at most 64 bytes.
+    /// Sets the class, a human-readable description of at most 64 bytes.
     pub fn class(mut self, class: impl Into<String>) -> Self {
         self.class = class.into();
         self
@@ -218,8 +219,8 @@ impl Service {
         self
     }
 
-    /// Adds a plugin. Where the plugins do not define their order, the order of adding decides: the
-    /// first one is on top.
+    /// Adds a plugin. Unless the plugins declare an order, they run in the order added: the first
+    /// one is on top.
     pub fn plugin(mut self, plugin: impl Plugin) -> Self {
         self.plugins.push(Arc::new(plugin));
         self
@@ -265,11 +266,13 @@ impl Service {
         self
     }
 
-    /// Runs the service on one node of the cluster at a time. Start it on each node that could run it: one of them
-    /// does, and the next one takes over when that node stops or is cut off. Calls go where it runs.
+    /// Runs the service on one node of the cluster at a time.
     ///
-    /// It needs a [voter](crate::lock), as locks do: the service runs where the lock with its name is held. A handler
-    /// finds the token of the lock in its context:
+    /// Start it on each candidate node: one of them runs it, and the next takes over when that node
+    /// stops or is partitioned. Calls are routed to the node that runs it.
+    ///
+    /// Like locks, a singleton needs a [Raft voter](crate::lock): the service runs on the node that
+    /// holds the lock with its name. A handler finds the fencing token of the lock in its context:
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -295,7 +298,7 @@ impl Service {
     /// # }
     /// ```
     ///
-    /// `#[service(singleton)]` says the same in the contract, for all nodes.
+    /// `#[service(singleton)]` declares the same in the contract, for all nodes.
     pub fn singleton(mut self) -> Self {
         self.singleton = true;
         self
@@ -308,8 +311,8 @@ impl Service {
         self
     }
 
-    /// Sets the timeout for the start of each plugin, with the service or later. The default is 60
-    /// s.
+    /// Sets the start timeout of each plugin, whether it starts with the service or later. The
+    /// default is 60 s.
     pub fn start_limit(mut self, limit: Duration) -> Self {
         self.start_limit = limit;
         self

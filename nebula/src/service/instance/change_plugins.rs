@@ -88,9 +88,9 @@ impl Instance {
         self.rearrange(change_guard, requested, None).await
     }
 
-    /// Replaces the plugins of the service by the `requested` ones and their dependencies.
-    /// Plugins that it already has are kept. New plugins are started before calls pass through
-    /// them; removed plugins are stopped once no new call passes through them.
+    /// Replaces the plugins of the service with the `requested` ones and their dependencies.
+    /// Plugins that are already installed are kept. New plugins are started before calls pass
+    /// through them; removed plugins are stopped once no new call passes through them.
     async fn rearrange(
         self: &Arc<Self>,
         change_guard: MutexGuard<'_, ()>,
@@ -211,7 +211,7 @@ impl Instance {
         }
     }
 
-    /// Waits for the lock that allows to change the service, so that one operation runs at a time.
+    /// Acquires the change lock, which serializes operations on the service.
     pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
         let change_guard = self.change_lock.lock().await;
         match self.is_removed() {

@@ -21,8 +21,8 @@ use crate::error::Error;
 use crate::service::plugin::host::Extensions;
 use crate::service::plugin::{OrderError, Plugin};
 
-/// A service on a node of this process: reads its state and changes it at run time. Clones refer to
-/// the same service. Dropping all handles does not stop the service.
+/// A handle to a service on a node of this process, to inspect and change it at run time. Clones
+/// refer to the same service. Dropping all handles does not stop the service.
 ///
 /// Operations continue when their future is dropped. In a hook of the same service, operations that
 /// wait for hooks return an error; spawn a task for them.
@@ -32,7 +32,8 @@ pub struct ServiceHandle {
 }
 
 impl ServiceHandle {
-    /// Ends it at once, in any state and without calling hooks, because its node is gone.
+    /// Aborts the service immediately, in any state and without calling hooks, because its node is
+    /// gone.
     pub(crate) fn abandon(&self) {
         self.instance.lifecycle().abandon("its node is gone");
         self.instance.abandon();
@@ -48,7 +49,7 @@ impl ServiceHandle {
         &self.instance.name
     }
 
-    /// Returns its version, class, metadata, methods and state. Never waits.
+    /// Returns the version, class, metadata, methods and state of the service. Never waits.
     pub fn info(&self) -> ServiceInstance {
         ServiceInstance { status: Some(self.status()), ..self.instance.profile.clone() }
     }
@@ -73,8 +74,8 @@ impl ServiceHandle {
         self.instance.cell.admin()
     }
 
-    /// Returns whether the service accepts calls: it runs, does not drain, and all plugins are
-    /// ready. Costs two atomic loads.
+    /// Returns whether the service accepts calls: it is running, is not draining, and all plugins
+    /// are ready. Costs two atomic loads.
     pub fn accepts_calls(&self) -> bool {
         !self.instance.core().is_closed()
     }
@@ -106,7 +107,7 @@ impl ServiceHandle {
     }
 
     /// Activates the service, so that it accepts calls. A paused service keeps what it has started.
-    /// A failed service is restarted at once.
+    /// A failed service is restarted immediately.
     ///
     /// # Errors
     ///
@@ -115,7 +116,7 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Active, reason).await
     }
 
-    /// Pauses the service: calls are refused as not executed, and everything it has started keeps
+    /// Pauses the service: calls are rejected as not executed, and everything it has started keeps
     /// running.
     ///
     /// # Errors
@@ -126,7 +127,7 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Paused, reason).await
     }
 
-    /// Stops everything that the service has started. It can be activated again.
+    /// Stops everything that the service has started. The service can be activated again.
     ///
     /// # Errors
     ///
@@ -135,8 +136,8 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Inactive, reason).await
     }
 
-    /// Withdraws the service, refuses new calls as not executed, and waits until running calls and
-    /// the work of plugins have ended. [`activate`](Self::activate) reverts this.
+    /// Withdraws the service, rejects new calls as not executed, and waits until in-flight calls
+    /// and the work of plugins have finished. [`activate`](Self::activate) reverts this.
     ///
     /// # Errors
     ///
@@ -147,17 +148,17 @@ impl ServiceHandle {
     }
 
     /// Drains the service for its grace period, stops everything it has started, and removes it
-    /// from the node permanently. The implementation is dropped as soon as no call is running. For
-    /// the first service of its name on the node, the initial plugins are kept until the node is
-    /// dropped: put values that must end with the service into its
-    /// [`extensions`](Self::extensions).
+    /// from the node permanently.
     ///
-    /// It returns `Ok` even if the grace period was too short. A warning in the log, `stopped with
-    /// work left`, then contains the number of unfinished calls or the plugins with unfinished
-    /// work. Running calls are not aborted: they finish with the implementation they began with,
-    /// although the tasks of the service have stopped and a new service of the same name may have
-    /// started. To make sure that no work is left, call [`drain`](Self::drain) until it returns
-    /// `Ok`.
+    /// The implementation is dropped as soon as no call is running. For the first service of its
+    /// name on the node, the initial plugins are kept until the node is dropped: put values that
+    /// must be dropped with the service into its [`extensions`](Self::extensions).
+    ///
+    /// Returns `Ok` even if the grace period was too short. The warning `stopped with work left`
+    /// then logs the number of unfinished calls or the plugins with unfinished work. In-flight
+    /// calls are not aborted: they finish with the implementation they started with, although the
+    /// tasks of the service have stopped and a new service of the same name may have started. To
+    /// make sure that no work is left, call [`drain`](Self::drain) until it returns `Ok`.
     ///
     /// # Errors
     ///
@@ -202,7 +203,7 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// The values are invalid or for an unknown plugin, or a plugin refuses them. Nothing has
+    /// The values are invalid or for an unknown plugin, or a plugin rejects them. Nothing has
     /// changed.
     pub async fn reconfigure(&self, patch: impl Into<Patch>) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).reconfigure(Some(patch.into()))).await
@@ -228,7 +229,7 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// The plugin is refused or does not start. Nothing has changed.
+    /// The plugin is rejected or fails to start. Nothing has changed.
     pub async fn add_plugin(&self, plugin: impl Plugin) -> Result<bool, ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), None)).await
     }
@@ -238,8 +239,8 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// As [`add_plugin`](Self::add_plugin). A plugin without a configuration section is refused,
-    /// too.
+    /// As [`add_plugin`](Self::add_plugin). A plugin without a configuration section is also
+    /// rejected.
     pub async fn add_plugin_with(
         &self,
         plugin: impl Plugin,
@@ -266,20 +267,22 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// There is no plugin of this name, another plugin needs the old one and the new one has
-    /// another type, or the new plugin is refused. Nothing has changed.
+    /// There is no plugin of this name, another plugin needs the old one and the new one has a
+    /// different type, or the new plugin is rejected. Nothing has changed.
     pub async fn replace_plugin(&self, plugin: impl Plugin) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).replace(Arc::new(plugin))).await
     }
 
-    /// Restarts one plugin with its children, and nothing else. If calls pass through the plugin,
-    /// new calls are meanwhile refused as not executed, and clients try other nodes. Calls that
-    /// were admitted before may still reach the plugin. If the plugin has a readiness hook, no call
-    /// is admitted before the hook has returned.
+    /// Restarts one plugin with its children, and nothing else.
+    ///
+    /// If calls pass through the plugin, new calls are rejected as not executed during the restart,
+    /// and clients try other nodes. Calls that were already admitted may still reach the plugin. If
+    /// the plugin has a readiness hook, no call is admitted before the hook has returned.
     ///
     /// # Errors
     ///
-    /// There is no plugin of this name, or it does not start and the service has failed.
+    /// There is no plugin of this name, or the plugin fails to start, in which case the service has
+    /// failed.
     pub async fn restart_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).restart_plugin(name.into())).await
     }
@@ -339,7 +342,7 @@ pub enum ServiceError {
     /// The name is not valid for a service.
     #[error(transparent)]
     Name(#[from] BadServiceName),
-    /// The service has this setting of objects, and is not keyed.
+    /// The service has this actor setting, but is not keyed.
     #[error("`.{0}(..)` is only for a service that is made with `Service::keyed`: leave it out")]
     NotKeyed(&'static str),
     /// The node has stopped or is stopping.
@@ -374,7 +377,7 @@ pub enum ServiceError {
     /// Nothing has changed.
     #[error("the code of a plugin or of the service panicked, and nothing has changed: {0}")]
     Panicked(String),
-    /// A plugin does not start, or refuses its new configuration. Nothing has changed.
+    /// A plugin failed to start, or rejected its new configuration. Nothing has changed.
     #[error("the plugin `{name}` failed, and nothing has changed: {message}")]
     Plugin {
         /// The plugin.
@@ -382,8 +385,8 @@ pub enum ServiceError {
         /// The error message of the plugin.
         message: String,
     },
-    /// A plugin does not start again after it was stopped for a restart. The service has failed and
-    /// is restarted automatically. Its plugins and its configuration are unchanged.
+    /// A plugin failed to start after it was stopped for a restart. The service has failed and is
+    /// restarted automatically. Its plugins and its configuration are unchanged.
     #[error("the plugin `{name}` does not start again, and the service has failed: {message}")]
     NotRestarted {
         /// The plugin.

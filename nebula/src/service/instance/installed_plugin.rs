@@ -20,7 +20,7 @@ pub(super) struct InstalledPlugin {
 
 enum PluginState {
     Down,
-    /// The flag tells whether a failure of the children makes the service fail.
+    /// The flag is whether a failure of the children fails the service.
     Up(ChildrenHandle, Arc<AtomicBool>),
     /// The node is gone: the plugin cannot be started again.
     Gone,
@@ -39,8 +39,8 @@ impl InstalledPlugin {
         self.link.plugin.hooks().has(hook)
     }
 
-    /// Starts the plugin within `limit`, and then its children, whose failure `reporter` receives.
-    /// There is no await between the end of the hook and the update of the state.
+    /// Starts the plugin within `limit`, and then its children, which report failures to
+    /// `reporter`. There is no await between the end of the hook and the update of the state.
     pub(super) async fn start(
         &self,
         hook_scope: HookScope,

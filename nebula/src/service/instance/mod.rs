@@ -1,8 +1,8 @@
 //! A service on a node, with its name, state, plugins and configuration.
 //!
-//! Guarantee: an operation on a running service is applied completely or changes nothing. The
-//! plugins, and whether the service accepts calls, change for callers in one step. Running calls
-//! keep the plugins they began with.
+//! Guarantee: an operation on a running service is applied completely or changes nothing. Callers
+//! see the plugins, and whether the service accepts calls, change atomically. In-flight calls keep
+//! the plugins they started with.
 //!
 //! Modules: [`builder`] describes a service and [`launch`] starts it on a node. [`handle`] is the
 //! public handle. [`change_plugins`] changes the plugins and [`reconfigure`] the configuration. An
@@ -96,7 +96,7 @@ impl Instance {
         self.cell.hook_scope()
     }
 
-    /// Creates the view that a part of the service has of it.
+    /// Creates the [`Host`] for one part of the service.
     fn host(self: &Arc<Self>, part: SectionId) -> Host {
         let hosted = Arc::downgrade(self);
         Host::new(hosted, Arc::clone(&self.name), self.profile.node, part)
@@ -223,8 +223,8 @@ impl ManagedService for Instance {
                     |message| FailureCause::new(format!("the plugin `{}`", entry.name()), message);
                 self.start_plugin(entry, &reporter).await.map_err(failed)?;
             }
-            // Plugins that are added from now on are started at once. Before this point the start
-            // can still fail.
+            // Plugins that are added from now on are started immediately. Before this point the
+            // start can still fail.
             self.plugin_set.lock().reporter = Some(reporter);
             self.resume();
             Ok(())
@@ -312,7 +312,8 @@ impl ManagedService for Instance {
 }
 
 impl Instance {
-    /// Calls this hook of all plugins concurrently. Returns the plugins that refused, with reasons.
+    /// Calls this hook of all plugins concurrently. Returns the plugins whose check failed, with
+    /// reasons.
     async fn check_hooks(
         &self,
         hook: Hooks,

@@ -1,5 +1,5 @@
-//! Changes the configuration of a running service, completely or not at all, and restarts plugins
-//! while the service receives calls.
+//! Reconfigures a running service, all or nothing, and restarts plugins while the service receives
+//! calls.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::service::plugin::{Hooks, Updated};
 
 impl Instance {
     /// Overrides values of the configuration. Each plugin whose section changes is notified, and
-    /// restarted if it requests that. If a plugin refuses the change, the change is rolled back and
+    /// restarted if it requests that. If a plugin rejects the change, the change is rolled back and
     /// the plugins that accepted it are notified again.
     ///
     /// Without a patch, this removes all values that were overridden at run time.
@@ -72,7 +72,7 @@ impl Instance {
         Ok(())
     }
 
-    /// Returns plugins to their previous configuration, which is in force again. The first
+    /// Rolls plugins back to their previous configuration, which is in effect again. The first
     /// `started` plugins of `asked` were restarted, or failed to start: they are started again. The
     /// others are notified, and restarted if they request it now and did not before.
     async fn revert(

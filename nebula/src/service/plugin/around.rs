@@ -32,13 +32,13 @@ pub struct Around<'c> {
 impl Around<'_> {
     /// Runs the remaining plugins and then the method, and returns once there is a reply. If the
     /// call has already been [answered](Inbound::answer), nothing runs. The method runs at most
-    /// once: a second call of `next` is refused.
+    /// once: a second call of `next` is rejected.
     ///
     /// Dropping the future cancels the remaining plugins and the method at their next await.
     ///
     /// # Errors
     ///
-    /// A remaining plugin refused the call.
+    /// A remaining plugin rejected the call.
     pub async fn next(&mut self) -> Result<(), Refusal> {
         if self.call.is_answered() {
             return if self.call.progress.ran { Err(already_continued()) } else { Ok(()) };
@@ -65,7 +65,7 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
         return Err(Refusal::Unavailable("takes no calls now".into()));
     };
     call.progress.ran = true;
-    // Only the handler of a keyed service refuses a call, or stops its method.
+    // Only the handler of a keyed service can reject a call or stop its method.
     if let Err(failure) = poll_fn(|task| handler.as_mut().poll(task, call.values)).await {
         let Failure::Refused { refusal, executed } = *failure else {
             return Err(Refusal::Unavailable("has stopped the method".into()));
@@ -140,7 +140,7 @@ impl AroundCall {
                 if executed && !has_returned && !cfg!(mutant = "stopped_method_has_panicked") =>
             {
                 self.end.report(Ended::Refused(&refusal), None);
-                // For a caller on another node, who gets this reason instead of the error.
+                // A remote caller gets this reason instead of the error.
                 self.end.cx.control().set_stop_reason(StopReason::Closing);
                 Err(StopReason::Closing.into())
             }

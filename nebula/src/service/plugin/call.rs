@@ -14,7 +14,7 @@ use crate::payload::codec::CallCodec;
 use crate::payload::streams::output::HandlerOutput;
 use crate::payload::values::TypedPayload;
 
-/// A call on its way to the method. Plugins can inspect and change it.
+/// An incoming call, which plugins can inspect and modify before it reaches the method.
 ///
 /// The arguments are a tuple of the method's parameters after `&self` and `cx`: those of
 /// `put(&self, user: User)` are a `(User,)`.
@@ -54,7 +54,7 @@ impl Inbound<'_> {
         self.method.is_idempotent()
     }
 
-    /// The node of the caller, as authenticated; `None` if the client has no node.
+    /// The authenticated calling node; `None` if the client has no node.
     pub fn caller(&self) -> Option<&Caller> {
         self.cx.caller()
     }
@@ -77,7 +77,7 @@ impl Inbound<'_> {
         self.cx.leave(value);
     }
 
-    /// The service, from the view of this plugin.
+    /// This plugin's view of the service.
     pub fn host(&self) -> &Host {
         self.host
     }
@@ -187,9 +187,9 @@ pub struct WrongType<T>(pub T);
 pub enum Ended<'c> {
     /// The method or a plugin replied.
     Replied,
-    /// The method returned its own `Err`.
+    /// The method returned `Err`.
     Failed,
-    /// A plugin refused the call.
+    /// A plugin rejected the call.
     Refused(&'c Refusal),
     /// The method or a plugin panicked, with this message.
     Panicked(&'c str),
@@ -224,7 +224,7 @@ impl<'c> Finished<'c> {
         self.method.method_name()
     }
 
-    /// The node of the caller, as authenticated; `None` if the client has no node.
+    /// The authenticated calling node; `None` if the client has no node.
     pub fn caller(&self) -> Option<&Caller> {
         self.cx.caller()
     }
@@ -234,7 +234,7 @@ impl<'c> Finished<'c> {
         self.cx
     }
 
-    /// The service, from the view of this plugin.
+    /// This plugin's view of the service.
     pub fn host(&self) -> &Host {
         self.host
     }
@@ -278,7 +278,7 @@ impl fmt::Debug for Finished<'_> {
     }
 }
 
-/// What has happened to a call on its way through the plugins.
+/// The progress of a call through the plugin chain.
 pub(super) struct HookProgress {
     /// Whether the arguments are unchanged, and may be needed to retry the call on another node.
     must_save_args: bool,
@@ -302,7 +302,7 @@ impl HookProgress {
         }
     }
 
-    /// Restores the original arguments, if a plugin has looked at them.
+    /// Restores the original arguments, if a plugin has accessed them.
     pub(super) fn restore_args(&mut self, values: &mut dyn TypedPayload) {
         if let Some((codec, bytes)) = self.original_args.take() {
             // Bytes that were encoded here can be decoded.

@@ -60,7 +60,7 @@ impl PluginChain {
         !self.around.is_empty()
     }
 
-    /// Runs the `before` hooks of a call, until one of them answers or refuses it.
+    /// Runs the `before` hooks of a call, until one of them answers or rejects it.
     pub(super) fn before(
         &self,
         method: &'static MethodInfo,
@@ -95,8 +95,8 @@ impl fmt::Debug for PluginChain {
     }
 }
 
-/// Runs the `before` hooks of a call. If no plugin answers or refuses the call, this starts the
-/// `around` hooks, or the handler if there are none. If a plugin refuses the call of a `local`
+/// Runs the `before` hooks of a call. If no plugin answers or rejects the call, this starts the
+/// `around` hooks, or the handler if there are none. If a plugin rejects the call of a `local`
 /// caller, the original arguments are restored, since the caller may retry on another node.
 #[inline(never)]
 pub(crate) fn begin_with_plugins(

@@ -1,5 +1,5 @@
-//! The view that a plugin or a service has of its service and its node, and the values that they
-//! share.
+//! `Host`, through which a plugin or a service accesses its service and node, and the `Extensions`
+//! that they share.
 
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -27,9 +27,10 @@ pub(crate) trait ServiceForPlugins: Send + Sync {
     fn node(&self) -> Option<Arc<dyn Any + Send + Sync>>;
 }
 
-/// The service of a plugin, from the view of the plugin. A service also gets one for its own
-/// [construction](crate::Service::build). A host does not keep the service alive: once the service
-/// has ended, only its name and its node are available.
+/// A plugin's view of its service.
+///
+/// A service also gets a `Host` for its own [construction](crate::Service::build). A `Host` does
+/// not keep the service alive: once the service is gone, only its name and its node are available.
 #[derive(Clone)]
 pub struct Host {
     hosted: Weak<dyn ServiceForPlugins>,
@@ -52,13 +53,13 @@ impl Host {
         Self { hosted, service, node, part, kept: Arc::default() }
     }
 
-    /// Keeps returning the current configuration, even if the section of this name changes.
+    /// Pins the current configuration, even if the section of this name changes.
     pub(crate) fn keep(&self) {
         let now = self.hosted.upgrade().map(|hosted| hosted.config().value(&self.part));
         self.kept.store(now.map(Arc::new));
     }
 
-    /// Returns the configuration in force again.
+    /// Unpins the configuration, so that the current one is returned again.
     pub(crate) fn release_config(&self) {
         self.kept.store(None);
     }
@@ -97,9 +98,10 @@ impl Host {
         Some(self.hosted.upgrade()?.status())
     }
 
-    /// The configuration in force, if it has the type `C`. For a plugin it is the section of the
-    /// plugin; for a service it is everything except the sections of its plugins. A plugin that is
-    /// removed or replaced keeps its last configuration. This function never blocks.
+    /// The current configuration, if it has the type `C`. Never blocks.
+    ///
+    /// For a plugin this is the plugin's section; for a service it is everything except the
+    /// sections of its plugins. A plugin that is removed or replaced keeps its last configuration.
     pub fn config<C: Send + Sync + 'static>(&self) -> Option<Arc<C>> {
         if let Some(kept) = &*self.kept.load() {
             return kept.as_ref().as_ref().and_then(|value| Arc::clone(value).downcast().ok());
@@ -107,9 +109,11 @@ impl Host {
         self.hosted.upgrade()?.config().get(&self.part)
     }
 
-    /// Watches the configuration in force. The watcher follows the section of this name. If the
-    /// plugin is removed, it returns the last value. If the plugin is replaced, it returns the
-    /// configuration of the new plugin, provided that it has the type `C`.
+    /// Watches the current configuration.
+    ///
+    /// The watcher follows the section of this name. If the plugin is removed, it returns the last
+    /// value. If the plugin is replaced, it returns the configuration of the new plugin, provided
+    /// that it has the type `C`.
     pub fn watch_config<C: Send + Sync + 'static>(&self) -> Option<Watched<C>> {
         self.hosted.upgrade()?.config().watch(&self.part)
     }
@@ -130,7 +134,7 @@ impl fmt::Debug for Host {
     }
 }
 
-/// A map with one value of each type, shared by a service and its plugins. Use your own types as
+/// A type map, with one value per type, shared by a service and its plugins. Use your own types as
 /// keys to avoid conflicts.
 ///
 /// It lives as long as the service. Pausing the service and stopping plugins do not change it;
@@ -161,7 +165,7 @@ impl Extensions {
     }
 
     /// Returns the value of this type, and creates it with `make` if there is none. `make` runs
-    /// once, even if several tasks call this at once, and must not access these extensions.
+    /// once, even if several tasks call this concurrently, and must not access these extensions.
     pub fn get_or_insert_with<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {
         if let Some(value) = self.get() {
             return value;

@@ -1,5 +1,5 @@
-//! Plugins: hooks that extend the calls and the lifecycle of a service without changing the
-//! service.
+//! Plugins: server-side middleware, with hooks for the calls and the lifecycle of a service. They
+//! extend a service without changing it.
 //!
 //! A plugin implements the hooks of [`Plugin`] that it needs; the default of every hook does
 //! nothing. The plugins of a service have an [order](Order), from the outermost to the innermost.
@@ -71,9 +71,9 @@ pub trait Plugin: Send + Sync + 'static {
         Order::new()
     }
 
-    /// The schema of the plugin's section of the configuration, if it has one. The section is
+    /// The schema of the plugin's configuration section, if it has one. The section is
     /// `[plugins.name]`, where `name` is the name of the plugin. [`Host::config`] returns the
-    /// configuration in force.
+    /// current configuration.
     fn config(&self) -> Option<Schema> {
         None
     }
@@ -81,8 +81,8 @@ pub trait Plugin: Send + Sync + 'static {
     /// Starts the plugin, after the plugins that it depends on. The returned children are
     /// supervised until the plugin stops.
     ///
-    /// The time limit is 60 s, unless the service [sets another one](crate::Service::start_limit).
-    /// After that the future is dropped, and the start has failed.
+    /// The timeout is 60 s, unless the service [sets another one](crate::Service::start_limit). On
+    /// timeout the future is dropped, and the start fails.
     ///
     /// # Errors
     ///
@@ -93,9 +93,10 @@ pub trait Plugin: Send + Sync + 'static {
         async { Ok(Children::new()) }
     }
 
-    /// Stops the plugin, before the plugins that it depends on. It is called once for each
-    /// successful start. The children of the plugin are stopped afterwards. The time limit is 60 s.
-    /// After that the future is dropped, and the plugin counts as stopped.
+    /// Stops the plugin, before the plugins that it depends on.
+    ///
+    /// Called once for each successful start. The children of the plugin are stopped afterwards.
+    /// After a timeout of 60 s the future is dropped, and the plugin counts as stopped.
     ///
     /// # Errors
     ///
@@ -105,9 +106,10 @@ pub trait Plugin: Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Checks whether the plugin is ready for calls. This is called every second while the service
-    /// runs. A service with a plugin that is not ready is not advertised. The time limit is 1 s.
-    /// After that the future is dropped, and the plugin counts as not ready.
+    /// Readiness check, called every second while the service runs.
+    ///
+    /// A service with a plugin that is not ready is not advertised. After a timeout of 1 s the
+    /// future is dropped, and the plugin counts as not ready.
     ///
     /// # Errors
     ///
@@ -128,9 +130,10 @@ pub trait Plugin: Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Handles a change of the service's status. Every change is reported, in order. The service
-    /// continues when all plugins have handled the change. The time limit of each is 5 s, after
-    /// which the future is dropped.
+    /// Handles a change of the service's status.
+    ///
+    /// Every change is reported, in order. The service continues when all plugins have handled the
+    /// change. Each plugin has a timeout of 5 s, after which the future is dropped.
     fn status_changed(
         &self,
         host: &Host,
@@ -141,9 +144,10 @@ pub trait Plugin: Send + Sync + 'static {
         async {}
     }
 
-    /// Handles a change of the plugin's section of the configuration. The new configuration is
-    /// already in force. The time limit is 60 s. After that the future is dropped, and the update
-    /// has failed.
+    /// Handles a change of the plugin's configuration section.
+    ///
+    /// The new configuration is already in effect. After a timeout of 60 s the future is dropped,
+    /// and the update fails.
     ///
     /// # Errors
     ///
@@ -154,31 +158,31 @@ pub trait Plugin: Send + Sync + 'static {
         async { Ok(Updated::Kept) }
     }
 
-    /// Runs before the method of each call. It can change the arguments, answer the call, or refuse
-    /// it.
+    /// Runs before the method of each call. The hook can change the arguments, answer the call, or
+    /// reject it.
     ///
     /// It must not block, since it runs in the task that receives the call.
     ///
     /// # Errors
     ///
-    /// Refuses the call, which has not been executed.
+    /// An error rejects the call, which has not been executed.
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
         let _ = call;
         Ok(())
     }
 
     /// Wraps each call: [`Around::next`] runs the inner plugins and then the method. A hook that
-    /// does not call `next` must answer or refuse the call.
+    /// does not call `next` must answer or reject the call.
     ///
     /// # Errors
     ///
-    /// Refuses the call. If the method has already run, the call counts as executed.
+    /// An error rejects the call. If the method has already run, the call counts as executed.
     fn around(&self, mut call: Around<'_>) -> impl Future<Output = Result<(), Refusal>> + Send {
         async move { call.next().await }
     }
 
-    /// Runs once at the end of each call, for whatever reason it ends: also if the call was
-    /// refused, panicked, or was cancelled.
+    /// Runs once at the end of each call, whatever the outcome: even if the call was rejected,
+    /// panicked, or was cancelled.
     fn after(&self, call: &mut Finished<'_>) {
         let _ = call;
     }
@@ -189,8 +193,8 @@ pub trait Plugin: Send + Sync + 'static {
 pub enum Updated {
     /// The plugin continues with the new configuration.
     Kept,
-    /// Only this plugin is stopped and started again. If it has call hooks, no call starts
-    /// meanwhile: calls are refused as not executed, and are retried on other nodes.
+    /// Only this plugin is restarted. If it has call hooks, no call starts during the restart:
+    /// calls are rejected as not executed, and are retried on other nodes.
     Restart,
 }
 

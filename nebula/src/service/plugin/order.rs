@@ -1,5 +1,5 @@
-//! Sorts the plugins of a service: each plugin is placed before the plugins that it depends on.
-//! Otherwise the listed order is kept.
+//! Topological sort of the plugins of a service: each plugin is placed before the plugins that it
+//! depends on. Otherwise the listed order is kept.
 //!
 //! Guarantee: the order depends only on the list. Each plugin occurs once. A dependency that is not
 //! listed is added after all plugins that need it. Plugins that do not depend on each other keep
@@ -66,7 +66,7 @@ impl Order {
         self.need::<P>(MissingPluginAction::Make(|| Arc::new(P::default())))
     }
 
-    /// Depends on `P`. If the service does not have this plugin, the service is refused.
+    /// Depends on `P`. If the service does not have this plugin, the service is rejected.
     pub fn after_listed<P: Plugin>(self) -> Self {
         self.need::<P>(MissingPluginAction::Refuse)
     }
@@ -83,7 +83,7 @@ impl Order {
         self
     }
 
-    /// Whether it requires a plugin of this type, which may be listed or added.
+    /// Whether this order requires a plugin of this type, which may be listed or added.
     pub(crate) fn needs(&self, kind: TypeId) -> bool {
         let is_required = |missing| !matches!(missing, MissingPluginAction::Ignore);
         self.needs.iter().any(|need| need.kind == kind && is_required(need.missing))
@@ -96,7 +96,7 @@ impl Order {
     }
 }
 
-/// The reason why plugins cannot be ordered. Nothing has changed then.
+/// Why plugins cannot be ordered. Nothing has changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OrderError {

@@ -1,4 +1,4 @@
-//! The reasons for which a plugin refuses a call.
+//! The reasons for which a plugin rejects a call.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,7 +9,7 @@ use macula::text::Safe;
 
 use crate::status::Status;
 
-/// The reason for which a plugin ends a call without a reply of the method.
+/// Why a plugin rejects a call, which then has no reply from the method.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -28,12 +28,12 @@ pub enum Refusal {
     /// one.
     ///
     /// An `around` hook that stops a running method for this reason drops the future of
-    /// [`next`](crate::plugin::Around::next). Then only an idempotent call is retried. Others end
-    /// with [`CallError::Disconnected`](crate::CallError::Disconnected).
+    /// [`next`](crate::plugin::Around::next). In that case only an idempotent call is retried;
+    /// other calls fail with [`CallError::Disconnected`](crate::CallError::Disconnected).
     #[error("not available here: {}", Safe(.0))]
     Unavailable(String),
     /// The deadline has passed: [`CallError::Deadline`](crate::CallError::Deadline). The error
-    /// contains whether the call has been executed.
+    /// reports whether the call has been executed.
     #[error("the time of the call is over")]
     Expired,
     /// The plugin itself failed. If the method has not run, the caller receives
@@ -44,13 +44,13 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Refuses a call because the caller lacks permission: `forbidden`, with a reason.
+    /// Rejects a call because the caller lacks permission: `forbidden`, with a reason.
     pub fn denied(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::Denied(Status::forbidden(reason))
     }
 
-    /// Returns the error of the call. Only a call that has not been executed may be
-    /// reported as refused.
+    /// Returns the error of the call. Only a call that has not been executed may be reported as
+    /// rejected.
     pub(crate) fn into_rpc_error(self, executed: bool) -> RpcError {
         match self {
             Self::Expired if executed => RpcError::Overran,
@@ -63,7 +63,7 @@ impl Refusal {
         }
     }
 
-    /// The error text once the method has run. Such a call must not be retried.
+    /// The error message once the method has run. Such a call must not be retried.
     pub(crate) fn message_after_execution(&self) -> String {
         let why = match self {
             Self::Denied(status) => status.to_string(),

@@ -116,7 +116,7 @@ fn st_02_constructors_put_a_name_into_the_message_and_the_data() {
     }
 }
 
-/// ST-3, ST-8: the default message of an unknown code is the code, and any text becomes a valid
+/// ST-3, ST-8: the default message of an unknown code is the code, and any string becomes a valid
 /// code.
 #[test]
 fn st_03_08_custom_codes_are_normalized() {
@@ -138,7 +138,7 @@ fn st_03_08_custom_codes_are_normalized() {
     }
 }
 
-/// ST-4: a text alone is an internal `error`.
+/// ST-4: a plain string is an internal `error`.
 #[test]
 fn st_04_text_becomes_an_internal_error() {
     let status = "the disk is full".status();
@@ -162,7 +162,7 @@ fn st_07_status_converts_into_itself() {
     assert_eq!((boxed.public(), borrowed.status()), (status.clone(), status));
 }
 
-/// ST-13: data are texts.
+/// ST-13: data values are strings.
 #[test]
 fn st_13_data_is_stored_as_text() {
     let status = Status::ok().with("id", 7).with("on", true).with("id", "eight");
