@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-/// A value that can be written where a key of the type `K` is expected: a `K`, a `&K`, or a `&str`
-/// for a text key.
+/// A value accepted as a key of type `K`: a `K`, a `&K`, or a `&str` for a string key.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no key of the type `{K}`",
     label = "the key has the type `{K}`"

@@ -1,4 +1,4 @@
-//! What events, shared state and locks have in common.
+//! Helpers common to events, shared state and locks.
 
 pub(crate) mod key;
 
@@ -21,12 +21,12 @@ use crate::node::Node;
 use crate::service::instance::ServiceError;
 use crate::service::plugin::{Host, Plugin};
 
-/// How long a node waits for the present records of the others, to know who takes part.
+/// How long a node waits for its peers' current records, to learn which peers participate.
 pub(crate) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a stopping node checks whether the services of the application have stopped.
 const STOP_PERIOD: Duration = Duration::from_millis(5);
 
-/// Starts a task of the node. It is boxed, so that tokio is not compiled again for it.
+/// Spawns a task on the node's runtime. The future is boxed to avoid monomorphizing tokio for it.
 pub(crate) fn spawn<T: Send + 'static>(
     node: &Node,
     task: impl Future<Output = T> + Send + 'static,
@@ -34,7 +34,8 @@ pub(crate) fn spawn<T: Send + 'static>(
     node.runtime().spawn(task.boxed())
 }
 
-/// Runs `work` in a task of the node. So it is never done in part, and may be awaited outside of the node's runtime.
+/// Runs `work` in a task on the node's runtime, so it always runs to completion and can be awaited
+/// from outside that runtime.
 pub(crate) fn run_in_task<T: Send + 'static, E: From<ServiceError> + Send + 'static>(
     node: &Node,
     work: impl Future<Output = Result<T, E>> + Send + 'static,
@@ -42,8 +43,8 @@ pub(crate) fn run_in_task<T: Send + 'static, E: From<ServiceError> + Send + 'sta
     spawn(node, work).map(|ended| ended.unwrap_or_else(|_| Err(ServiceError::NodeStopped.into())))
 }
 
-/// Runs `work`, and enters the runtime of the node whenever it is polled outside of one, for example by
-/// another executor. So its timers work there too.
+/// Runs `work`, entering the node's runtime whenever it is polled outside a runtime (by another
+/// executor, for example), so that its timers still work.
 pub(crate) async fn in_runtime<T>(node: &Node, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     poll_fn(|task| {
@@ -74,7 +75,7 @@ pub(crate) fn others_serving(node: &Node, service: &str) -> Vec<NodeRef> {
         .collect()
 }
 
-/// The time from the Unix epoch to this one, or zero if it is earlier.
+/// The time since the Unix epoch, or zero if `time` is earlier.
 pub(crate) fn since_epoch(time: SystemTime) -> Duration {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
@@ -92,7 +93,7 @@ pub(crate) async fn other_services_stopped(node: &Node) {
 pub(crate) struct StopHook<T, F> {
     name: &'static str,
     state: Arc<T>,
-    /// It gets the node too, unless that was dropped.
+    /// Also receives the node, unless the node has been dropped.
     stop: fn(Arc<T>, Option<Node>) -> F,
 }
 

@@ -1,4 +1,4 @@
-//! Tells the publishing nodes which events this node wants.
+//! Announces this node's subscriptions to the publishing nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,21 +21,22 @@ use crate::client::reply::NodeRef;
 use crate::node::Node;
 use crate::service::instance::ServiceHandle;
 
-/// The name of the service of all nodes that publish events.
+/// The name of the service that every publishing node runs.
 pub(crate) const PUBLISHER: &str = "nebula.publisher";
 
-/// The pause before a publisher that did not answer is told again; doubled after each failure.
+/// Initial backoff before retrying an announcement that got no reply. Doubles after each failure.
 const PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Tells all publishers what this node wants. Returns when they know it. It goes on if the returned
-/// future is dropped.
+/// Announces this node's interests to all publishers and waits for their acknowledgements. Dropping
+/// the future does not cancel the announcement.
 pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
     let tell = |to: NodeRef| spawn(node, announce_to(Arc::clone(topic), node.clone(), to.id));
     join_all(others_serving(node, PUBLISHER).into_iter().map(tell)).await;
 }
 
-/// Tells a publisher what this node wants, unless it knows. Returns when it knows it or has left.
+/// Announces this node's interests to a publisher, unless it is up to date. Returns once the
+/// publisher has them or has left.
 pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId) {
     let link = topic.link(publisher);
     let client = EventSourceClient::new(&node);
@@ -52,9 +53,10 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
         };
         update.since = topic.receiving_since.load(Ordering::SeqCst);
         match &mut update.only {
-            // It would compare keys of different types. It is told again when it opens a session.
+            // The publisher would compare keys of different types. The announcement is resent when
+            // it opens a session.
             only if !link.has_same_keys.load(Ordering::SeqCst) => *only = None,
-            // These events may have no key in its program.
+            // These events may have no key in the publisher's program.
             Some(keys) if update.replaces => keys.push(Interest::Key(Bytes::new())),
             _ => {}
         }
@@ -79,13 +81,13 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
     }
 }
 
-/// Returns when publishers know of a new worker of a group, or after a short time.
+/// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
 pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     EventHub::of(node).follow_workers_here(node, worker.name());
     node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     let client = EventSourceClient::new(node);
     let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
-    // A publisher answers when it has the record of this node.
+    // A publisher replies once it has this node's record.
     let tell = async |publisher: NodeRef| {
         let told = client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
         if let Err(error) = told.no_wait().await {
@@ -100,7 +102,8 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     let _ = timeout(ANNOUNCE_TIMEOUT, told).await;
 }
 
-/// Tells publishers that come, or come back, what this node wants, and forgets those that have left.
+/// Announces this node's interests to publishers that join or rejoin, and forgets departed
+/// publishers.
 pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
     let mut watch = watch_providers(&node, PUBLISHER.into());
     while watch.changed().await.is_some() {
@@ -112,8 +115,8 @@ pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
     }
 }
 
-/// The number of publishers that have left and are remembered, so that it is known what was missed when
-/// they come back.
+/// How many departed publishers are remembered, so that missed events can be detected when they
+/// rejoin.
 const MAX_DEPARTED: usize = 1024;
 
 impl Topic {

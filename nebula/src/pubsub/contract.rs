@@ -17,12 +17,13 @@ pub(super) trait EventReceiver {
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply;
 }
 
-/// The answer to a batch.
+/// The reply to a batch.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum BatchReply {
-    /// The batch was received, and this is the next number that is expected.
+    /// The batch was received. Carries the next expected sequence number.
     Next(u64),
-    /// The session is unknown, or the events have another type. It must be opened again.
+    /// The session is unknown, or the events have a different type. The sender must reopen the
+    /// session.
     Reopen,
 }
 
@@ -48,12 +49,12 @@ pub(super) trait EventSource {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct KeptEvents {
     pub(super) run: u64,
-    /// The number of the next event.
+    /// The sequence number of the next event.
     pub(super) next: u64,
     /// Encoded as [`frames`](super::logic::frames).
     pub(super) events: Bytes,
-    /// How many of the wanted keys are not among them, because the node has published too many. Nodes of the
-    /// release 0.1.0-beta do not tell.
+    /// How many of the requested keys were evicted because the node published too many. Nodes of
+    /// release 0.1.0-beta omit this field.
     #[serde(default)]
     pub(super) forgotten: u64,
 }
@@ -72,16 +73,16 @@ pub(super) trait EventWorker {
 
 /// What a worker did with an event.
 ///
-/// The name is part of the key of the methods that return it: with another one, nodes of other
-/// releases could not call them.
+/// The type name is part of the key of the methods that return it, so renaming it would break calls
+/// from nodes of other releases.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum HandleReply {
-    /// It was handled.
+    /// The event was handled.
     Done,
-    /// It was handled, and the handler returned this error.
+    /// The handler ran and returned this error.
     Failed(String),
-    /// It was not handled, because the worker is busy.
+    /// Not handled: the worker is busy.
     Busy,
-    /// It was not handled, because this program has another type for the event.
+    /// Not handled: the worker's program has a different type for the event.
     Unreadable(String),
 }

@@ -16,35 +16,35 @@ use crate::status::{IntoStatus, Status};
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The event cannot be encoded. Nobody has it.
+    /// The event cannot be encoded. It was not published.
     #[error("the event cannot be encoded: {0}")]
     Unencodable(#[from] CodecError),
-    /// The encoded event is too large. Nobody has it.
+    /// The encoded event is too large. It was not published.
     #[error(
         "the event has {bytes} bytes, and at most {limit} are allowed: publish a reference to the \
          data, and serve the data by a method"
     )]
     TooLarge {
-        /// Its length.
+        /// The encoded size, in bytes.
         bytes: usize,
         /// The limit.
         limit: usize,
     },
-    /// The key is too long. Nobody has the event.
+    /// The key is too long. The event was not published.
     #[error("the key of the event has {bytes} bytes, and at most {limit} are allowed")]
     KeyTooLarge {
-        /// Its length.
+        /// The size of the key, in bytes.
         bytes: usize,
         /// The limit.
         limit: usize,
     },
-    /// The topic is invalid. Nobody has the event.
+    /// The topic is invalid. The event was not published.
     #[error("invalid topic: {0}")]
     Topic(#[from] BadPattern),
-    /// The topic has wildcards. Nobody has the event.
+    /// The topic contains wildcards. The event was not published.
     #[error("the topic {0:?} has wildcards, which are for subscribers: name one topic")]
     TopicWithWildcards(String),
-    /// A queue had no room in time. Nobody has the event.
+    /// Timed out waiting for queue capacity. The event was not published.
     #[error(
         "the event was not published: subscribers were too slow for {waited:?}; try again later, or let \
          them miss events: publish without `.wait()`, and subscribe without `.lossless()`"
@@ -53,27 +53,28 @@ pub enum PublishError {
         /// How long the publisher waited.
         waited: Duration,
     },
-    /// Too few nodes subscribed in time, and too few groups had workers. Nobody has the event.
+    /// Timed out waiting for enough subscribing nodes and groups with workers. The event was not
+    /// published.
     #[error(
         "the event was not published: {found} nodes and groups subscribe to it, and {wanted} were \
          requested"
     )]
     NoSubscribers {
-        /// How many were requested.
+        /// The number of nodes and groups requested.
         wanted: usize,
-        /// How many there are.
+        /// The number of nodes and groups found.
         found: usize,
     },
-    /// It was published, but not all receivers have acknowledged it.
+    /// The event was published, but not all receivers acknowledged it.
     #[error("not all subscribers have the event: {}", list(.0))]
     NotReceived(Vec<NotReceived>),
-    /// Another type has the same name. Nobody has the event.
+    /// Another event type has the same name. The event was not published.
     #[error(transparent)]
     SameName(#[from] SameName),
-    /// The node does not publish. Nobody has the event.
+    /// The node cannot publish. The event was not published.
     #[error("the node cannot publish events: {0}")]
     Service(Box<str>),
-    /// The node has stopped. Nobody has the event.
+    /// The node has stopped. The event was not published.
     #[error("the event was not published: the node has stopped")]
     NodeStopped,
 }
@@ -90,7 +91,7 @@ impl NotReceived {
         Self { receiver, delivery }
     }
 
-    /// The node, unless it is a group of workers.
+    /// The receiving node, or `None` if the receiver is a queue group.
     pub fn node(&self) -> Option<&NodeRef> {
         match &self.receiver {
             EventDestination::Node(node) => Some(node),
@@ -98,7 +99,7 @@ impl NotReceived {
         }
     }
 
-    /// The group of workers, unless it is a node.
+    /// The receiving queue group, or `None` if the receiver is a node.
     pub fn group(&self) -> Option<&str> {
         match &self.receiver {
             EventDestination::Node(_) => None,
@@ -106,7 +107,7 @@ impl NotReceived {
         }
     }
 
-    /// Whether it certainly did not get the event. Otherwise it may have got it.
+    /// Whether the receiver definitely did not get the event. If `false`, the outcome is unknown.
     pub fn is_certain(&self) -> bool {
         self.delivery == DeliveryOutcome::NotDelivered
     }
@@ -130,8 +131,8 @@ fn list(all: &[NotReceived]) -> String {
     all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Too large events, invalid topics and slow subscribers have a status of their own; everything else is
-/// an internal error.
+/// Oversized events, invalid topics and slow subscribers map to specific statuses. Everything else
+/// is an internal error.
 impl IntoStatus for PublishError {
     fn status(&self) -> Status {
         let message = self.to_string();
@@ -149,7 +150,7 @@ impl IntoStatus for PublishError {
 impl_from_service_error!(PublishError);
 impl_into_status_and_error!(PublishError);
 
-/// A subscription did not begin.
+/// A subscription failed to start.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
@@ -165,18 +166,18 @@ pub enum SubscribeError {
         /// The limit.
         limit: usize,
     },
-    /// The key has a hash table with several entries, whose order changes.
+    /// The key contains a hash table with several entries, so its encoding is not deterministic.
     #[error(
         "events `{event}` cannot be found by this key of the type `{key_type}`: its parts have no fixed order; \
          use a `BTreeSet` or a `BTreeMap` in it"
     )]
     UnorderedKey {
-        /// The name of the events.
+        /// The event name.
         event: &'static str,
         /// The type of the key.
         key_type: &'static str,
     },
-    /// The node has too many subscriptions to this type of events.
+    /// The node has too many subscriptions to this event type.
     #[error(
         "this node has {limit} subscriptions to these events: subscribe once, and distribute the \
          events in the program"
@@ -185,7 +186,7 @@ pub enum SubscribeError {
         /// The limit.
         limit: usize,
     },
-    /// The node has too many subscriptions with patterns to this type of events.
+    /// The node has too many pattern subscriptions to this event type.
     #[error(
         "this node has {limit} subscriptions with patterns to these events: ask for keys instead"
     )]
@@ -198,22 +199,22 @@ pub enum SubscribeError {
         "{0:?} is no name for a group: write a short text without white space, hidden characters, `@` and `/`"
     )]
     GroupName(String),
-    /// Options were set that groups do not have.
+    /// Options were set that queue groups do not support.
     #[error(
         "a group has no `.buffer(..)`, `.lossless()` and `.from_others()`: its events wait where they \
          were published; leave these out"
     )]
     GroupOptions,
-    /// This node has a worker of the group.
+    /// This node already has a worker in the group.
     #[error(
         "this node has a worker in the group {0:?}: to handle several events at once, give that one \
          `.concurrency(..)`"
     )]
     InGroup(String),
-    /// Another type has the same name.
+    /// Another event type has the same name.
     #[error(transparent)]
     SameName(#[from] SameName),
-    /// The service that receives the events does not start.
+    /// The service that receives the events failed to start.
     #[error("the node cannot receive events: {0}")]
     Service(Box<str>),
     /// The node has stopped.
@@ -221,8 +222,8 @@ pub enum SubscribeError {
     NodeStopped,
 }
 
-/// Invalid keys and patterns, and too many subscriptions, have a status of their own; everything else is
-/// an internal error.
+/// Invalid keys, invalid patterns and too many subscriptions map to specific statuses. Everything
+/// else is an internal error.
 impl IntoStatus for SubscribeError {
     fn status(&self) -> Status {
         let message = self.to_string();

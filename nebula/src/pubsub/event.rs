@@ -12,7 +12,7 @@ use nebula_codec::wire::Wire;
     note = "write `#[event]` above the type"
 )]
 pub trait Event: Wire + Sync {
-    /// Its name and options.
+    /// The name and options of the event type.
     const INFO: EventInfo;
     /// The type of the key; [`NoKey`] if its events have none.
     type Key: Wire + Sync;
@@ -21,7 +21,7 @@ pub trait Event: Wire + Sync {
     fn key(&self) -> &Self::Key;
 }
 
-/// An event with a key, so that subscribers can choose: `#[event(key = field)]`.
+/// An event with a key that subscribers can filter by: `#[event(key = field)]`.
 #[diagnostic::on_unimplemented(
     message = "events of the type `{Self}` have no key",
     label = "no field of this event is a key",
@@ -33,36 +33,37 @@ pub trait KeyedEvent: Event {}
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct NoKey;
 
-/// The name and the options of a type of events, as written in `#[event(..)]`.
+/// The name and options of an event type, as written in `#[event(..)]`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct EventInfo {
     pub(super) name: &'static str,
     pub(super) version: u32,
-    /// The field that is the key; empty if it is unknown.
+    /// The name of the key field; empty if unknown.
     pub(super) key: &'static str,
     pub(super) keep_last: bool,
     pub(super) idempotent: bool,
 }
 
 impl EventInfo {
-    /// Events with this name and version.
+    /// Describes an event type with this name and version.
     pub const fn new(name: &'static str, version: u32) -> Self {
         Self { name, version, key: "", keep_last: false, idempotent: false }
     }
 
-    /// The name of the field that is the key. Programs in which it is another one do not compare their keys.
+    /// Sets the name of the key field. Programs that use different key fields do not compare their
+    /// keys.
     pub const fn key(mut self, field: &'static str) -> Self {
         self.key = field;
         self
     }
 
-    /// A new subscriber is first given the last event of each key.
+    /// Retains the last event of each key, and delivers these first to a new subscriber.
     pub const fn keep_last(mut self) -> Self {
         self.keep_last = true;
         self
     }
 
-    /// A worker of a group may be given an event twice.
+    /// Allows an event to be redelivered to a group worker.
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
         self
@@ -78,7 +79,7 @@ impl EventInfo {
     }
 }
 
-/// A key that is text, for which subscribers can write [patterns](super::Pattern).
+/// A string key, which subscribers can match with [patterns](super::Pattern).
 #[diagnostic::on_unimplemented(
     message = "a pattern needs events with a text key, and `{Self}` is no text",
     label = "patterns are for keys of the type `String`",

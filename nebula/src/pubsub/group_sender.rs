@@ -1,4 +1,4 @@
-//! The task that gives the events of one type to the workers of one group.
+//! The task that dispatches the events of one type to the workers of one queue group.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use crate::client::error::attempt::Executed;
 use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
 
-/// The pause before a worker that could not be reached is asked again.
+/// Delay before an unreachable worker is probed again.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long an answer may take that a worker is free, or still busy.
+/// Timeout for a worker's reply that it is free or still busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long events wait for a new worker after the last one has left.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a handler may take until it is not known any more what becomes of its event. It is the longest timeout
-/// of a call.
+/// How long a handler may run before the outcome of its event counts as unknown. Equals the maximum
+/// call timeout.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Gives events to workers until the group has had none for some time.
+/// Dispatches events to workers until the group has had no workers for some time.
 pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, wake: Arc<Notify>) {
     let queue = GroupQueueHandle { topic: &topic, group: &group, wake: &wake };
     let service = group_service(&topic.service, &group);
@@ -60,7 +60,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     let mut versions = node.mesh().watch_view();
     versions.mark_unchanged();
     find(&mut workers);
-    // When the queue ends, if there is no worker until then.
+    // When the queue closes, unless a worker joins first.
     let mut ends_at = None;
     loop {
         loop {
@@ -114,7 +114,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
         if has_next || has_unreadable {
             questions.extend(workers.ask_busy().map(|worker| ask(&client, worker)));
         } else if !questions.is_empty() {
-            // No worker keeps a place for this node any more.
+            // Cancel the probes, so that no worker reserves a slot for this node any more.
             questions.clear();
             workers.forget_questions();
         }
@@ -144,7 +144,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                     );
                 }
                 topic.notify_changed();
-                // They are not given to other workers any more.
+                // These events are no longer redelivered to other workers.
                 while let Some(given) = calls.next().await {
                     given.job.into_iter().for_each(GroupJob::give_up);
                 }
@@ -171,7 +171,7 @@ impl GroupQueueHandle<'_> {
     }
 }
 
-/// Asks a busy worker to answer when it is free. Returns whether it is.
+/// Long-polls a busy worker until it is free. Returns whether it is free.
 async fn ask(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
     let question = client.handle_idempotent(Bytes::from_static(ARE_YOU_FREE));
     match question.to(worker.node).no_wait().timeout(ANSWER_TIMEOUT).await {
@@ -184,18 +184,18 @@ async fn ask(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
     }
 }
 
-/// What became of an event that was given to a worker.
+/// The outcome of dispatching an event to a worker.
 struct JobOutcome {
     worker: WorkerId,
-    /// Whether the worker may have room for another one.
+    /// Whether the worker may have capacity for another event.
     has_room: bool,
     /// The length of the event.
     length: usize,
-    /// The event if it must be given again: it certainly was not handled, or may be handled twice.
+    /// The event, if it must be redelivered: it definitely was not handled, or is idempotent.
     job: Option<GroupJob>,
 }
 
-/// Gives an event to a worker.
+/// Dispatches an event to a worker.
 async fn give(
     client: &EventWorkerClient,
     queue: GroupQueueHandle<'_>,
@@ -227,7 +227,7 @@ async fn give(
             Ok(HandleReply::Failed(error.to_string()))
         }
         Err(error) if error.executed() != Executed::No => {
-            // After its deadline, the handler still runs.
+            // The handler keeps running after the deadline.
             let is_over = matches!(error, CallError::Deadline(_));
             lost = Some(error);
             Err(UnansweredJob::MayHaveRun { is_over })

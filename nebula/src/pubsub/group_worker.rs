@@ -1,4 +1,4 @@
-//! Workers of a group: each event goes to one of them.
+//! Queue group workers: each event goes to one worker of the group.
 
 use std::fmt;
 use std::future::Future;
@@ -27,25 +27,24 @@ use crate::context::trace::TraceContext;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
-/// The key in the metadata of a worker for the number of events that it handles at once. Workers of the release
-/// 0.1.0-beta have none, and do not say at once that they are busy.
+/// The metadata key for a worker's concurrency. Workers of release 0.1.0-beta lack it, and do not
+/// immediately report that they are busy.
 pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
-/// What is sent to a worker in place of an event, to ask whether it is free. It is no value in CBOR. So a worker of
-/// 0.1.0-beta answers that it cannot read it, as soon as it has room for an event.
+/// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
+/// 0.1.0-beta worker replies that it cannot decode it, as soon as the worker has a free slot.
 pub(super) const ARE_YOU_FREE: &[u8] = &[0xff];
 
 /// How often a worker checks the time that is left for a running handler.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// Publishers of 0.1.0-beta give a handler this time, and let it extend it.
+/// The extendable timeout that 0.1.0-beta publishers give a handler.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The membership in a group of workers, before it begins: see
-/// [`Subscribe::group`](super::Subscribe::group).
+/// Builder for joining a queue group: see [`Subscribe::group`](super::Subscribe::group).
 #[must_use = "nothing is handled until `.each(..)` is awaited"]
 pub struct JoinGroup<'n, E> {
     node: &'n Node,
     group: String,
-    /// Whether options were set that groups do not have.
+    /// Whether options were set that groups do not support.
     has_options: bool,
     at_once: u32,
     event: PhantomData<fn() -> E>,
@@ -56,7 +55,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         Self { node, group, has_options, at_once: 1, event: PhantomData }
     }
 
-    /// Sets how many events this worker handles at the same time: one unless set.
+    /// Sets how many events this worker handles concurrently. The default is one.
     pub fn concurrency(mut self, events: u32) -> Self {
         self.at_once = events.max(1);
         self
@@ -65,9 +64,9 @@ impl<'n, E: Event> JoinGroup<'n, E> {
     /// Handles each event with `handle`, which returns nothing or a `Result<(), E>`. Awaiting the
     /// result starts the worker.
     ///
-    /// An error goes to a publisher that waits for it
-    /// ([`acknowledged`](super::Publish::acknowledged)), and is logged. The event is not given to
-    /// another worker then.
+    /// A handler error is logged, and returned to a publisher that waits for the result
+    /// ([`acknowledged`](super::Publish::acknowledged)). The event is not redelivered to another
+    /// worker.
     pub fn each<F, R>(self, handle: F) -> StartWorker<'n>
     where
         F: Fn(Received<E>) -> R + Send + Sync + 'static,
@@ -101,7 +100,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
 
 /// What the handler of a worker may return: nothing, or a `Result<(), E>`.
 pub trait WorkerResult {
-    /// The text of the error, if there is one.
+    /// Converts to a result that carries the error message, if any.
     fn into_result(self) -> Result<(), String>;
 }
 
@@ -117,8 +116,8 @@ impl<E: fmt::Display> WorkerResult for Result<(), E> {
     }
 }
 
-/// A worker before its start. Awaiting it starts the worker, and returns the
-/// [`ServiceHandle`] by which it is paused and stopped. Events that it has begun are finished then.
+/// A worker that has not started. Awaiting it starts the worker and returns the [`ServiceHandle`]
+/// that pauses and stops it. In-flight events are still finished.
 #[must_use = "a worker does nothing until it is started: `.await`"]
 pub struct StartWorker<'n> {
     node: &'n Node,
@@ -141,7 +140,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
                 return Err(SubscribeError::GroupName(self.group));
             }
             let concurrency = self.worker.slots.count().to_string();
-            // The worker finishes the events that it has begun.
+            // The worker finishes its in-flight events.
             let stop = StopHook::new("FinishEvents", &self.worker.slots, |slots, _| async move {
                 slots.all_free().await;
                 Ok(())
@@ -174,7 +173,7 @@ impl<E> fmt::Debug for JoinGroup<'_, E> {
     }
 }
 
-/// Decodes an event and begins to handle it. Fails if it cannot be decoded.
+/// Decodes an event and starts its handler. Fails if the event cannot be decoded.
 type WorkerHandlerFn = dyn Fn(
         Bytes,
         NodeRef,
@@ -210,14 +209,14 @@ impl WorkerService {
             Ok(handled) => handled,
             Err(error) => return HandleReply::Unreadable(error),
         };
-        // A task, so that the handler is not cut off if the publisher leaves.
+        // Spawned, so that the handler is not aborted if the publisher leaves.
         let mut handled = tokio::spawn(slot.run(handled).boxed());
         let result = loop {
             tokio::select! {
                 result = &mut handled => break result,
                 () = sleep(CHECK_EVERY) => {
                     if cx.remaining() <= SHORT_TIMEOUT {
-                        // After the last extension the call ends at its deadline.
+                        // After the last extension, the call times out at its deadline.
                         let _ = cx.extend(SHORT_TIMEOUT);
                     }
                 }

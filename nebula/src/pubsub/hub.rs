@@ -1,4 +1,4 @@
-//! All types of events that a node publishes or subscribes to.
+//! The registry of all event types that a node publishes or subscribes to.
 
 use std::any::{TypeId, type_name};
 use std::collections::BTreeMap;
@@ -27,13 +27,13 @@ use crate::context::Context;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
 
-/// How long the shutdown of a node waits until its events are sent.
+/// How long node shutdown waits for queued events to be sent.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often the queues are checked while a new subscriber waits for its own.
+/// Polling interval while a new subscriber waits for its queue to be created.
 const DIRECTORY_PERIOD: Duration = Duration::from_millis(5);
 
-/// The events of a node.
+/// The pub/sub state of a node.
 #[derive(Default)]
 pub(super) struct EventHub {
     topics: RwLock<BTreeMap<(&'static str, u32), Arc<Topic>>>,
@@ -43,7 +43,7 @@ pub(super) struct EventHub {
     closed: CancellationToken,
 }
 
-/// Another type has the same name.
+/// Another event type has the same name.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
     "the events of the types `{0}` and `{1}` have the same name: give one another name with \
@@ -75,7 +75,7 @@ impl EventHub {
         let name = (info.name, info.version);
         let known = self.topics.read().get(&name).cloned();
         let topic = known.unwrap_or_else(|| {
-            // Made without the lock, since it runs code of the application.
+            // Created outside the lock, because this runs application code.
             let topic = Arc::new(make());
             Arc::clone(self.topics.write().entry(name).or_insert(topic))
         });
@@ -85,14 +85,14 @@ impl EventHub {
         Ok(topic)
     }
 
-    /// Follows the publishing nodes from the first subscription on.
+    /// Starts watching the publishing nodes, on the first subscription.
     pub(super) fn follow_publishers(self: &Arc<Self>, node: &Node) {
         if !self.follows_publishers.swap(true, Ordering::SeqCst) {
             spawn(node, follow_publishers(Arc::clone(self), node.clone()));
         }
     }
 
-    /// Begins the queue of a group that has a new worker on this node.
+    /// Creates the queue of a group that has a new worker on this node.
     pub(super) fn follow_workers_here(&self, node: &Node, worker: &str) {
         let is_its =
             |topic: &&Arc<Topic>| group_of(worker).is_some_and(|(event, _)| event == topic.service);
@@ -122,7 +122,7 @@ impl EventHub {
         }
     }
 
-    /// Ends all queues and subscriptions, because the node stops.
+    /// Closes all queues and subscriptions on node shutdown.
     pub(super) fn close(&self) {
         self.closed.cancel();
         self.topics.read().values().for_each(|topic| topic.close());
@@ -148,10 +148,11 @@ pub(super) async fn begin_to_publish(
     }
     drop(is_publishing);
     if !cfg!(mutant = "first_event_trusts_the_directory") {
-        // A subscriber may be ready whose record has not arrived yet. The first events of several types ask together.
+        // A subscriber may be ready before its record has arrived. The first events of several
+        // types share one refresh.
         node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     }
-    // Set twice: what changes before the topic counts as published is not followed.
+    // Loaded twice, because changes are not tracked until the topic is marked as published.
     load_subscribing_nodes(&topic, &node);
     topic.is_published.store(true, Ordering::Release);
     load_subscribing_nodes(&topic, &node);
@@ -165,7 +166,7 @@ fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
     set_subscribing_nodes(topic, node, version, &all.remove(&topic.service).unwrap_or_default());
 }
 
-/// Begins and ends queues as the directory changes.
+/// Opens and closes queues as the directory changes.
 async fn follow_directory(hub: Arc<EventHub>, node: Node) {
     let mut versions = node.mesh().watch_view();
     loop {
@@ -182,8 +183,8 @@ async fn follow_directory(hub: Arc<EventHub>, node: Node) {
     }
 }
 
-/// Sets the receivers of a topic, as the directory had them in this version, and starts tasks for new
-/// ones.
+/// Sets the receivers of a topic from this version of the directory, and spawns tasks for new
+/// receivers.
 fn set_subscribing_nodes(topic: &Arc<Topic>, node: &Node, version: u64, now: &SubscribingNodes) {
     let new = topic.outbox.lock().set_subscribing_nodes(version, now, topic.types);
     topic.update_needs();
@@ -209,7 +210,8 @@ impl PublisherService {
     }
 }
 
-/// Whether the directory has the receiving service of a node that was started at this time, or later.
+/// Whether the directory lists the caller's receiving service with a start time of `since` or
+/// later.
 fn is_listed(node: &Node, caller: NodeId, event: &str, since: u64) -> bool {
     let view = node.mesh().view();
     let record = view.node(&caller).and_then(|node| node.record.as_deref());
@@ -238,7 +240,7 @@ impl EventSource for PublisherService {
             } else if is_listed(&self.node, caller.id, &event, update.since) {
                 return false;
             }
-            // Its record has not arrived yet, or the queues do not follow it yet.
+            // The caller's record has not arrived yet, or the queues do not reflect it yet.
             let _ = timeout(DIRECTORY_PERIOD, versions.changed()).await;
         }
     }
@@ -260,8 +262,7 @@ impl EventSource for PublisherService {
 }
 
 impl Topic {
-    /// Changes which events a node gets. Returns whether the change was made, or there is no need for
-    /// it any more.
+    /// Updates a node's event filter. Returns whether the update was applied or is obsolete.
     fn set_filter(&self, node: NodeId, update: &FilterUpdate) -> bool {
         let mut update = update.clone();
         let mut outbox = self.outbox.lock();
@@ -276,7 +277,7 @@ impl Topic {
                 self.warn_of_keys(&other.node);
             }
             if !other.is_older && other.common_type(self.types).is_none() {
-                // It has not heard yet that its keys have another type.
+                // The subscriber does not know yet that its keys have a different type.
                 update.only = None;
             }
             peer.queue.filter.update(update);
@@ -297,7 +298,7 @@ impl Topic {
         }
     }
 
-    /// The last events that were published here, of those keys.
+    /// The retained events of this node for the wanted keys.
     pub(super) fn kept_events(
         &self,
         wanted: Option<Vec<Interest>>,
@@ -313,7 +314,7 @@ impl Topic {
     }
 }
 
-/// Sends the rest of the events before a node stops.
+/// Flushes queued events before the node stops.
 async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Result<()> {
     let Some(node) = node else { return Ok(()) };
     // Running handlers may still publish.

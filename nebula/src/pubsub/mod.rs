@@ -1,8 +1,8 @@
-//! Events: publish to all nodes that subscribe, without a broker.
+//! Events: typed, brokerless pub/sub.
 //!
 //! A type marked with [`#[event]`](macro@nebula::event) is a topic.
 //! [`node.publish(..)`](nebula::Node::publish) sends a value to every subscription of that type in
-//! the cluster, and [`node.subscribe()`](nebula::Node::subscribe) begins one.
+//! the cluster, and [`node.subscribe()`](nebula::Node::subscribe) creates a subscription.
 //!
 //! ```
 //! use nebula::event;
@@ -31,12 +31,12 @@
 //! # }
 //! ```
 //!
-//! Promise: a subscription gets each event at most once, and those of one node in the order in which
-//! the node published them. What it did not get while both nodes live is reported as [`Missed`], at
-//! the place where it is missing. A slow subscription harms nobody else, unless it is
-//! [`lossless`](Subscribe::lossless).
+//! Guarantee: delivery is at most once, and each node's events arrive in the order in which it
+//! published them. Events lost while both nodes are alive are reported as [`Missed`], at the
+//! position of the gap. A slow subscription does not affect publishers or other subscriptions,
+//! unless it is [`lossless`](Subscribe::lossless).
 //!
-//! The page [Events](crate::guide::events) has the rest.
+//! See the guide page [Events](crate::guide::events) for more.
 
 mod announce;
 mod contract;

@@ -1,4 +1,4 @@
-//! The methods of a node for events.
+//! The pub/sub methods of `Node`.
 
 use super::event::Event;
 use super::publish::Publish;
@@ -11,8 +11,8 @@ use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
 impl Node {
-    /// Publishes an event to all subscriptions of its type in the cluster. It is ready as soon as the
-    /// event is queued for each node that subscribes; see [`Publish`] for waiting longer.
+    /// Publishes an event to all subscriptions of its type in the cluster. Completes as soon as the
+    /// event is queued for each subscribing node; see [`Publish`] to wait longer.
     ///
     /// ```no_run
     /// # use nebula::{Node, event};
@@ -29,15 +29,15 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`PublishError`](crate::pubsub::PublishError): nobody has the event, unless it is
-    /// `NotReceived`.
+    /// [`PublishError`](crate::pubsub::PublishError). The event was not published, unless the error
+    /// is `NotReceived`.
     pub fn publish<E: Event>(&self, event: E) -> Publish<'_, E> {
         Publish::new(self, event)
     }
 
-    /// Subscribes to the events of a type that any node publishes from now on. Awaiting it returns a
-    /// [`Subscription`](crate::pubsub::Subscription) as soon as all nodes that publish know of it, or
-    /// after two seconds.
+    /// Subscribes to the events of a type that any node publishes from now on. Resolves to a
+    /// [`Subscription`](crate::pubsub::Subscription) once all publishing nodes know of it, or after
+    /// two seconds.
     ///
     /// ```no_run
     /// # use nebula::{Node, event};
@@ -65,11 +65,12 @@ impl Node {
     }
 }
 
-/// Events with a text topic and a JSON value, for tools and programs that do not know the types.
+/// Untyped events with a string topic and a JSON value, for tools and programs that do not know the
+/// types.
 #[cfg(feature = "json")]
 impl Node {
-    /// Publishes a JSON value under a text topic, such as `sensors.kitchen`. Needs the feature
-    /// `json`.
+    /// Publishes a JSON value to a string topic, such as `sensors.kitchen`. Requires the `json`
+    /// feature.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -80,8 +81,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// The topic is empty, has wildcards, white space or an empty segment, or as for
-    /// [`publish`](Self::publish).
+    /// Fails if the topic is empty or contains wildcards, whitespace or an empty segment, and
+    /// otherwise as for [`publish`](Self::publish).
     pub fn publish_raw(
         &self,
         topic: impl Into<String>,
@@ -99,8 +100,8 @@ impl Node {
         Publish::checked(self, valid)
     }
 
-    /// Subscribes to the JSON values of a text topic, or of all topics that match a
-    /// [pattern](crate::pubsub::Pattern) such as `sensors.#`. Needs the feature `json`.
+    /// Subscribes to the JSON values of a string topic, or of all topics that match a
+    /// [pattern](crate::pubsub::Pattern) such as `sensors.#`. Requires the `json` feature.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {

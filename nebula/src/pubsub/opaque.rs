@@ -1,4 +1,4 @@
-//! Events whose type this program does not have, for bridges that pass them on.
+//! Opaque events, whose type this program does not have. Bridges use them to forward events.
 
 use std::any::TypeId;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use crate::builtin::in_runtime;
 use crate::context::trace::TraceContext;
 use crate::node::Node;
 
-/// An event as its publisher has encoded it, with the names of its fields: see [`OpaqueEvents`].
+/// An event as its publisher encoded it, with field names: see [`OpaqueEvents`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OpaqueEvent {
-    /// A random number of its publisher, which is new with each start.
+    /// A random id of the publisher, regenerated at each start.
     pub run: u64,
-    /// Its number. The events of one type and run have consecutive ones.
+    /// The sequence number, consecutive within one event type and run.
     pub number: u64,
     key: Bytes,
     body: Bytes,
@@ -37,7 +37,7 @@ pub struct OpaqueEvent {
 }
 
 impl OpaqueEvent {
-    /// The length of its key and its value, in bytes.
+    /// The combined size of the key and the value, in bytes.
     pub fn size(&self) -> usize {
         self.key.len() + self.body.len()
     }
@@ -81,8 +81,8 @@ impl Event for OpaqueEvent {
     }
 }
 
-/// The events of one name on a node that does not have their type. It can receive them, and publish such events
-/// that were received elsewhere.
+/// A handle to the events of one name, on a node that does not have their type. It can receive
+/// these events, and republish events that were received elsewhere.
 ///
 /// ```no_run
 /// # use nebula::pubsub::OpaqueEvents;
@@ -105,8 +105,8 @@ pub struct OpaqueEvents {
 }
 
 impl OpaqueEvents {
-    /// The events of this name. From version 2 on, it ends with the version: `PriceChanged:2`. The name stays in
-    /// memory as long as the process runs.
+    /// Creates a handle to the events with this name. From version 2 on, the name ends with the
+    /// version: `PriceChanged:2`. The name stays allocated for the life of the process.
     ///
     /// # Errors
     ///
@@ -127,7 +127,8 @@ impl OpaqueEvents {
         Ok(Self { node: node.clone(), topic })
     }
 
-    /// Subscribes to those that other nodes publish from now on, with a [`buffer`](Subscribe::buffer) of so many.
+    /// Subscribes to the events that other nodes publish from now on, with the given
+    /// [`buffer`](Subscribe::buffer) size.
     ///
     /// # Errors
     ///
@@ -141,7 +142,7 @@ impl OpaqueEvents {
         subscribe.begin_on(|_| Ok(topic)).await
     }
 
-    /// Publishes an event as one of this node.
+    /// Publishes an event with this node as its publisher.
     ///
     /// # Errors
     ///
@@ -154,7 +155,7 @@ impl OpaqueEvents {
         in_runtime(&self.node, published).await
     }
 
-    /// Lets the subscriptions on other nodes report so many missed events before the next one.
+    /// Makes subscriptions on other nodes report `count` missed events before the next event.
     pub fn report_missed(&self, count: u64) {
         self.topic.outbox.lock().peers.values_mut().for_each(|peer| peer.queue.add_lost(count));
     }
@@ -167,7 +168,7 @@ impl std::fmt::Debug for OpaqueEvents {
 }
 
 impl Topic {
-    /// Whether its events are not decoded.
+    /// Whether this topic's events are left undecoded.
     pub(super) fn is_opaque(&self) -> bool {
         self.type_id == TypeId::of::<OpaqueEvent>()
     }

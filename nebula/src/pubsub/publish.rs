@@ -35,8 +35,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// An event that has not been published yet: see [`Node::publish`](nebula::Node::publish). Awaiting
-/// it publishes the event.
+/// Builder for publishing an event: see [`Node::publish`](nebula::Node::publish). Awaiting it
+/// publishes the event.
 #[must_use = "an event is not published until it is awaited: `.await`"]
 pub struct Publish<'n, E> {
     node: &'n Node,
@@ -52,16 +52,16 @@ struct Options {
     timeout: Duration,
 }
 
-/// Where an event has gone.
+/// A summary of where an event was sent.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Published {
-    /// The nodes with subscribers that want the event, this node included.
+    /// The number of nodes with a matching subscription, including this node.
     pub nodes: usize,
-    /// The groups, of which one worker gets the event.
+    /// The number of queue groups. One worker in each gets the event.
     pub groups: usize,
-    /// How many older events were dropped, because a queue was full. Their subscribers are told how
-    /// many they missed. To wait for room instead, publish with [`wait`](Publish::wait).
+    /// How many older events were dropped because a queue was full. Their subscribers receive the
+    /// number of missed events. To wait for capacity instead, publish with [`wait`](Publish::wait).
     pub dropped: u64,
 }
 
@@ -76,14 +76,14 @@ impl<'n, E: Event> Publish<'n, E> {
         Self { node, event, options }
     }
 
-    /// Waits for room if a queue is full, instead of dropping the oldest events.
+    /// Waits for capacity if a queue is full, instead of dropping the oldest events.
     pub fn wait(mut self) -> Self {
         self.options.waits = true;
         self
     }
 
-    /// Waits until at least so many receivers want this event: nodes with subscriptions, this node
-    /// included, and groups with workers.
+    /// Waits until at least this many receivers want the event. Receivers are nodes with
+    /// subscriptions, including this node, and groups with workers.
     pub fn at_least(mut self, nodes: usize) -> Self {
         self.options.at_least = nodes;
         self
@@ -96,9 +96,9 @@ impl<'n, E: Event> Publish<'n, E> {
         self
     }
 
-    /// Sets how long [`wait`](Self::wait), [`at_least`](Self::at_least) and
-    /// [`acknowledged`](Self::acknowledged) wait, and a publisher that a
-    /// [lossless](super::Subscribe::lossless) subscriber holds back: 5 seconds unless set.
+    /// Sets the timeout for [`wait`](Self::wait), [`at_least`](Self::at_least),
+    /// [`acknowledged`](Self::acknowledged), and backpressure from a
+    /// [lossless](super::Subscribe::lossless) subscriber. The default is 5 seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout.min(MAX_TIMEOUT);
         self
@@ -131,7 +131,7 @@ impl<E: Event> Future for Publishing<'_, E> {
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
         if let PublishState::New(publish) = &mut self.0 {
-            // A loop that publishes must let the tasks that send events run.
+            // A publishing loop must yield to the tasks that send events.
             ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
             let Some(Publish { node, event, options }) = publish.take() else {
                 return Poll::Pending;
@@ -219,13 +219,13 @@ pub(super) async fn publish_encoded(
     event: SharedEvent,
     encode: EncodeEventFn,
 ) -> Result<(), PublishError> {
-    // A loop that publishes must let the tasks that send events run.
+    // A publishing loop must yield to the tasks that send events.
     tokio::task::coop::consume_budget().await;
     let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: TIMEOUT };
     PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
 }
 
-/// An event that cannot be published at once.
+/// An event that cannot be published immediately.
 struct PendingPublish {
     topic: Arc<Topic>,
     event: SharedEvent,
@@ -283,7 +283,7 @@ impl PendingPublish {
         }
     }
 
-    /// Publishes the event as soon as the queues have room.
+    /// Publishes the event as soon as the queues have capacity.
     async fn wait_for_room(
         &self,
         mut outgoing: OutgoingEvent,
@@ -330,9 +330,9 @@ impl Published {
     }
 }
 
-/// Encodes an event for its receivers. It is encoded for subscriptions of this node too, because their
-/// buffers are limited by its length; and in builds with debug assertions always, so that tests find
-/// events that cannot be sent.
+/// Encodes an event for its receivers. Local subscriptions also need the encoding, because their
+/// buffers are limited by encoded size. Builds with debug assertions always encode, so that tests
+/// catch events that cannot be sent.
 fn encode<E: Event>(
     event: &E,
     topic: &Topic,
@@ -373,7 +373,7 @@ fn encode_shared<E: Event>(
 ) -> Result<OutgoingEvent, PublishError> {
     match event.downcast_ref::<E>() {
         Some(event) => encode(event, topic, needed, trace),
-        // The event was made of this type.
+        // Unreachable: the event was created with this type.
         None => Err(PublishError::NodeStopped),
     }
 }

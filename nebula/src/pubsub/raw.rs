@@ -1,4 +1,4 @@
-//! Events with a text topic and a JSON value, for tools and gateways.
+//! Untyped events with a string topic and a JSON value, for tools and gateways.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -8,11 +8,12 @@ use super::publish::Publish;
 use super::subscribe::{SomeKeys, Subscribe};
 use crate::node::Node;
 
-/// An event with a text topic and a JSON value: see [`Node::publish_raw`](nebula::Node::publish_raw).
+/// An event with a string topic and a JSON value: see
+/// [`Node::publish_raw`](nebula::Node::publish_raw).
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RawEvent {
-    /// The topic: segments between dots, such as `sensors.kitchen`.
+    /// The topic: dot-separated segments, such as `sensors.kitchen`.
     pub topic: String,
     /// The value.
     pub value: Value,

@@ -1,4 +1,4 @@
-//! The JSON schemas of the types of events that a node knows. Each is found when it is first wanted.
+//! The JSON schemas of the event types that a node knows, each computed lazily.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};

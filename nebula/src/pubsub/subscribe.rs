@@ -34,21 +34,22 @@ use crate::client::reply::NodeRef;
 use crate::codec;
 use crate::node::Node;
 
-/// The number of events that wait for a subscription by default.
+/// The default buffer capacity of a subscription, in events.
 const BUFFER: usize = 1024;
 /// The maximum number of subscriptions to one type of events on a node.
 pub(super) const MAX_SUBSCRIPTIONS: usize = 65_536;
-/// The maximum number of those with patterns.
+/// The maximum number of those subscriptions that have patterns.
 pub(super) const MAX_WITH_PATTERNS: usize = 1024;
-/// How long a new subscription, or a new worker, waits until all publishers know it.
+/// How long a new subscription or worker waits for all publishers to learn of it.
 pub(super) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node goes on receiving events of a type after its last subscription has ended.
+/// How long a node keeps receiving events of a type after its last subscription is dropped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A subscription that has not begun: see [`Node::subscribe`](nebula::Node::subscribe). Awaiting it
-/// begins the subscription.
+/// Builder for a subscription: see [`Node::subscribe`](nebula::Node::subscribe). Awaiting it starts
+/// the subscription.
 ///
-/// Without a key or a pattern, it is for all events of the type. `Keys` records whether there is one.
+/// Without a key or a pattern, the subscription receives all events of the type. The typestate
+/// `Keys` records whether such a filter is set.
 #[must_use = "a subscription does not begin until it is awaited: `.await`"]
 pub struct Subscribe<'n, E, Keys = AllKeys> {
     node: &'n Node,
@@ -74,10 +75,10 @@ impl<'n, E: Event> Subscribe<'n, E> {
         Self { node, wanted, buffer: BUFFER, is_lossless, skips_own, kind: PhantomData }
     }
 
-    /// Joins a group of workers: each event is given to one worker of the group, on any node.
+    /// Joins a queue group: each event goes to one worker of the group, on any node.
     ///
-    /// Write it first: the other options are not for groups, and starting the worker is an error with
-    /// them.
+    /// Call this first. Groups do not support the other options, and the worker fails to start if
+    /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
         let has_options = self.buffer != BUFFER || self.is_lossless || self.skips_own;
         JoinGroup::new(self.node, name.into(), has_options)
@@ -85,7 +86,7 @@ impl<'n, E: Event> Subscribe<'n, E> {
 }
 
 impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
-    /// Asks for events with this key. It can be written several times.
+    /// Subscribes to events with this key. Can be called multiple times.
     pub fn key(self, key: impl IntoKey<E::Key>) -> Subscribe<'n, E, SomeKeys>
     where
         E: KeyedEvent,
@@ -103,7 +104,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         }))
     }
 
-    /// Asks for events with one of these keys.
+    /// Subscribes to events with any of these keys.
     pub fn keys<K: IntoKey<E::Key>>(
         self,
         keys: impl IntoIterator<Item = K>,
@@ -114,8 +115,8 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         keys.into_iter().fold(self.with_keys(), Subscribe::key)
     }
 
-    /// Asks for events whose key matches a [pattern](Pattern), such as `eu.*.orders`. It can be
-    /// written several times, and together with keys.
+    /// Subscribes to events whose key matches a [pattern](Pattern), such as `eu.*.orders`. Can be
+    /// called multiple times, and combined with keys.
     pub fn matching(self, pattern: &str) -> Subscribe<'n, E, SomeKeys>
     where
         E: KeyedEvent,
@@ -123,7 +124,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     {
         self.also(match pattern.parse::<Pattern>() {
             Ok(pattern) if pattern.has_wildcards() => Ok(Interest::Pattern(pattern.to_string())),
-            // All text keys are encoded like a `String`.
+            // All string keys are encoded like a `String`.
             Ok(pattern) => codec::encode(&pattern.to_string(), Format::Postcard)
                 .map(Interest::Key)
                 .map_err(Into::into),
@@ -131,23 +132,24 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         })
     }
 
-    /// Sets how many events may wait for this subscription: 1024 unless set, and never more than
-    /// 4 MiB. Beyond that the oldest are dropped, and the subscription gets a
+    /// Sets the buffer capacity in events. The default is 1024, and the buffer never exceeds 4 MiB.
+    /// On overflow the oldest events are dropped, and the subscription yields a
     /// [`Missed`](super::Missed).
     pub fn buffer(mut self, events: usize) -> Self {
         self.buffer = events;
         self
     }
 
-    /// Holds publishers back when the buffer is full, instead of dropping events. All nodes that
-    /// publish events which this node wants then wait, and so do the other subscriptions to this type
-    /// on this node.
+    /// Applies backpressure to publishers when the buffer is full, instead of dropping events.
+    ///
+    /// All nodes that publish events which this node wants then wait, and so do this node's other
+    /// subscriptions to this type.
     pub fn lossless(mut self) -> Self {
         self.is_lossless = true;
         self
     }
 
-    /// Leaves out the events that this node publishes itself.
+    /// Excludes the events that this node publishes itself.
     pub fn from_others(mut self) -> Self {
         self.skips_own = true;
         self
@@ -163,7 +165,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         subscribe
     }
 
-    /// Changes the type that records whether there are keys.
+    /// Switches the typestate to `SomeKeys`.
     fn with_keys(self) -> Subscribe<'n, E, SomeKeys> {
         let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
         let wanted = wanted.map(|wanted| match wanted {
@@ -189,7 +191,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     }
 }
 
-/// Adds a subscriber to its topic, and tells the publishers.
+/// Adds a subscriber to its topic, and announces it to the publishers.
 // Boxed so that it is compiled once, and not for each type of event.
 fn register(
     node: &Node,
@@ -204,14 +206,14 @@ fn register(
         let has_started =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
         hub.follow_publishers(node);
-        // Later, a node that begins to publish finds this one, and tells it.
+        // A node that starts publishing later discovers this node and notifies it.
         match has_started {
             true if !cfg!(mutant = "first_event_trusts_the_directory") => {
                 drop(node.cluster().refresh(DIRECTORY_TIMEOUT).await);
             }
             _ => wait_for_directory(node).await,
         }
-        // Publishers that take longer are told in the background.
+        // Announcements to slower publishers finish in the background.
         if keep_last {
             let kept = registration.fetch_last_events(skips_own).await;
             registration.begin_with(kept);
@@ -279,7 +281,8 @@ impl SubscriptionGuard {
         Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id })
     }
 
-    /// Tells each publisher of the subscription, and returns the last events of those that answer in time.
+    /// Announces the subscription to each publisher, and returns the retained events of those that
+    /// reply in time.
     async fn fetch_last_events(&self, skips_own: bool) -> Vec<(NodeRef, KeptEvents)> {
         let until = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);
@@ -314,7 +317,7 @@ impl SubscriptionGuard {
         all
     }
 
-    /// Begins with the newest of the events that publishers have kept, for each key.
+    /// Seeds the subscription with the newest retained event of each key across all publishers.
     fn begin_with(&self, all: Vec<(NodeRef, KeptEvents)>) {
         let (mut begins, mut not_kept) = (BTreeMap::new(), Vec::new());
         let (mut last, mut newest) = (Vec::new(), BTreeMap::new());
@@ -324,7 +327,8 @@ impl SubscriptionGuard {
             if kept.forgotten > 0 {
                 not_kept.push(Missed::new(&publisher, kept.forgotten, MissedReason::NotKept));
             }
-            // Times increase with the numbers of a node, also if it has published several events at once.
+            // Keeps times monotonic in a node's sequence numbers, even if it published several
+            // events concurrently.
             let mut latest = 0;
             for frame in frames::read(&kept.events).unwrap_or_default() {
                 latest = frame.time.max(latest);
@@ -344,7 +348,7 @@ impl SubscriptionGuard {
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
             self.topic.newest.lock().add(key, *time);
         }
-        // Nodes of 0.1.0-beta do not tell when they published an event.
+        // Nodes of 0.1.0-beta do not send publish times.
         last.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
         last.sort_by_key(|(time, ..)| *time);
         let last = last.into_iter().map(|((time, _), _, event)| (time, event)).collect();
@@ -361,10 +365,10 @@ impl Drop for SubscriptionGuard {
         let is_last = subscribers.len() == 0;
         drop(subscribers);
         self.topic.update_needs();
-        // It may have held publishers back.
+        // Publishers may have been blocked on this subscription.
         self.topic.notify_changed();
         let (topic, node) = (Arc::clone(&self.topic), self.node.clone());
-        // Publishers see by themselves that a node leaves.
+        // Publishers detect a departing node on their own.
         if (narrows || is_last) && !node.mesh().is_draining() {
             let ending = topic.endings.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
             spawn(&self.node, async move {

@@ -1,7 +1,7 @@
-//! The subscriptions of one type of events on this node.
+//! This node's subscriptions to one event type.
 //!
-//! No code of the application runs under the locks of this file: events are decoded before, and dropped
-//! after.
+//! No application code runs under the locks of this file: events are decoded before locking, and
+//! dropped after unlocking.
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,8 +34,8 @@ pub(super) struct DeliveredEvent<'e> {
     pub(super) bytes: usize,
 }
 
-/// What must wait until all locks are released, because it runs code of the application: the
-/// destructors of events, and waking tasks.
+/// Work that is deferred until all locks are released, because it runs application code: dropping
+/// events and waking tasks.
 #[derive(Default)]
 pub(super) struct AfterUnlock {
     dropped: Vec<SharedEvent>,
@@ -43,7 +43,8 @@ pub(super) struct AfterUnlock {
 }
 
 impl AfterUnlock {
-    /// Does it now. Returns the number of events that were dropped because a buffer was full.
+    /// Runs the deferred work. Returns the number of events that were dropped because a buffer was
+    /// full.
     pub(super) fn run(self) -> u64 {
         self.wakers.into_iter().for_each(Waker::wake);
         self.dropped.len() as u64
@@ -53,16 +54,16 @@ impl AfterUnlock {
 /// An event for a subscription, or a loss.
 pub(super) type BufferEntry = Result<BufferedEvent<SharedEvent>, Missed>;
 
-/// The number of entries that a subscription takes from its buffer at once.
+/// The number of entries that a subscription takes from its buffer in one batch.
 const TAKEN_AT_ONCE: usize = 64;
-/// The maximum length of the events that wait for a subscription, in bytes.
+/// The maximum total size of a subscription's buffered events, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
 
 /// A subscription.
 pub(super) struct LocalSubscription {
     pub(super) wanted: KeySelection,
     pub(super) is_lossless: bool,
-    /// The node whose events are left out.
+    /// The node whose events are excluded.
     skipped: Option<NodeId>,
     state: Mutex<SubscriptionState>,
 }
@@ -90,7 +91,7 @@ impl LocalSubscription {
         Self { wanted, is_lossless, skipped, state }
     }
 
-    /// Takes events, unless they are left out. Returns whether it took one.
+    /// Buffers the events that are not excluded. Returns whether any was buffered.
     fn push<'e>(
         &self,
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
@@ -123,8 +124,8 @@ impl LocalSubscription {
         deferred.wakers.extend(state.waker.take());
     }
 
-    /// Begins with the last events of some publishers. `begins` has the run of each, and the first of its numbers
-    /// that is still delivered.
+    /// Seeds the subscription with retained events. `begins` has each publisher's run and the first
+    /// of its sequence numbers that is still delivered.
     pub(super) fn begin_with(
         &self,
         begins: BTreeMap<NodeId, (u64, u64)>,
@@ -139,14 +140,14 @@ impl LocalSubscription {
         drop(replaced);
     }
 
-    /// Begins now: losses from before are not reported.
+    /// Starts the subscription now: earlier losses are not reported.
     pub(super) fn begin(&self) {
         let before = self.state.lock().buffer.begin_after_losses();
         drop(before);
     }
 
-    /// Takes the next events and losses into `taken`, which is empty. Returns whether the buffer was full
-    /// before, or `None` at the end.
+    /// Moves the next events and losses into `taken`, which must be empty. Returns whether the
+    /// buffer was full, or `None` at the end of the stream.
     pub(super) fn poll_take(
         &self,
         task: &mut Context<'_>,
@@ -168,7 +169,7 @@ impl LocalSubscription {
         Poll::Pending
     }
 
-    /// Ends the subscription after the events that wait.
+    /// Closes the subscription. Buffered events are still delivered.
     fn close(&self, deferred: &mut AfterUnlock) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -176,18 +177,18 @@ impl LocalSubscription {
     }
 }
 
-/// The subscriptions of one type, found by key.
+/// The subscriptions to one event type, indexed by key.
 #[derive(Default)]
 pub(super) struct LocalSubscriptions {
     pub(super) interests: NodeInterests,
     all: BTreeMap<u64, Arc<LocalSubscription>>,
-    /// Those that want all events.
+    /// Subscriptions to all events.
     everything: BTreeMap<u64, Arc<LocalSubscription>>,
-    /// Those that only name keys.
+    /// Subscriptions with exact keys only.
     by_key: BTreeMap<Bytes, BTreeMap<u64, Arc<LocalSubscription>>>,
-    /// Those with patterns.
+    /// Subscriptions with patterns.
     with_patterns: BTreeMap<u64, (Vec<Pattern>, Arc<LocalSubscription>)>,
-    /// Those that hold publishers back when they are slow.
+    /// Subscriptions that apply backpressure to publishers.
     lossless: BTreeMap<u64, Arc<LocalSubscription>>,
     next_id: u64,
     is_closed: bool,
@@ -227,7 +228,7 @@ impl LocalSubscriptions {
         Some(id)
     }
 
-    /// Removes a subscription. Returns whether publishers should be told to send less.
+    /// Removes a subscription. Returns whether the publishers' filters should be narrowed.
     pub(super) fn remove(&mut self, id: u64) -> bool {
         let Some(subscriber) = self.all.remove(&id) else { return false };
         let narrows = self.interests.remove(&subscriber.wanted, subscriber.is_lossless);
@@ -268,14 +269,14 @@ impl LocalSubscriptions {
         all.any(|one| one.skipped != Some(publisher) && one.wanted.passes(key))
     }
 
-    /// Whether a subscription without room holds this publisher back.
+    /// Whether a full lossless subscription blocks this publisher.
     pub(super) fn is_blocked(&self, publisher: NodeId) -> bool {
         let mut lossless = self.lossless.values();
         lossless.any(|one| one.skipped != Some(publisher) && one.state.lock().buffer.is_full())
     }
 
-    /// Gives events to the subscriptions that want them. Returns how many events at least one of them
-    /// took.
+    /// Delivers events to the matching subscriptions. Returns how many events reached at least one
+    /// subscription.
     pub(super) fn deliver(
         &self,
         events: &[DeliveredEvent<'_>],
@@ -297,19 +298,19 @@ impl LocalSubscriptions {
         taken.count()
     }
 
-    /// Tells all subscriptions of a loss.
+    /// Reports a loss to all subscriptions.
     pub(super) fn push_missed(&self, missed: &Missed, deferred: &mut AfterUnlock) {
         self.all.values().for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
-    /// Tells those subscriptions of a loss that want events with this key.
+    /// Reports a loss to the subscriptions that match this key.
     pub(super) fn push_missed_of(&self, key: &[u8], missed: &Missed, deferred: &mut AfterUnlock) {
         let by_key = self.by_key.get(key).into_iter().flat_map(BTreeMap::values);
         let wanting = self.everything.values().chain(by_key).chain(self.matching(key));
         wanting.for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
-    /// Ends all subscriptions, because the node stops.
+    /// Closes all subscriptions on node shutdown.
     pub(super) fn close(&mut self, deferred: &mut AfterUnlock) {
         self.is_closed = true;
         self.all.values().for_each(|subscriber| subscriber.close(deferred));

@@ -18,9 +18,9 @@ use super::subscribers::BufferEntry;
 use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 
-/// The events of a subscription, in order. Dropping it ends the subscription.
+/// An ordered stream of events. Dropping it unsubscribes.
 ///
-/// It is also a [`Stream`].
+/// Implements [`Stream`].
 #[must_use = "events wait until `next` is awaited"]
 pub struct Subscription<E> {
     registration: SubscriptionGuard,
@@ -34,14 +34,14 @@ impl<E: Event> Subscription<E> {
         Self { registration, taken: VecDeque::new(), event: PhantomData }
     }
 
-    /// The next event, or how many were missed at this place. `None` when the node has stopped and
-    /// all events are read. It is cancel safe.
+    /// Receives the next event, or the number of events missed at this position. Returns `None`
+    /// once the node has stopped and the buffer is drained. This method is cancel safe.
     pub async fn next(&mut self) -> Option<Result<Received<E>, Missed>> {
         poll_fn(|task| self.poll_event(task)).await
     }
 
     fn poll_event(&mut self, task: &mut Context<'_>) -> Poll<Option<Result<Received<E>, Missed>>> {
-        // A loop that reads must let the tasks that receive events run.
+        // A reading loop must yield to the tasks that receive events.
         ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
         loop {
             match self.taken.pop_front() {
@@ -81,15 +81,15 @@ impl<E> fmt::Debug for Subscription<E> {
     }
 }
 
-/// An event that arrived. It can be used like a reference to the event, and is cheap to clone: all
-/// subscriptions of a node share the event.
+/// A received event. It dereferences to the event and is cheap to clone, because all subscriptions
+/// of a node share the event.
 pub struct Received<E> {
     event: Arc<E>,
     publisher: Arc<NodeRef>,
     trace: Option<Box<TraceContext>>,
 }
 
-/// These are functions and not methods, so that they do not hide methods of the event.
+/// These are associated functions, so that they do not shadow methods of the event.
 impl<E> Received<E> {
     pub(super) fn new(
         event: Arc<E>,

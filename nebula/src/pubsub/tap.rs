@@ -1,6 +1,7 @@
-//! Copies of the events that this node publishes, for operators who watch it.
+//! Taps: copies of the events that this node publishes, for operators.
 //!
-//! A tap is no subscriber: publishers neither wait for it nor count it, and it misses events when it is slow.
+//! A tap is not a subscriber: publishers neither wait for it nor count it, and a slow tap misses
+//! events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,10 +18,10 @@ use super::topic::Topic;
 use crate::codec;
 use crate::node::Node;
 
-/// The number of events that wait for a slow tap.
+/// The buffer capacity of a tap, in events.
 const BUFFER: usize = 256;
 
-/// The end of a tap that belongs to a topic.
+/// The sending half of a tap, held by a topic.
 #[derive(Clone, Debug)]
 pub(super) struct TapSender {
     /// The index of the topic among those of the tap.
@@ -46,9 +47,9 @@ impl TapSender {
 #[derive(Clone)]
 pub(crate) struct WantedEvents {
     pub(crate) name: String,
-    /// If there is one, only events that [have it](has_key).
+    /// If set, only events that [match this key](has_key) are copied.
     pub(crate) key: Option<String>,
-    /// Whether the last event of each key comes first, if the type keeps them.
+    /// Whether retained events come first, if the type has `keep_last`.
     pub(crate) begins_with_last: bool,
 }
 
@@ -59,7 +60,7 @@ pub(crate) struct EventTap {
     topics: Vec<Arc<Topic>>,
     sender: TapSender,
     events: mpsc::Receiver<(usize, EncodedEvent)>,
-    /// The events that were published before, if they are wanted.
+    /// The retained events, if requested.
     last: Option<VecDeque<(usize, EncodedEvent)>>,
 }
 
@@ -71,7 +72,7 @@ pub(crate) struct EventCopy {
     pub(crate) body: Bytes,
     /// The number of events that were dropped since the last one.
     pub(crate) missed: u64,
-    /// When it was published, in nanoseconds since the Unix epoch, if its type keeps the last event of each key.
+    /// The publish time in nanoseconds since the Unix epoch, if the event type has `keep_last`.
     pub(crate) time: Option<u64>,
 }
 
@@ -87,8 +88,8 @@ impl EventTap {
         tap
     }
 
-    /// Includes the types of this name that this node has come to know. Their first event may still wait for its
-    /// receivers.
+    /// Attaches to newly registered event types with this name. Their first event may still be
+    /// waiting for its receivers.
     pub(crate) fn look_for_types(&mut self) {
         for topic in self.hub.topics_where(|topic| topic.info.name == self.wanted.name) {
             if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
@@ -112,7 +113,7 @@ impl EventTap {
             let last = self.last.as_mut().and_then(VecDeque::pop_front);
             let (topic, event) = match last {
                 Some(last) => last,
-                // It has a sender itself, so there is always a next one.
+                // The tap holds a sender itself, so the channel never closes.
                 None => match self.events.recv().await {
                     Some(event) => event,
                     None => std::future::pending().await,
@@ -128,7 +129,7 @@ impl EventTap {
     }
 }
 
-/// Whether a key in CBOR is meant by a text: the same text, a pattern that matches it, or the same number.
+/// Whether a CBOR key matches `wanted` as the same string, a matching pattern or the same number.
 pub(crate) fn has_key(key: &[u8], wanted: &str) -> bool {
     if let Ok(key) = codec::decode::<String>(key, Format::Cbor) {
         return key == wanted
@@ -148,7 +149,7 @@ impl Drop for EventTap {
     }
 }
 
-/// The name, the version and the number of the events of each type that this node has published.
+/// The name, version and event count of each event type that this node has published.
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
     let topics = EventHub::of(node).published().into_iter();
     topics

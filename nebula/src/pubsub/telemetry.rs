@@ -1,5 +1,5 @@
-//! The counters of one type of events, which are no-ops without the feature `metrics`, and the span of publishing. The
-//! guide has the tables of their names and fields: `docs/guide/observability.md`.
+//! Per-event-type counters, which are no-ops without the `metrics` feature, and the publish span.
+//! Their names and fields are listed in `docs/guide/observability.md`.
 
 use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span, span_enabled};
@@ -59,8 +59,8 @@ impl TopicMetrics {
         }
     }
 
-    /// An event was published, and subscriptions of this node have it if it `is_received`. So many
-    /// older ones were dropped from queues to other nodes.
+    /// Records a published event. `is_received` is whether local subscriptions got it, and
+    /// `dropped` is how many older events were dropped from peer queues.
     pub(super) fn published(&self, is_received: bool, dropped: u64) {
         self.published.increment(1);
         self.received(u64::from(is_received));
@@ -69,14 +69,14 @@ impl TopicMetrics {
         }
     }
 
-    /// Subscriptions of this node got so many events.
+    /// Records events received by local subscriptions.
     pub(super) fn received(&self, events: u64) {
         if events > 0 {
             self.received.increment(events);
         }
     }
 
-    /// Subscriptions of this node missed so many events.
+    /// Records events missed by local subscriptions.
     pub(super) fn missed(&self, reason: MissedReason, events: u64) {
         if events == 0 {
             return;
@@ -106,13 +106,13 @@ impl TopicMetrics {
 
 const TARGET: &str = "nebula::events";
 
-/// Whether spans are shown.
+/// Whether spans are enabled.
 pub(super) fn are_spans_shown() -> bool {
     span_enabled!(target: TARGET, Level::DEBUG)
 }
 
-/// Begins the span, if spans are shown. Returns the place in a trace that the event has: this span, or
-/// else the one around it.
+/// Starts the publish span, if spans are enabled. Returns the event's trace context: this span, or
+/// else the enclosing one.
 pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
     let outer = TraceContext::current();
     if !are_spans_shown() {
@@ -133,7 +133,7 @@ pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
     (span, Some(own))
 }
 
-/// Records how publishing ended.
+/// Records the outcome of publishing.
 pub(super) fn end_span(span: &Span, published: &Result<Published, PublishError>) {
     if span.is_disabled() {
         return;

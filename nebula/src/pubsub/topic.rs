@@ -1,4 +1,4 @@
-//! The shared state of one type of events on a node.
+//! The state of one event type on a node.
 
 use std::any::{TypeId, type_name};
 use std::collections::BTreeMap;
@@ -45,20 +45,20 @@ pub(super) struct Topic {
     pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,
     pub(super) this_node: Arc<NodeRef>,
     pub(super) outbox: Mutex<Outbox>,
-    /// What publishers have to prepare, to be read without a lock: bits for the encodings, and whether
-    /// there are subscriptions.
+    /// What publishers have to prepare, cached for lock-free reads: bits for the encodings, and
+    /// whether there are subscriptions.
     needed: AtomicU8,
     has_subscribers: AtomicBool,
     /// Whether this node has published such events.
     pub(super) is_published: AtomicBool,
     pub(super) subscribers: RwLock<LocalSubscriptions>,
-    /// The newest events, if the type keeps the last ones.
+    /// The newest event times, if the type has `keep_last`.
     pub(super) newest: Mutex<NewestEventTimes>,
-    /// Whether the log has a warning that a subscribing node may confuse keys.
+    /// Whether the warning that a subscribing node may confuse keys was logged.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
-    /// Notified when there may be room again, and when subscribers have come or gone. All waiters are notified, so a
-    /// future counts from its creation on.
+    /// Notified when capacity may be available, and when subscribers join or leave. All waiters are
+    /// notified, so a future is registered as soon as it is created.
     pub(super) changed: Notify,
     pub(super) metrics: TopicMetrics,
     /// The service that receives events, while there are subscribers.
@@ -69,7 +69,7 @@ pub(super) struct Topic {
     pub(super) endings: AtomicU64,
 }
 
-/// What identifies the keys of events: the key of their type, and the field that has them.
+/// Identifies the keys of an event type by their type key and the name of the key field.
 fn key_type(type_key: u64, field: &str) -> u64 {
     fnv1a(type_key, field.as_bytes())
 }
@@ -79,7 +79,7 @@ fn key_type(type_key: u64, field: &str) -> u64 {
 pub(super) enum NotPublished {
     /// A queue that may not drop events is full.
     NoRoom,
-    /// It lacks an encoding that a receiver needs, or the event itself for subscriptions here.
+    /// An encoding that a receiver needs is missing, or the event itself for local subscriptions.
     Incomplete,
     /// The node has stopped.
     Stopped,
@@ -133,12 +133,12 @@ impl Topic {
         self.newest.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
     }
 
-    /// Publishes an event to the subscribers on this node and to the queues for others. Returns how
-    /// many subscriptions on this node have it, too. With `waits`, no queue may drop events for it.
+    /// Publishes an event to the local subscribers and the peer queues. Also returns 1 if any local
+    /// subscription got it, else 0. With `waits`, no queue may drop events to make room.
     ///
     /// # Errors
     ///
-    /// Nobody has the event.
+    /// The event was not published.
     pub(super) fn publish(
         &self,
         outgoing: &OutgoingEvent,
@@ -181,18 +181,18 @@ impl Topic {
         if self.types.event.is_some() { Format::Postcard } else { Format::Cbor }
     }
 
-    /// The encodings that receivers need. It may be out of date: [`publish`](Self::publish) checks it.
+    /// The encodings that receivers need. May be stale: [`publish`](Self::publish) rechecks.
     pub(super) fn needed_encodings(&self) -> NeededEncodings {
         let needed = self.needed.load(Ordering::Relaxed);
         NeededEncodings { compact: needed & 1 != 0, named: needed & 2 != 0 }
     }
 
-    /// Whether this node has subscriptions. It may be out of date, too.
+    /// Whether this node has subscriptions. May be stale.
     pub(super) fn has_subscribers(&self) -> bool {
         self.has_subscribers.load(Ordering::Relaxed)
     }
 
-    /// Wakes tasks that wait for room or for subscribers.
+    /// Wakes tasks that wait for capacity or for subscribers.
     pub(super) fn notify_changed(&self) {
         self.changed.notify_waiters();
     }
@@ -212,7 +212,7 @@ impl Topic {
         peers + usize::from(self.subscribers.read().wants_from(self.this_node.id, key))
     }
 
-    /// Ends the subscriptions, because the node stops.
+    /// Closes the subscriptions on node shutdown.
     pub(super) fn close_subscriptions(&self) {
         let mut deferred = AfterUnlock::default();
         self.subscribers.write().close(&mut deferred);
@@ -220,7 +220,7 @@ impl Topic {
         self.notify_changed();
     }
 
-    /// Ends all queues and subscriptions, because the node has stopped.
+    /// Closes all queues and subscriptions after the node has stopped.
     pub(super) fn close(&self) {
         self.outbox.lock().close();
         self.close_subscriptions();

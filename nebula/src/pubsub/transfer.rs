@@ -1,4 +1,4 @@
-//! How batches of events get to another node: the service that receives them, and the task that sends them.
+//! Transport of event batches between nodes: the receiving service and the sending task.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -30,26 +30,27 @@ use crate::context::Context;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
-/// What a subscribing node knows of a publishing one.
+/// A subscribing node's state for one publisher.
 #[derive(Debug, Default)]
 pub(super) struct PublisherLink {
-    /// Locked while events are decoded and delivered, so that they stay in order. That runs code of the
-    /// application, for which no other thread must block.
+    /// Locked while events are decoded and delivered, to keep them in order. The mutex is async
+    /// because that runs application code, which must not block other threads.
     sequence: tokio::sync::Mutex<BatchSequencer>,
-    /// What the publisher knows of the interests of this node. Locked while it is announced.
+    /// The interests announced to the publisher so far. Locked during an announcement.
     pub(super) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
-    /// How many sessions the publisher has opened. It forgets the interests with each.
+    /// How many sessions the publisher has opened. Each new session resets its copy of the
+    /// interests.
     pub(super) sessions: AtomicU64,
-    /// Whether the keys of its events have the same type as here, as far as its last session tells.
+    /// Whether the publisher's key type matches the local one, according to its last session.
     pub(super) has_same_keys: AtomicBool,
 }
 
-/// What a publisher was told of the interests of this node.
+/// The interests that were announced to a publisher.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AnnouncedInterests {
-    /// The number of its sessions at that time.
+    /// The publisher's session count at that time.
     pub(super) sessions: u64,
-    /// `None` if it does not publish such events. It opens a session before it does.
+    /// `None` if the node does not publish this type. It opens a session before it starts to.
     pub(super) position: Option<InterestPosition>,
 }
 
@@ -91,8 +92,8 @@ impl Topic {
         Arc::clone(self.publishers.lock().entry(publisher).or_default())
     }
 
-    /// Delivers a batch, and those that waited for it. `None` if a subscription that holds publishers
-    /// back has no room: nothing has changed then.
+    /// Delivers a batch, and any out-of-order batches that waited for it. Returns `None`, without
+    /// changing anything, if a lossless subscription is full.
     async fn receive(
         &self,
         publisher: &Arc<NodeRef>,
@@ -127,7 +128,7 @@ impl Topic {
         Some(BatchReply::Next(sequence.next()))
     }
 
-    /// Gives the events of a batch to the subscriptions.
+    /// Delivers the events of a batch to the subscriptions.
     fn deliver(&self, publisher: &Arc<NodeRef>, in_order: &OrderedBatch) {
         let OrderedBatch { missed, batch, from } = in_order;
         let head = &batch.head;
@@ -141,7 +142,7 @@ impl Topic {
                 self.subscribers.read().push_missed(&missed, &mut deferred);
             }
         }
-        // Decoded without the lock of the subscribers, since this is code of the application.
+        // Decoded outside the subscribers lock, because decoding runs application code.
         let decoded = self.decode_wanted(batch, *from);
         let subscribers = self.subscribers.read();
         let mut events = Vec::with_capacity(decoded.len());
@@ -152,7 +153,7 @@ impl Topic {
                 let (run, bytes) = (head.run, frame.key.len() + frame.body.len());
                 events.push(DeliveredEvent { publisher, run, number, key, event, trace, bytes });
             } else {
-                // In order with the others.
+                // Flush first, so that the loss is reported in order.
                 received += subscribers.deliver(&events, &mut deferred);
                 events.clear();
                 let missed = Missed::new(publisher, 1, MissedReason::Unreadable);
@@ -169,7 +170,7 @@ impl Topic {
         self.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
     }
 
-    /// The events of a batch that a subscription may want, from a number on.
+    /// Decodes the events of a batch that a subscription may want, starting at the number `from`.
     fn decode_wanted<'b>(&self, batch: &'b EventBatch, from: u64) -> Vec<DecodedEvent<'b>> {
         let frames = frames::read(&batch.events).unwrap_or_default().into_iter();
         let has_same_keys = batch.head.type_key.is_some() || cfg!(mutant = "keys_of_other_types");
@@ -177,7 +178,8 @@ impl Topic {
         let sent_key = |frame: &EventFrame<'b>| {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
-        // Kept events are not passed on, since a newer one of their key may have been.
+        // Retained events are not forwarded, because a newer event with the same key may already
+        // have been.
         let from = batch.head.opened.filter(|_| self.is_opaque()).map_or(from, |at| at.max(from));
         let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {
@@ -209,8 +211,8 @@ impl Topic {
         wanted.into_iter().map(decode).filter(is_last).collect()
     }
 
-    /// Whether an event is not an old one that its publisher has kept, while another node has published a newer one
-    /// of its key. A session begins with kept events, whose numbers are less than `opened`.
+    /// Returns `false` for a retained event that another node has superseded with a newer event of
+    /// the same key. A session starts with retained events, whose numbers are less than `opened`.
     fn is_last(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
         let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
         let is_newest = self.newest.lock().add(key, time);
@@ -227,7 +229,8 @@ struct DecodedEvent<'b> {
     event: Option<SharedEvent>,
 }
 
-/// Starts the service that receives events of other nodes. Returns `false` if it runs already.
+/// Starts the service that receives events from other nodes. Returns `false` if it is already
+/// running.
 pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool, ServiceError> {
     let mut receiver = topic.receiver.lock().await;
     let is_missing = receiver.is_none();
@@ -238,7 +241,7 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         if let Some(key) = topic.types.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
         }
-        // It is there in any case, and tells that this release knows it.
+        // Always set, because its presence signals that this release supports it.
         let key = topic.types.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
         service = service.metadata(KEY_TYPE_METADATA, key);
         let service = node.serve(service).await?;
@@ -254,8 +257,8 @@ pub(super) fn started(service: &ServiceHandle) -> u64 {
 }
 
 impl Topic {
-    /// Stops the service that receives events, unless there were subscriptions since the last one
-    /// ended for this time.
+    /// Stops the receiving service, unless there has been a subscription since the unsubscribe
+    /// counted as `ending`.
     pub(super) async fn stop_receiver_if_unused(&self, ending: u64) {
         let mut receiver = self.receiver.lock().await;
         if self.subscribers.read().len() > 0 || self.endings.load(Ordering::SeqCst) != ending {
@@ -270,12 +273,12 @@ impl Topic {
                 "a service for events was not stopped"
             );
         }
-        // What is published until the next subscription is not missed.
+        // Events published before the next subscription do not count as missed.
         self.publishers.lock().clear();
     }
 }
 
-/// Ends the subscriptions when the node stops.
+/// Closes the subscriptions when the node stops.
 async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> crate::error::Result<()> {
     if node.is_none_or(|node| node.mesh().is_draining()) {
         // The events that this node has published are still sent.
@@ -284,10 +287,10 @@ async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> crate::er
     Ok(())
 }
 
-/// The pause before a batch that did not arrive is sent again.
+/// Delay before a failed batch is retransmitted.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Sends events until their queue has ended.
+/// Sends events until their queue is closed.
 pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wake: Arc<Notify>) {
     let client = match EventReceiverClient::named(&node, &topic.service) {
         Ok(client) => client,
@@ -344,12 +347,13 @@ fn with_queue<R>(
     Some(work(&mut peer.queue))
 }
 
-/// Whether the same message would fail again in the same way.
+/// Whether the error is permanent, so that retrying the same message would fail again.
 pub(super) fn is_unsendable(error: &CallError) -> bool {
     matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
 }
 
-/// Sends a batch, and returns it with the answer and the time that this took. After a failure it returns after a pause.
+/// Sends a batch, and returns it with the reply and the elapsed time. After a failure, sleeps
+/// before returning.
 async fn send(
     client: &EventReceiverClient,
     peer: NodeId,

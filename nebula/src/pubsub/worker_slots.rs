@@ -1,7 +1,8 @@
-//! The slots of a worker: an event takes one while it is handled.
+//! The concurrency limit of a worker: an event holds a slot while it is handled.
 //!
-//! Events wait for a slot as long as others begin and end. If none has for [`BUSY_AFTER`], the worker is busy, and the
-//! publishers give their events to others. A publisher may also ask for a slot before it sends an event.
+//! Events wait for a slot as long as the worker makes progress. If no event starts or finishes for
+//! [`BUSY_AFTER`], the worker is busy, and publishers send their events to other workers. A
+//! publisher may also reserve a slot before it sends an event.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -16,30 +17,32 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// A worker is busy if no event has begun or ended for this time.
+/// A worker is busy if no event has started or finished for this long.
 const BUSY_AFTER: Duration = Duration::from_millis(20);
-/// How much longer events wait whose publishers give them to the same worker again every 20 ms.
+/// Extra wait for events whose publishers retry the same worker every 20 ms.
 const WAIT_LONGER: Duration = Duration::from_millis(30);
-/// The longest time that an event waits.
+/// The maximum time that an event waits for a slot.
 const MAX_WAIT: Duration = Duration::from_millis(500);
-/// The same for a question. It is long, since a publisher that is far away would lose its turn by asking again.
+/// The maximum time that a probe waits. It is long, because a distant publisher would lose its
+/// queue position by probing again.
 const MAX_QUESTION_WAIT: Duration = Duration::from_secs(4);
-/// How long a slot is kept for a node that has asked for it. Without that, a node nearby could take each slot first.
+/// How long a slot stays reserved for a node. Without reservations, a nearby node could starve
+/// distant ones.
 const KEPT_FOR: Duration = Duration::from_millis(250);
 
 /// The slots of a worker.
 pub(super) struct WorkerSlots {
     count: u32,
     free: Arc<Semaphore>,
-    /// When an event has begun or ended last.
+    /// When an event last started or finished.
     changed: Mutex<Instant>,
-    /// Notified when none has for some time.
+    /// Notified when no event has started or finished for some time.
     stalled: Notify,
-    /// Those that are kept for nodes that have asked for one, each until some time.
+    /// Slots reserved for nodes, each with its expiry.
     kept: Mutex<BTreeMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
 }
 
-/// The slot of an event until this is dropped.
+/// A slot held by an event. Dropping it releases the slot.
 pub(super) struct WorkerSlot {
     slots: Arc<WorkerSlots>,
     _permit: OwnedSemaphorePermit,
@@ -60,7 +63,7 @@ impl WorkerSlots {
         self.count
     }
 
-    /// Waits for a slot for an event of this node. `None` if the worker is busy.
+    /// Waits for a slot for an event from `publisher`. `None` if the worker is busy.
     pub(super) async fn take(
         self: &Arc<Self>,
         publisher: NodeId,
@@ -94,7 +97,8 @@ impl WorkerSlots {
         timeout(longer, permit).await.ok()?.ok()
     }
 
-    /// Waits for a slot, and keeps it for this node for a short time. Returns `false` if the worker is busy.
+    /// Waits for a slot, and reserves it briefly for `publisher`. Returns `false` if the worker is
+    /// busy.
     pub(super) async fn keep(self: &Arc<Self>, publisher: NodeId) -> bool {
         let permit = timeout(MAX_QUESTION_WAIT, Arc::clone(&self.free).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return false };
@@ -111,7 +115,7 @@ impl WorkerSlots {
         true
     }
 
-    /// Waits until all events that have begun have ended.
+    /// Waits until all in-flight events have finished.
     pub(super) async fn all_free(&self) {
         // The semaphore is never closed.
         let _ = self.free.acquire_many(self.count).await;
@@ -125,11 +129,11 @@ impl WorkerSlots {
         *self.changed.lock() + BUSY_AFTER <= Instant::now()
     }
 
-    /// Called whenever a slot is taken: tells the events that wait if nothing happens afterwards. So they need not
-    /// look at the time themselves.
+    /// Watchdog, run whenever a slot is taken. Notifies the waiting events if the worker then
+    /// stalls, so that they need not check the time themselves.
     async fn watch(&self) {
         sleep(BUSY_AFTER).await;
-        // After a pause of the whole process, others that have ended meanwhile go first.
+        // After a whole-process pause, let handlers that finished meanwhile run first.
         yield_now().await;
         if self.is_stalled() {
             self.stalled.notify_waiters();
@@ -138,7 +142,7 @@ impl WorkerSlots {
 }
 
 impl WorkerSlot {
-    /// Handles an event here.
+    /// Runs a handler in this slot.
     pub(super) async fn run<T>(self, mut handled: BoxFuture<'static, T>) -> T {
         tokio::select! {
             biased;
@@ -170,7 +174,8 @@ mod tests {
         NodeId::from_bytes([number; 32])
     }
 
-    /// An event that takes so long. Returns when it began, or when the worker was found to be busy.
+    /// Handles an event that takes `time`. Returns when it started, or when the worker was found to
+    /// be busy.
     async fn handle(
         slots: &Arc<WorkerSlots>,
         from: u8,

@@ -1,5 +1,5 @@
-//! Keys and values as they are stored and sent: encoded with names, so that programs of other versions
-//! can read them.
+//! The storage and wire encoding of keys and values. It includes field names, so that other
+//! versions of a program can decode them.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ pub(super) const MAX_KEY_BYTES: usize = 1 << 10;
 /// The maximum length of an encoded value, in bytes.
 pub(super) const MAX_VALUE_BYTES: usize = 16 << 10;
 
-/// The number of objects of which the log says that their entries cannot be read.
+/// The maximum number of objects for which undecodable entries are logged.
 const MAX_WARNED: usize = 1024;
 
 /// An encoded key or value. Cheap to clone.
@@ -30,7 +30,7 @@ const MAX_WARNED: usize = 1024;
 pub(super) struct Encoded(Arc<[u8]>);
 
 impl Encoded {
-    /// Encodes a key. Numbers that are equal are encoded alike.
+    /// Encodes a key. Equal numbers have the same encoding.
     pub(super) fn key<K: Wire>(key: &K) -> Result<Self, SharedError> {
         let mut encoded = encode(key, "key", MAX_KEY_BYTES)?;
         if let Some(bytes) = Arc::get_mut(&mut encoded.0) {
@@ -51,7 +51,7 @@ impl Encoded {
     }
 }
 
-/// Logs that an entry cannot be read, once for each object, since it may be read often.
+/// Logs that an entry cannot be decoded. Only once per object, because the entry may be read often.
 fn warn_once(name: &str, error: &codec::CodecError) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock();

@@ -5,7 +5,7 @@ use crate::client::reply::NodeRef;
 use crate::codec::CodecError;
 use crate::status::{IntoStatus, Status};
 
-/// A shared object was not changed, or not in time.
+/// An operation on a shared object failed or timed out.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SharedError {
@@ -20,7 +20,7 @@ pub enum SharedError {
     /// A key or a value cannot be encoded. Nothing has changed.
     #[error("it cannot be sent to other nodes: {0}")]
     Encoding(#[from] CodecError),
-    /// A key is encoded differently each time, so that it would not be found. Nothing has changed.
+    /// A key's encoding is not deterministic, so lookups would miss it. Nothing has changed.
     #[error(
         "it has no fixed order, so that it would not be found again: use `BTreeSet` and `BTreeMap` in it instead \
          of `HashSet` and `HashMap`"
@@ -39,7 +39,7 @@ pub enum SharedError {
         /// The maximum length.
         limit: usize,
     },
-    /// The shared objects of all nodes together are too large. Nothing has changed.
+    /// The total size of all nodes' shared objects is at its limit. Nothing has changed.
     #[error(
         "the shared objects of all nodes take up {limit} bytes: remove some entries, or store them \
          elsewhere"
@@ -48,35 +48,35 @@ pub enum SharedError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// This node has the change, but too few other nodes have confirmed it in time.
+    /// The change is applied locally, but too few other nodes acknowledged it in time.
     #[error(
         "{reached} of {wanted} other nodes have confirmed the change in time; a node takes part from its \
          first `node.shared(..)` on"
     )]
     NotConfirmed {
-        /// How many have confirmed it.
+        /// The number of nodes that acknowledged the change.
         reached: usize,
-        /// How many were asked for.
+        /// The number of acknowledgements requested.
         wanted: usize,
     },
-    /// The entries of some nodes have not arrived in time.
+    /// Timed out waiting for the entries of some nodes.
     #[error("the shared objects of these nodes have not arrived yet: {}", names(.0))]
     NotSynced(Vec<NodeRef>),
-    /// This node got no shared state when it started, or only a part, because the node that had it has left.
+    /// The initial state transfer is missing or incomplete, because the source node left.
     #[error(
         "{0} has left before this node had its shared state: if no other node and no copy on disk has it, \
          write it again"
     )]
     SourceLeft(NodeRef),
-    /// The copy on disk cannot be read or written.
+    /// The on-disk copy cannot be read or written.
     #[error("{} cannot be used for shared state: {reason}", .path.display())]
     Storage {
         /// The file.
         path: Box<std::path::Path>,
-        /// What is wrong.
+        /// The cause of the failure.
         reason: Box<str>,
     },
-    /// The node does not take part, because its service for shared objects does not start.
+    /// The node cannot replicate, because its service for shared objects failed to start.
     #[error("the node cannot share objects: {0}")]
     Service(Box<str>),
     /// The node has stopped.
@@ -89,8 +89,8 @@ fn names(nodes: &[NodeRef]) -> String {
     names.join(", ")
 }
 
-/// Keys and values that are too large or cannot be encoded have a status of their own; full objects and
-/// missing nodes are a service that is not available.
+/// Oversized and unencodable keys and values map to specific statuses. Full objects and missing
+/// nodes map to "unavailable".
 impl IntoStatus for SharedError {
     fn status(&self) -> Status {
         let message = self.to_string();

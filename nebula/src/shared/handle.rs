@@ -1,4 +1,5 @@
-//! How a program names an object ([`Key`]), reads it with its own types, and follows its changes ([`Watch`]).
+//! Typed access to shared objects: naming them ([`Key`]), reading them, and watching their changes
+//! ([`Watch`]).
 
 use std::borrow::Cow;
 use std::fmt;
@@ -23,9 +24,11 @@ use crate::node::Node;
 /// The maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 128;
 
-/// The name and the type of a shared object. All nodes that use the same name share one object, unless it is, for
-/// example, a [`Counter`](super::Counter) on one node and a [`Map`](super::Map) on the other: these are separate.
-/// Their programs must agree on the types of keys and values.
+/// The name and type of a shared object.
+///
+/// All nodes that use the same name share one object, and their programs must agree on the key and
+/// value types. Objects of different kinds are separate even under one name, such as a
+/// [`Counter`](super::Counter) on one node and a [`Map`](super::Map) on another.
 ///
 /// ```
 /// use nebula::shared::{Key, Presence};
@@ -39,7 +42,7 @@ pub struct Key<T> {
 }
 
 impl<T> Key<T> {
-    /// A key with a fixed name.
+    /// Creates a key with a static name.
     ///
     /// # Panics
     ///
@@ -50,7 +53,7 @@ impl<T> Key<T> {
         Self { name: Cow::Borrowed(name), object: PhantomData }
     }
 
-    /// A key with a name that is known at run time only, such as one for each room of a chat.
+    /// Creates a key with a name that is known only at run time, such as one per chat room.
     ///
     /// ```
     /// use nebula::shared::{Key, Presence};
@@ -61,7 +64,7 @@ impl<T> Key<T> {
     ///
     /// # Errors
     ///
-    /// [`SharedError::Name`]: it is empty or longer than 128 bytes.
+    /// [`SharedError::Name`] if the name is empty or longer than 128 bytes.
     pub fn try_new(name: impl Into<String>) -> Result<Self, SharedError> {
         let name = name.into();
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
@@ -102,11 +105,11 @@ pub(super) mod private {
     }
 }
 
-/// The number of changed keys that are taken at the same time, to read them.
+/// The number of changed keys that are taken and decoded in one batch.
 const MAX_READ_AT_ONCE: usize = 256;
-/// The number of objects whose keys are remembered as a program reads them.
+/// The maximum number of objects whose key forms are cached.
 const MAX_KEY_FORMS: usize = 1024;
-/// The number of keys of an object that must be encoded in the same way each time.
+/// How many keys of an object are checked for a deterministic encoding.
 const MIN_STABLE: usize = 64;
 
 /// An object that a program has opened.
@@ -120,7 +123,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// Calls `work` with the state and with the keys of the object, as this program reads them.
     pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
         let (id, keys) = (&self.id, self.key_forms());
-        // This runs code of the application, which must not use the object itself.
+        // This runs application code, which must not use the object itself.
         let mut keys = keys.lock();
         loop {
             let next = self.hub.with(|state| {
@@ -139,7 +142,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
                 Err(changed) => changed,
             };
             for (first, key) in changed {
-                // A key may have very many values, and one that can be read is enough.
+                // A key may have many values, and one decodable value is enough.
                 let values = match first {
                     Some(first) if !(self.reader.reads)(&first, S::name(id)) => {
                         self.hub.with(|state| state.values(id, &KeyForms::default(), &key))
@@ -151,8 +154,8 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         }
     }
 
-    /// Like [`with_keys`](Self::with_keys), but `work` only looks for keys that are equal. Most types of keys need
-    /// nothing for that.
+    /// Like [`with_keys`](Self::with_keys), but `work` only looks up equal keys. Most key types
+    /// need no key forms for that.
     pub(super) fn with_equal_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
         if self.reader.has_one_form {
             return self.hub.with(|state| work(state, &KeyForms::default()));
@@ -175,7 +178,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         keys
     }
 
-    /// Checks that a new key will be found.
+    /// Checks that a new key has a deterministic encoding, so that lookups will find it.
     pub(super) fn check_key(&self, key: &Encoded) -> Result<(), SharedError> {
         // Only lists can change their order.
         if self.reader.has_one_form || !has_list(key, 2) {
@@ -233,10 +236,11 @@ macro_rules! impl_shared_object {
 }
 pub(super) use impl_shared_object;
 
-/// The changes of a shared object: first its content, then each change. Dropping it ends the watch.
+/// A stream of a shared object's current content, followed by each change. Dropping it ends the
+/// watch.
 ///
-/// Changes of one key that are not read yet become one: the last. So a slow reader never misses what
-/// the object is now. It is also a [`Stream`].
+/// Unread changes to one key are coalesced into the latest, so a slow reader always catches up with
+/// the current state. Implements [`Stream`].
 #[must_use = "changes wait until `next` is awaited"]
 pub struct Watch<T> {
     object: Arc<dyn WatchedObject>,
@@ -244,15 +248,16 @@ pub struct Watch<T> {
     decode: DecodeChange<T>,
 }
 
-/// Makes an item of a change. `None` if there is nothing to tell, because this program cannot read it.
+/// Converts a change to a stream item. `None` if this program cannot decode it, so there is nothing
+/// to report.
 pub(super) type DecodeChange<T> = fn(name: &str, change: &KeyChange) -> Option<T>;
 
 /// A key that has changed.
 pub(super) struct KeyChange {
     pub(super) key: Encoded,
-    /// Whether the watcher was told a value before.
+    /// Whether the watcher has seen a value for this key before.
     pub(super) was_there: bool,
-    /// Its values now.
+    /// The current values of the key.
     pub(super) values: Vec<Encoded>,
 }
 
@@ -277,13 +282,14 @@ impl<T> Watch<T> {
         Self { object, id, decode }
     }
 
-    /// The next change. `None` when the node has stopped. It is cancel safe.
+    /// Receives the next change. Returns `None` once the node has stopped. This method is cancel
+    /// safe.
     pub async fn next(&mut self) -> Option<T> {
         poll_fn(|task| self.poll_change(task)).await
     }
 
     fn poll_change(&mut self, task: &mut Context<'_>) -> Poll<Option<T>> {
-        // A loop that reads must let the tasks that receive changes run.
+        // A reading loop must yield to the tasks that receive changes.
         ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
         loop {
             let Some(change) = ready!(self.object.poll_next(self.id, task)) else {
@@ -319,8 +325,8 @@ impl<T> fmt::Debug for Watch<T> {
 /// A change of one key.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Change<K, V> {
-    /// The key has this value now.
+    /// The key was inserted or updated, and now has this value.
     Put(K, V),
-    /// The key has gone.
+    /// The key was removed.
     Gone(K),
 }

@@ -1,4 +1,5 @@
-//! The state of one kind of shared objects on a node, and the tasks that send its changes to the others.
+//! A node's replica of one kind of shared object, and the tasks that replicate its changes to
+//! peers.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
@@ -36,13 +37,13 @@ type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
 /// The state of one kind of objects on a node.
 pub(super) struct ObjectHub<S: ExchangeProtocol> {
     state: Mutex<S>,
-    /// The keys of objects, as they are read with some types.
+    /// The key forms of objects, for each set of types that reads them.
     pub(super) keys: Mutex<KeysOfObjects<S::Id>>,
-    /// Changed when there is something to send.
+    /// Signalled when there is something to send.
     pub(super) changed: watch::Sender<()>,
-    /// Changed when another node has confirmed changes, or has sent its own.
+    /// Signalled when a peer has acknowledged changes, or has sent its own.
     progress: watch::Sender<()>,
-    /// Why this node does not take part, or does not any more.
+    /// Why this node is not replicating, if it failed to start or has stopped.
     closed: OnceLock<SharedError>,
     /// Cancelled after `closed` is set.
     stopping: CancellationToken,
@@ -60,7 +61,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         Self { state, keys: Mutex::default(), changed, progress, closed, stopping, metrics }
     }
 
-    /// Calls `work` with the state. It must not run code of the application.
+    /// Calls `work` with the locked state. `work` must not run application code.
     pub(super) fn with<R>(&self, work: impl FnOnce(&mut S) -> R) -> R {
         let mut state = self.state.lock();
         let result = work(&mut state);
@@ -71,7 +72,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         result
     }
 
-    /// Changes the state, and sends the change.
+    /// Mutates the state, and replicates the change.
     pub(super) fn change<R>(
         &self,
         work: impl FnOnce(&mut S) -> Result<R, SharedError>,
@@ -82,22 +83,22 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         Ok(result)
     }
 
-    /// An error if this node does not take part, or has stopped.
+    /// Fails if this node is not replicating, or has stopped.
     pub(super) fn check_open(&self) -> Result<(), SharedError> {
         self.closed.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Waits until this node does not take part any more.
+    /// Waits until this node stops replicating.
     pub(super) async fn closed(&self) {
         self.stopping.cancelled().await;
     }
 
-    /// There is something to send.
+    /// Signals that there is something to send.
     pub(super) fn notify_changed(&self) {
         self.changed.send_replace(());
     }
 
-    /// Something has arrived, here or at another node.
+    /// Signals that changes have arrived, at this node or at a peer.
     pub(super) fn notify_progress(&self) {
         self.progress.send_replace(());
     }
@@ -115,7 +116,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         }
     }
 
-    /// Waits until so many other nodes have all changes that this node has made until now.
+    /// Waits until `nodes` peers have acknowledged all changes that this node has made so far.
     pub(super) async fn confirmed(
         self: Arc<Self>,
         node: &Node,
@@ -136,8 +137,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         run_in_task(node, wait).await
     }
 
-    /// Waits until `missing` returns `None`. Otherwise it returns the nodes from which something is missing, as far
-    /// as they are known.
+    /// Waits until `missing` returns `None`. Until then, `missing` returns the nodes whose state is
+    /// missing, as far as they are known.
     pub(super) async fn synced(
         self: Arc<Self>,
         node: &Node,
@@ -161,7 +162,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         run_in_task(node, wait).await
     }
 
-    /// Ends the exchange. Reading still works.
+    /// Stops replication. Reads still work.
     pub(super) fn close(&self, reason: SharedError) {
         let _ = self.closed.set(reason);
         self.stopping.cancel();
@@ -171,15 +172,15 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     }
 }
 
-/// The metadata of the service with the run of its node, in hexadecimal digits.
+/// The service metadata key for the node's run id, in hexadecimal.
 const RUN_METADATA: &str = "run";
 
-/// The time in which changes for a node are gathered, after others were sent to it. It grows with the number
-/// of nodes beyond [`MANY_NODES`], so that a node that always has changes makes a bounded number of calls.
+/// The batching interval between two sends to a peer. It grows with the number of nodes beyond
+/// [`MANY_NODES`], which bounds the call rate of a node that always has changes.
 const GATHER: Duration = Duration::from_millis(10);
 const MANY_NODES: usize = 32;
 
-/// The pause after a message that did not arrive, doubled after each further one.
+/// Initial backoff after a failed send. Doubles after each further failure.
 const PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
@@ -193,8 +194,9 @@ pub(super) trait PeerClient<S: ExchangeProtocol>: Send + Sync + 'static {
 }
 
 impl<S: ExchangeProtocol> ObjectHub<S> {
-    /// Exchanges changes with all nodes that serve the same service, until this node stops. `run` is a random
-    /// number that tells the runs of this node apart. The service must [close](Self::close) the hub when it stops.
+    /// Replicates with all nodes that serve the same service, until this node stops. `run` is a
+    /// random id that distinguishes this node's runs. The service must [close](Self::close) the hub
+    /// when it stops.
     pub(super) async fn take_part(
         self: Arc<Self>,
         node: Node,
@@ -225,7 +227,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         self.close(SharedError::NodeStopped);
     }
 
-    /// Sends changes to all nodes that serve the service, as they come and go.
+    /// Sends changes to all nodes that serve the service, as they join and leave.
     async fn follow_peers(
         self: Arc<Self>,
         node: Node,

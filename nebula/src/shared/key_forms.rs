@@ -1,8 +1,8 @@
-//! Finds keys that are equal for this program, though they are encoded in different ways.
+//! Matches keys that are equal for this program but have different encodings ("forms").
 //!
-//! A key is stored as the program that wrote it encodes it, with the names of its fields. A program of another
-//! release may know a field more, or have them in another order. So for each object, this node remembers which
-//! stored keys it would encode in another way, or cannot read at all. Most objects have none.
+//! A key is stored as its writer encoded it, with field names. Another release of the program may
+//! have an extra field, or a different field order. So for each object, this node tracks the stored
+//! keys that it would encode differently or cannot decode. Most objects have none.
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use nebula_codec::wire::Wire;
 use super::encoded::Encoded;
 use crate::codec;
 
-/// How often a key is encoded again, to find out whether that is the same each time.
+/// How many times a key is re-encoded to check that its encoding is deterministic.
 const ROUNDS: usize = 32;
 
 /// How a program reads the keys and values of an object.
@@ -23,11 +23,11 @@ pub(super) struct KeyReader {
     pub(super) types: TypeId,
     /// Whether equal keys are always encoded in the same way.
     pub(super) has_one_form: bool,
-    /// What this program writes for a stored key. `None` if it cannot read it.
+    /// Re-encodes a stored key as this program would. `None` if it cannot be decoded.
     pub(super) own_form: fn(key: &Encoded, name: &str) -> Option<Encoded>,
     /// Whether this program can read a value.
     pub(super) reads: fn(value: &Encoded, name: &str) -> bool,
-    /// Whether a key is encoded in the same way each time. Otherwise it would not be found.
+    /// Whether a key's encoding is deterministic. Otherwise lookups would miss it.
     pub(super) is_stable: fn(key: &Encoded) -> bool,
 }
 
@@ -55,14 +55,15 @@ impl KeyReader {
         }
     }
 
-    /// What this program writes for a stored key, if that is something else.
+    /// This program's encoding of a stored key, if it differs from the stored one.
     pub(super) fn other_form(&self, key: &Encoded, name: &str) -> Option<Encoded> {
         let own_form = if self.has_one_form { None } else { (self.own_form)(key, name) };
         own_form.filter(|own| own != key)
     }
 }
 
-/// Whether values of this type are texts or integers, which are encoded alike by all types that can replace it.
+/// Whether `K` is a string or integer type, whose values are encoded identically by every type that
+/// can replace it.
 fn has_one_form<K: 'static>() -> bool {
     let texts = [TypeId::of::<String>(), TypeId::of::<Box<str>>(), TypeId::of::<char>()];
     let unsigned =
@@ -76,20 +77,20 @@ fn has_one_form<K: 'static>() -> bool {
 /// The keys of an object, as a program with these types reads them.
 #[derive(Debug, Default)]
 pub(super) struct KeyForms {
-    /// The watcher that tells which keys have changed.
+    /// The watcher that reports changed keys.
     pub(super) watcher: Option<u64>,
-    /// What this program writes for stored keys that are encoded in another way.
+    /// This program's encoding of each stored key that is encoded differently.
     own_forms: BTreeMap<Encoded, Encoded>,
-    /// These stored keys, by that.
+    /// The reverse index of `own_forms`.
     other_forms: BTreeMap<Encoded, BTreeSet<Encoded>>,
-    /// Stored keys that this program cannot read, or whose values it cannot.
+    /// Stored keys for which this program cannot decode the key or the values.
     hidden: BTreeSet<Encoded>,
-    /// The number of keys that were found to be encoded in the same way each time.
+    /// The number of keys whose encoding was found to be deterministic.
     pub(super) stable: usize,
 }
 
 impl KeyForms {
-    /// A stored key has changed. `values` are those that it has now.
+    /// Records a change to a stored key. `values` are its current values.
     pub(super) fn update(
         &mut self,
         key: Encoded,
@@ -125,13 +126,13 @@ impl KeyForms {
         self.own_forms.is_empty()
     }
 
-    /// All keys that may be stored and are equal to this one, which may itself be stored.
+    /// All forms under which this key may be stored. `key` may itself be a stored form.
     pub(super) fn equal<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
         let own = self.own_forms.get(key).unwrap_or(key);
         once(own).chain(self.other_forms.get(own).into_iter().flatten())
     }
 
-    /// Those of them that this program can read.
+    /// The forms of this key that this program can decode.
     pub(super) fn readable<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
         let equal = self.equal(key);
         equal.filter(move |key| !self.hidden.contains(*key) || cfg!(mutant = "hidden_key_hides"))

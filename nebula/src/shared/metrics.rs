@@ -1,11 +1,11 @@
-//! The metrics of shared state, for the facade of the crate `metrics`; no-ops without the feature. The guide
-//! has the table of names: `docs/guide/observability.md`.
+//! Shared state metrics for the `metrics` facade; no-ops without the feature. The names are listed
+//! in `docs/guide/observability.md`.
 
-/// What one kind of objects takes up on a node, and what was exchanged.
+/// Size and replication statistics for one kind of object on a node.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(super) struct ExchangeStats {
     pub(super) entries: usize,
-    /// What the entries count for in the limit.
+    /// The size of the entries, as counted against the limit.
     pub(super) bytes: usize,
     /// Changes that were sent to other nodes, in total.
     pub(super) sent: u64,

@@ -1,17 +1,19 @@
-//! Shared state: objects that all nodes can read and change, without a database.
+//! Shared state: eventually consistent CRDTs that all nodes can read and write, without a database.
 //!
-//! An object has a [`Key`], which is a constant of the program. [`node.shared(..)`](nebula::Node::shared)
-//! opens it. Reading and changing it needs no network: each node has a copy, and sends its changes to the others.
+//! An object is identified by a [`Key`], a constant in your program, and opened with
+//! [`node.shared(..)`](nebula::Node::shared). Reads and writes are local: each node has a replica,
+//! and sends its changes to the other nodes.
 //!
 //! | type | use |
 //! |---|---|
-//! | [`Presence`] | who is there: entries that vanish with whoever holds them |
+//! | [`Presence`] | who is online: entries that are removed with their owner |
 //! | [`Counter`] | a number to which all nodes add |
 //! | [`Register`] | a single value |
-//! | [`Set`] | values without an order |
+//! | [`Set`] | unordered values |
 //! | [`Map`] | keys with values |
 //!
-//! The page [Shared state](crate::guide::shared_state) says what is promised and what is not.
+//! The guide page [Shared state](crate::guide::shared_state) describes what is and is not
+//! guaranteed.
 
 mod encoded;
 mod error;
@@ -33,11 +35,11 @@ pub use presence::{Presence, Tracked};
 pub use replicated::{Counter, Map, Register, ReplicatedWrite, Set, SetChange};
 pub(crate) use replicated::{hand_over, storage_error};
 
-/// The limit for the entries of one kind of objects, of all nodes together. A node refuses to add entries
-/// beyond it.
+/// The size limit for one kind of object, across the entries of all nodes. A node rejects new local
+/// entries beyond it.
 const MAX_BYTES: usize = 64 << 20;
-/// The entries of other nodes are refused beyond this. It is greater, because several nodes may add entries
-/// at the same time.
+/// The size beyond which entries from peers are rejected. It is higher because several nodes may
+/// add entries concurrently.
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
 
 #[cfg(feature = "persist")]

@@ -1,12 +1,12 @@
-//! The methods of a node for shared state.
+//! The shared state methods of `Node`.
 
 use super::handle::{Key, SharedObject};
 use super::{presence, replicated};
 use crate::node::Node;
 
 impl Node {
-    /// Opens an object that all nodes share, such as a [`Presence`](crate::shared::Presence). The first call
-    /// starts the exchange with the other nodes that use such objects.
+    /// Opens an object that all nodes share, such as a [`Presence`](crate::shared::Presence). The
+    /// first call starts replication with the other nodes that use shared objects.
     ///
     /// ```no_run
     /// use nebula::shared::{Key, Presence};
@@ -21,15 +21,18 @@ impl Node {
     /// # }
     /// ```
     pub fn shared<T: SharedObject>(&self, key: Key<T>) -> T {
-        // A node takes part in all kinds of objects, so that it has what others write to objects that it opens later.
+        // A node replicates all kinds of objects, so that it already has the state of objects that
+        // it opens later.
         presence::take_part(self);
         replicated::take_part(self);
         T::open(self, key)
     }
 
-    /// Keeps a copy of all shared counters, registers, sets and maps in a directory of this node, and first
-    /// loads what is there. So they survive that all nodes stop or crash, but for the last second before a
-    /// crash. Needs the feature `persist`.
+    /// Persists all shared counters, registers, sets and maps in a local directory, after loading
+    /// its contents.
+    ///
+    /// The objects then survive a stop or crash of all nodes, except for changes in the last second
+    /// before a crash. Requires the `persist` feature.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {

@@ -1,4 +1,4 @@
-//! Objects with the entries of their keys, and who watches them.
+//! The table of objects, with their entries by key and their watchers.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -25,7 +25,7 @@ impl<T> KeyEntries for Vec<T> {
 #[derive(Debug)]
 pub(super) struct ObjectTable<I, E> {
     all: BTreeMap<I, StoredObject<E>>,
-    /// Tasks to wake as soon as nothing is locked.
+    /// Tasks to wake once all locks are released.
     wakers: Vec<Waker>,
 }
 
@@ -47,7 +47,8 @@ impl<I: Clone + Ord, T> ObjectTable<I, Vec<T>> {
 }
 
 impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
-    /// The id as it is stored, if there is such an object. It shares memory with the others.
+    /// The interned id of an object, if the object exists. It shares its allocation with the stored
+    /// id.
     pub(super) fn stored_id<Q: Ord + ?Sized>(&self, id: &Q) -> Option<I>
     where
         I: Borrow<Q>,
@@ -87,7 +88,7 @@ impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
         })
     }
 
-    /// Changes the entries of a key. `edit` returns whether watchers must be told.
+    /// Changes the entries of a key. `edit` returns whether watchers must be notified.
     pub(super) fn edit(&mut self, id: &I, key: &Encoded, edit: impl FnOnce(&mut E) -> bool) {
         let object = self.all.entry(id.clone()).or_default();
         let entries = object.keys.entry(key.clone()).or_default();
@@ -103,8 +104,8 @@ impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
         self.drop_if_unused(id);
     }
 
-    /// Adds a watcher of an object, and returns its id. `first` is told at the beginning besides the keys that
-    /// are there.
+    /// Adds a watcher of an object, and returns its id. `first` is reported initially, in addition
+    /// to the existing keys.
     pub(super) fn watch(&mut self, id: &I, first: Option<Encoded>) -> u64 {
         self.all.entry(id.clone()).or_default().watchers.add(first)
     }
@@ -117,7 +118,7 @@ impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
         self.drop_if_unused(id);
     }
 
-    /// The next key that a watcher must be told. If there is none, `waker` is woken as soon as there is.
+    /// The next changed key for a watcher. If there is none, `waker` is woken on the next change.
     pub(super) fn next_change(
         &mut self,
         id: &I,
@@ -181,7 +182,7 @@ mod tests {
         table
     }
 
-    /// The keys, each with whether it was told before.
+    /// The changed keys, each with whether it was reported before.
     fn told(table: &mut Table, id: u64) -> Vec<(Encoded, bool)> {
         let changes = std::iter::from_fn(|| table.next_change(&(), id, Waker::noop()));
         changes.map(|change| (change.key, change.was_there)).collect()
@@ -229,7 +230,7 @@ mod tests {
             set(&mut table, &number.to_string(), false);
         }
         assert_eq!(kept(&table), 0);
-        // It went and came back, so its value may have changed.
+        // The key was removed and added again, so its value may have changed.
         set(&mut table, "old", false);
         set(&mut table, "old", true);
         assert_eq!(told(&mut table, id), [(key("old"), true)]);

@@ -1,4 +1,5 @@
-//! How nodes exchange one kind of shared objects: the rules that it must have, and how far the other nodes are.
+//! The replication protocol trait for one kind of shared object, and the tracking of each peer's
+//! progress.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -14,16 +15,16 @@ use super::metrics::ExchangeStats;
 use super::objects::{KeyEntries, ObjectTable};
 use crate::client::reply::NodeRef;
 
-/// The state of one kind of objects: the rules, without a clock, tasks or a network.
+/// The sans-IO state machine of one kind of object: no clock, tasks or network.
 pub(super) trait ExchangeProtocol: Send + 'static {
-    /// What it remembers of another node.
+    /// The state kept per peer.
     type PeerState: Default + Send;
     /// What one node sends to another.
     type Message: Send + 'static;
     type Answer: Send + 'static;
     /// The id of an object.
     type Id: Clone + Ord + Send + 'static;
-    /// What an object has for a key.
+    /// The entries that an object stores per key.
     type Entries: KeyEntries;
 
     fn objects(&mut self) -> &mut ObjectTable<Self::Id, Self::Entries>;
@@ -31,7 +32,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     /// The name of an object.
     fn name(id: &Self::Id) -> &str;
 
-    /// What is shown for a key, and for those that are equal to it.
+    /// The visible values of a key, including those of equal keys.
     fn values(&self, id: &Self::Id, keys: &KeyForms, key: &Encoded) -> Vec<Encoded>;
 
     /// The first of the [`values`](Self::values) of exactly this key.
@@ -39,10 +40,10 @@ pub(super) trait ExchangeProtocol: Send + 'static {
 
     fn peers(&mut self) -> &mut ExchangePeers<Self::PeerState>;
 
-    /// Sets the other nodes that are there. Returns those that are new.
+    /// Sets the current peers. Returns the new ones.
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>>;
 
-    /// Turns what was gathered into changes.
+    /// Flushes buffered writes into changes.
     fn write_gathered(&mut self) {}
 
     /// The number of the last change of this node.
@@ -51,8 +52,8 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     /// What to send to another node.
     fn next(&mut self, peer: NodeId) -> SendDecision<Self::Message>;
 
-    /// Another node has answered the last message, or `None`. Returns whether the next one may follow at
-    /// once.
+    /// Handles a peer's reply to the last message, or `None` if there was no reply. Returns whether
+    /// the next message may follow immediately.
     fn answered(&mut self, peer: NodeId, answer: Option<Self::Answer>) -> bool;
 
     fn stats(&self) -> ExchangeStats;
@@ -71,16 +72,16 @@ pub(super) struct ExchangePeers<P> {
 #[derive(Debug)]
 pub(super) struct ExchangePeer<P> {
     pub(super) node: Arc<NodeRef>,
-    /// A random number that tells the runs of the node apart.
+    /// A random id that distinguishes the runs of the node.
     pub(super) run: u64,
-    /// Up to which change it has what this node has written. `None` until it has said so.
+    /// The last local change that the peer has acknowledged. `None` until it has reported one.
     pub(super) confirmed: Option<u64>,
-    /// What only one kind of objects needs.
+    /// State specific to the kind of object.
     pub(super) state: P,
 }
 
 impl<P: Default> ExchangePeers<P> {
-    /// Sets the nodes that are there. `gone` is given each of the others. Returns those that are new.
+    /// Sets the current peers, and calls `gone` with each departed one. Returns the new peers.
     pub(super) fn set(
         &mut self,
         listed: DirectoryPeers,
@@ -113,7 +114,7 @@ impl<P: Default> ExchangePeers<P> {
         self.all.get_mut(&id)
     }
 
-    /// Whether this very run of a node, as [`set`](Self::set) has returned it, is still there.
+    /// Whether this exact run of a node, as returned by [`set`](Self::set), is still a peer.
     pub(super) fn has(&self, node: &Arc<NodeRef>) -> bool {
         self.get(node.id).is_some_and(|peer| Arc::ptr_eq(&peer.node, node))
     }
@@ -134,8 +135,8 @@ impl<P> Default for ExchangePeers<P> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum SendDecision<M> {
     Send(M),
-    /// It has everything.
+    /// The peer is up to date.
     Idle,
-    /// It has left.
+    /// The peer has left.
     Left,
 }

@@ -1,9 +1,9 @@
-//! What the watchers of one object have not been told yet.
+//! The pending notifications of one object's watchers.
 //!
-//! Promise: a watcher is told the state of each key that has changed since it was last told. Changes of a
-//! key that wait are merged. So a slow watcher takes up space for the keys that it was told and for those
-//! that came later and are still there, never for those that came and went in between. For the keys that were
-//! there at its beginning, it has only a position.
+//! Guarantee: a watcher receives the state of each key that has changed since it was last reported.
+//! Pending changes of a key are coalesced. So a slow watcher uses memory for the keys that were
+//! reported to it and for later keys that still exist, never for keys that were added and removed
+//! in between. For the keys that existed when it started, it stores only a cursor.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -21,21 +21,21 @@ pub(super) struct Watchers {
     next_id: u64,
 }
 
-/// A key whose state has changed since a watcher was last told.
+/// A key whose state has changed since it was last reported to a watcher.
 #[derive(Debug)]
 pub(super) struct PendingChange {
     pub(super) key: Encoded,
-    /// Whether it had a value then.
+    /// Whether the key had a value at that time.
     pub(super) was_there: bool,
 }
 
 #[derive(Debug, Default)]
 struct Watcher {
-    /// Where the keys begin that were there at the beginning and are not told yet. `None` when all are told.
+    /// The cursor into the initial keys that are not reported yet. `None` once all are reported.
     untold: Option<Bound<Encoded>>,
-    /// The keys to tell after those, in the order in which they changed first.
+    /// The keys to report after the initial keys, in order of their first change.
     order: BTreeMap<u64, Encoded>,
-    /// The place of each of them in that order, and whether the watcher was told that it is there.
+    /// Each such key's position in `order`, and whether it was last reported as present.
     changed: BTreeMap<Encoded, (u64, bool)>,
     next_place: u64,
     waker: Option<Waker>,
@@ -46,7 +46,7 @@ impl Watchers {
         self.all.is_empty()
     }
 
-    /// Adds a watcher that is told the keys that are there, and then `first`. Returns its id.
+    /// Adds a watcher that receives the existing keys, and then `first`. Returns its id.
     pub(super) fn add(&mut self, first: Option<Encoded>) -> u64 {
         let mut watcher = Watcher { untold: Some(Bound::Unbounded), ..Watcher::default() };
         if let Some(first) = first {
@@ -77,7 +77,8 @@ impl Watchers {
         }
     }
 
-    /// The next key whose state this watcher must be told. If there is none, `waker` is woken as soon as there is.
+    /// The next key to report to this watcher. If there is none, `waker` is woken on the next
+    /// change.
     pub(super) fn next<E>(
         &mut self,
         id: u64,
@@ -112,7 +113,7 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// The next key of those that were there at the beginning. Those that came later are in `changed`.
+    /// The next unreported initial key. Keys that were added later are in `changed`.
     fn next_untold<E>(&mut self, keys: &BTreeMap<Encoded, E>) -> Option<Encoded> {
         let mut rest = keys.range((self.untold.take()?, Bound::Unbounded));
         let (key, _) = rest.find(|(key, _)| !self.changed.contains_key(*key))?;
@@ -126,7 +127,7 @@ impl Watcher {
 
     fn mark(&mut self, key: &Encoded, before: bool, after: bool) {
         match self.changed.get(key) {
-            // It came and went since the watcher was last told.
+            // The key was added and removed since the last report.
             Some(&(place, false)) if !after => {
                 self.order.remove(&place);
                 self.changed.remove(key);

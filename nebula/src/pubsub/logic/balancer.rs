@@ -1,26 +1,27 @@
-//! Which worker of a group gets the next event of this node.
+//! Least-outstanding-events load balancing across the workers of a group.
 //!
-//! A worker that is busy says so at once. It gets nothing more until it has finished an event of this node, or says
-//! that it is free again. Among the others, the one with the fewest events of this node is next, for its concurrency.
-//! It may have up to [`MAX_WAITING`] more events than it handles at once, so that quick handlers need not wait for the
+//! A busy worker reports that immediately, and gets no more events until it finishes one from this
+//! node or reports that it is free. Among the other workers, the next event goes to the one with
+//! the fewest events from this node relative to its concurrency. A worker may have up to
+//! [`MAX_WAITING`] events beyond its concurrency, so that fast handlers do not wait for the
 //! network.
 //!
-//! Workers of 0.1.0-beta take up to half a second to say that they are busy. So they are asked before
-//! each event, unless they have just finished one.
+//! Workers of 0.1.0-beta take up to half a second to report that they are busy, so they are probed
+//! before each event, unless they have just finished one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use macula::identity::NodeId;
 
-/// How many more events of this node a worker may have than it handles at once.
+/// How many events from this node a worker may have beyond its concurrency.
 const MAX_WAITING: usize = 64;
 
-/// A worker, from its start to its end. After an update of its node it is another one.
+/// Identifies one run of a worker. The id changes when the worker's node is upgraded.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct WorkerId {
     pub(crate) node: NodeId,
-    /// When it was started, by the clock of its node.
+    /// The worker's start time, by its node's clock.
     pub(crate) started: SystemTime,
 }
 
@@ -28,35 +29,36 @@ pub(crate) struct WorkerId {
 #[derive(Debug, Default)]
 pub(crate) struct WorkerBalancer {
     all: BTreeMap<WorkerId, WorkerLoad>,
-    /// The number of events that were given to them.
+    /// The number of events dispatched so far.
     given: u64,
 }
 
 #[derive(Debug)]
 struct WorkerLoad {
-    /// How many events it handles at once; `None` for an older release.
+    /// The worker's concurrency; `None` for an older release.
     at_once: Option<usize>,
     state: WorkerState,
-    /// The events of this node that it has.
+    /// The worker's in-flight events from this node.
     events: usize,
-    /// How many more it may have than it handles at once. It falls when it is busy, and rises with each event.
+    /// How many events the worker may have beyond its concurrency. Shrinks when the worker is busy,
+    /// and grows with each event.
     waiting: usize,
-    /// The number of the last event that it was given.
+    /// The number of the last event dispatched to the worker.
     last: u64,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum WorkerState {
-    /// It may have room.
+    /// The worker may have capacity.
     Free,
-    /// It has none, as far as is known.
+    /// The worker has no capacity, as far as is known.
     Busy,
-    /// It was asked to say when it has room.
+    /// A probe is in flight, which the worker answers when it has capacity.
     Asked,
 }
 
 impl WorkerBalancer {
-    /// Sets which workers there are, and how many events each handles at once: `None` for an older release.
+    /// Sets the current workers and their concurrency, which is `None` for an older release.
     pub(crate) fn set(&mut self, now: &BTreeMap<WorkerId, Option<usize>>) {
         self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
         for (id, &at_once) in now {
@@ -76,7 +78,7 @@ impl WorkerBalancer {
         self.next_except(&BTreeSet::new())
     }
 
-    /// The same for an event that some workers cannot read.
+    /// Like `next`, but skips the workers that cannot decode the event.
     pub(crate) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
         let free = self.all.iter_mut().filter(|(id, worker)| {
             let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
@@ -97,12 +99,13 @@ impl WorkerBalancer {
         self.all.contains_key(worker)
     }
 
-    /// Whether there are workers, and all are among these.
+    /// Whether there are workers, and all of them are in `unable`.
     pub(crate) fn are_all_among(&self, unable: &BTreeSet<WorkerId>) -> bool {
         !self.all.is_empty() && self.all.keys().all(|id| unable.contains(id))
     }
 
-    /// A worker has no event any more that it was given. `has_room` tells whether it may take another one.
+    /// Records that an event is no longer in flight at a worker. `has_room` is whether the worker
+    /// may take another.
     pub(crate) fn finished(&mut self, id: WorkerId, has_room: bool) {
         let Some(worker) = self.all.get_mut(&id) else { return };
         worker.events = worker.events.saturating_sub(1);
@@ -117,7 +120,7 @@ impl WorkerBalancer {
         }
     }
 
-    /// Asks the busy workers to say when they have room, and returns those that were not asked yet.
+    /// Marks the busy workers as probed, and returns those that had no probe in flight.
     pub(crate) fn ask_busy(&mut self) -> impl Iterator<Item = WorkerId> {
         let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
         busy.map(|(id, worker)| {
@@ -126,13 +129,13 @@ impl WorkerBalancer {
         })
     }
 
-    /// No worker is asked any more.
+    /// Forgets all in-flight probes.
     pub(crate) fn forget_questions(&mut self) {
         let asked = self.all.values_mut().filter(|worker| worker.state == WorkerState::Asked);
         asked.for_each(|worker| worker.state = WorkerState::Busy);
     }
 
-    /// A worker that was asked has room, or must be asked again.
+    /// Records a probe reply: the worker has capacity, or must be probed again.
     pub(crate) fn answered(&mut self, id: WorkerId, has_room: bool) {
         if let Some(worker) = self.all.get_mut(&id)
             && worker.state == WorkerState::Asked
@@ -207,7 +210,7 @@ mod tests {
         assert_eq!(workers.ask_busy().count(), 2);
         workers.answered(id(0), true);
         assert_eq!(workers.next(), Some(id(0)));
-        // It has finished an earlier event meanwhile.
+        // The worker has finished an earlier event meanwhile.
         workers.finished(id(1), true);
         workers.answered(id(1), false);
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(0))));

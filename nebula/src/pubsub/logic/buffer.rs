@@ -1,7 +1,7 @@
-//! The events that wait for one subscription.
+//! The bounded event buffer of one subscription.
 //!
-//! Promise: events of a publisher come out in the order in which they went in, and what was dropped
-//! is reported at the place where it is missing.
+//! Guarantee: each publisher's events are delivered in FIFO order, and dropped events are reported
+//! at the position of the gap.
 //!
 //! Limits: a number of events and a number of encoded bytes. The newest event always fits. Beyond
 //! the limits the oldest events are dropped.
@@ -15,15 +15,14 @@ use macula::identity::NodeId;
 use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 
-/// The maximum number of publishers whose losses are counted separately, in a subscription that nobody
-/// reads.
+/// The maximum number of publishers whose losses are counted separately in an unread subscription.
 const MAX_KINDS: usize = 1024;
 
 /// An event as it was published.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct BufferedEvent<E> {
     pub(crate) publisher: Arc<NodeRef>,
-    /// Its number among the events of this type that the node published.
+    /// The sequence number among the publisher's events of this type.
     pub(crate) number: u64,
     pub(crate) event: E,
     /// The span in which it was published.
@@ -52,7 +51,7 @@ impl<E> SubscriptionBuffer<E> {
         Self { lost_before, entries, bytes: 0, max_events, max_bytes, is_lossless }
     }
 
-    /// Whether another event would take the place of an older one.
+    /// Whether another event would evict an older one.
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= self.max_events || self.bytes >= self.max_bytes
     }
@@ -75,8 +74,8 @@ impl<E> SubscriptionBuffer<E> {
         self.entries.push_back(Ok(event));
     }
 
-    /// Appends a loss. It is added to the last entry if that is a loss of the same kind. Events that
-    /// were dropped to make room are added to `dropped`.
+    /// Appends a loss, merging it into the last entry if that is a loss of the same kind. Evicted
+    /// events are added to `dropped`.
     pub(crate) fn push_missed(&mut self, missed: Missed, dropped: &mut Vec<E>) {
         if self.entries.is_empty() {
             return merge(&mut self.lost_before, missed);
@@ -102,9 +101,11 @@ impl<E> SubscriptionBuffer<E> {
         Some(entry)
     }
 
-    /// Begins with the last events of some publishers, which they published before the numbers in `begins`.
-    /// They replace what the buffer has of these publishers from before those numbers, which is returned. Those
-    /// that the buffer has keep their place, unless their time is zero, which is unknown. It grows by their number.
+    /// Seeds the buffer with retained events, published before the sequence numbers in `begins`.
+    ///
+    /// They replace the buffered events of those publishers from before those numbers, which are
+    /// returned. Retained events that are already buffered keep their position, unless their time
+    /// is zero (unknown). The buffer grows by the number of retained events.
     pub(crate) fn begin_with(
         &mut self,
         begins: &BTreeMap<NodeId, u64>,
@@ -137,7 +138,7 @@ impl<E> SubscriptionBuffer<E> {
         replaced
     }
 
-    /// Begins after the last loss, if there is one. Returns the events before it.
+    /// Skips past the last loss, if any. Returns the skipped events.
     pub(crate) fn begin_after_losses(&mut self) -> Vec<E> {
         self.lost_before.clear();
         let Some(last) = self.entries.iter().rposition(Result::is_err) else { return Vec::new() };
@@ -163,8 +164,8 @@ impl<E> SubscriptionBuffer<E> {
     }
 }
 
-/// Adds a loss to the one of the same kind. Beyond [`MAX_KINDS`], losses of several publishers are
-/// counted together.
+/// Merges a loss into the entry of the same kind. Beyond [`MAX_KINDS`], losses of several
+/// publishers are counted together.
 fn merge(all: &mut Vec<Missed>, missed: Missed) {
     let is_full = all.len() >= MAX_KINDS;
     let has_place = |known: &&mut Missed| {
@@ -180,17 +181,17 @@ fn is_same_kind(a: &Missed, b: &Missed) -> bool {
     a.reason == b.reason && a.publisher.id == b.publisher.id
 }
 
-/// A number of events that a subscription did not get: they were published, and lost on the way.
-/// `Display` is one sentence: `3 events of web-2 were missed: this subscriber was too slow`.
+/// A gap in a subscription: events that were published but lost before delivery. `Display` is one
+/// sentence: `3 events of web-2 were missed: this subscriber was too slow`.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub struct Missed {
     /// The node that published them.
     pub publisher: NodeRef,
-    /// How many. If events were lost between the nodes, it includes those with other keys than this
-    /// subscription asked for, because the keys of lost events are unknown.
+    /// The number of missed events. For a loss between nodes, this includes events with keys that
+    /// the subscription did not ask for, because the keys of lost events are unknown.
     pub count: u64,
-    /// Why.
+    /// Why the events were missed.
     pub reason: MissedReason,
 }
 
@@ -198,17 +199,17 @@ pub struct Missed {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum MissedReason {
-    /// More events waited for this subscription than its [buffer](crate::pubsub::Subscribe::buffer) holds.
+    /// The subscription's [buffer](crate::pubsub::Subscribe::buffer) overflowed.
     SlowSubscriber,
-    /// More events waited on the publishing node than its queue towards this node holds.
+    /// The publisher's send queue for this node overflowed.
     SlowConnection,
     /// The two nodes could not reach each other for some time.
     Disconnected,
-    /// The event cannot be read here, because its type was changed in a way that serde does not
-    /// allow.
+    /// The event cannot be decoded on this node, because its type changed in a way that serde does
+    /// not allow.
     Unreadable,
-    /// The publishing node does not keep the last event of each key any more: it has published too many keys. It is
-    /// reported to a new subscription to events with `keep_last`.
+    /// The publisher evicted retained events because it has published too many keys. Reported to a
+    /// new subscription to events with `keep_last`.
     NotKept,
 }
 

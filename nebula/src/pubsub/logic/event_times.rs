@@ -1,5 +1,5 @@
-//! When the newest event of each key was published, as far as this node knows. It tells which of the events that
-//! several nodes have kept is the last one.
+//! The latest publish time that this node has seen for each key. It decides which event is the
+//! newest when several nodes have retained one.
 //!
 //! Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are forgotten.
 
@@ -20,7 +20,7 @@ pub(crate) struct NewestEventTimes {
 }
 
 impl NewestEventTimes {
-    /// Remembers the time of an event. Returns `false` if a newer one of its key is known.
+    /// Records the time of an event. Returns `false` if a newer event with this key is known.
     pub(crate) fn add(&mut self, key: &[u8], time: u64) -> bool {
         if key.len() > MAX_KEY {
             return true;
@@ -47,7 +47,7 @@ impl NewestEventTimes {
         true
     }
 
-    /// The time for an event that is published `now`: later than those that are known.
+    /// The timestamp for an event published `now`: later than any known for its key.
     pub(crate) fn next(&mut self, key: &[u8], now: u64) -> u64 {
         let time = self.times.get(key).map_or(now, |known| now.max(known.saturating_add(1)));
         self.add(key, time);

@@ -5,10 +5,10 @@
 //! trace  = trace id: 16 bytes, span id: 8 bytes
 //! ```
 //!
-//! Integers are big endian. `number` is that of the event among those of its type and publisher.
-//! Bit 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
-//! bit 2 if that is sampled. Bit 3 is set if there is a time: when the event was published, in nanoseconds since
-//! the Unix epoch. Nodes of 0.1.0-beta refuse it. The key is always in postcard.
+//! Integers are big endian. `number` is the event's sequence number for its type and publisher. Bit
+//! 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
+//! bit 2 if the trace is sampled. Bit 3 is set if there is a publish time, in nanoseconds since the
+//! Unix epoch. Nodes of 0.1.0-beta reject this bit. The key is always in postcard.
 
 use std::cell::Cell;
 
@@ -17,7 +17,7 @@ use nebula_codec::Format;
 
 use crate::context::trace::TraceContext;
 
-/// The length of the number of an event.
+/// The length of the sequence number.
 const NUMBER: usize = 8;
 /// The length of the flags and lengths after it.
 const HEADER: usize = 7;
@@ -31,16 +31,16 @@ const HAS_TRACE: u8 = 2;
 const IS_SAMPLED: u8 = 4;
 const HAS_TIME: u8 = 8;
 
-/// The longest frame for which the buffer of the thread is kept, in bytes.
+/// The largest frame after which the thread-local buffer is reused, in bytes.
 const KEPT_BUFFER: usize = 64 << 10;
-/// The length from which on a frame takes the buffer instead of a copy, in bytes.
+/// Frames of at least this many bytes take ownership of the buffer instead of copying it.
 const TAKES_BUFFER: usize = 4 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// An encoded event: its frame without the number. A clone is one reference count.
+/// An encoded event: its frame without the sequence number. Cloning increments a reference count.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct EncodedEvent(Bytes);
 
@@ -110,7 +110,7 @@ impl EncodedEvent {
         self.frame()?.trace
     }
 
-    /// When it was published, in nanoseconds since the Unix epoch, if its type keeps the last event of each key.
+    /// The publish time in nanoseconds since the Unix epoch, if the event type has `keep_last`.
     pub(crate) fn time(&self) -> Option<u64> {
         self.frame().map(|frame| frame.time).filter(|time| *time > 0)
     }
@@ -123,7 +123,7 @@ impl EncodedEvent {
         self.frame().map(part).map(|part| self.0.slice_ref(part)).unwrap_or_default()
     }
 
-    /// Appends its frame, without the time if the receiver does not know times.
+    /// Appends the frame, omitting the timestamp if the receiver does not support timestamps.
     pub(crate) fn write(&self, number: u64, knows_times: bool, out: &mut Vec<u8>) {
         out.put_u64(number);
         let flags = self.0.first().copied().unwrap_or_default();
@@ -140,7 +140,7 @@ impl EncodedEvent {
     }
 }
 
-/// The frames of numbered events, for a receiver that knows times or does not.
+/// Encodes the frames of numbered events, with timestamps only if the receiver supports them.
 pub(crate) fn write_all(events: &[(u64, EncodedEvent)], knows_times: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(events.iter().map(|(_, event)| event.len()).sum());
     events.iter().for_each(|(number, event)| event.write(*number, knows_times, &mut out));
@@ -159,7 +159,7 @@ pub(crate) struct EventFrame<'b> {
     pub(crate) body: &'b [u8],
 }
 
-/// Reads the events of a batch. `None` if the bytes are no list of events: none of them may be used then.
+/// Parses a batch. Returns `None` if it is malformed, in which case none of its events may be used.
 pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {

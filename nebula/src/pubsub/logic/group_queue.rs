@@ -1,10 +1,10 @@
-//! The events of one type that wait for a worker of one group.
+//! The publisher's queue for one event type and one queue group.
 //!
-//! An event that a worker cannot read goes to another one. If all others are busy, it waits for them, and later events
-//! go first.
+//! An event that a worker cannot decode goes to another worker. If all others are busy, the event
+//! waits for them, and later events overtake it.
 //!
-//! Limits: as for a [queue](super::peer_queue) towards a node. Beyond them the oldest events are dropped. Those that a
-//! worker could not read count as given to a worker: [`MAX_IN_FLIGHT`].
+//! Limits: as for a [queue](super::peer_queue) to a node. Beyond them the oldest events are
+//! dropped. Events that a worker could not decode count towards [`MAX_IN_FLIGHT`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,7 +14,7 @@ use super::peer_queue::{MAX_BYTES, MAX_EVENTS};
 use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
 use crate::pubsub::contract::HandleReply;
 
-/// The maximum number of workers that are lost while they handle the same event.
+/// The maximum number of workers that may be lost while handling the same event.
 pub(crate) const MAX_FAILURES: u32 = 3;
 
 /// An event for one worker.
@@ -26,20 +26,21 @@ pub(crate) struct GroupJob {
     pub(crate) receipt: Option<ReceiptSender>,
     /// How many workers were lost while they handled it.
     pub(crate) failures: u32,
-    /// The workers that could not read it.
+    /// The workers that could not decode the event.
     unable: BTreeSet<WorkerId>,
-    /// Why the last of them could not.
+    /// The most recent decoding error.
     pub(crate) error: String,
     /// Whether a worker may have handled it.
     may_have_run: bool,
 }
 
-/// Why a worker has not said what it did with an event.
+/// Why a worker did not report the outcome of an event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum UnansweredJob {
-    /// It may have handled it. With `is_over`, it had its time, and still handles it.
+    /// The worker may have handled the event. With `is_over`, the call timed out and the handler is
+    /// still running.
     MayHaveRun { is_over: bool },
-    /// It never got it.
+    /// The worker never received the event.
     NotRun,
 }
 
@@ -56,13 +57,13 @@ impl GroupJob {
         }
     }
 
-    /// A worker could not read it.
+    /// Records that a worker could not decode the event.
     fn add_unable(&mut self, worker: WorkerId, error: String) {
         self.unable.insert(worker);
         self.error = error;
     }
 
-    /// Tells the publisher what a worker did with the event. Returns the job if it must be given to a worker again.
+    /// Reports the worker's outcome to the publisher. Returns the job if it must be redelivered.
     pub(crate) fn answered(
         mut self,
         worker: WorkerId,
@@ -95,12 +96,12 @@ impl GroupJob {
         Some(self)
     }
 
-    /// Tells the publisher that no worker gets the event any more.
+    /// Reports to the publisher that the event will not be dispatched any more.
     pub(crate) fn give_up(self) {
         self.end(DeliveryOutcome::NotDelivered);
     }
 
-    /// Tells the publisher that no worker can read the event.
+    /// Reports to the publisher that no worker can decode the event.
     pub(crate) fn fail_as_unreadable(mut self) {
         let error = std::mem::take(&mut self.error);
         self.end(DeliveryOutcome::Failed(error));
@@ -121,16 +122,16 @@ impl GroupJob {
 pub(crate) struct JobQueue {
     jobs: VecDeque<GroupJob>,
     bytes: usize,
-    /// Jobs that some workers could not read, by number. They are in flight.
+    /// Jobs that some workers could not decode, by number. They count as in flight.
     unreadable: BTreeMap<u64, GroupJob>,
     /// Jobs that were taken and are not finished.
     in_flight: usize,
     in_flight_bytes: usize,
 }
 
-/// The maximum number of events that a node gives to the workers of a group at the same time.
+/// The maximum number of events that a node has in flight to the workers of a group.
 const MAX_IN_FLIGHT: usize = 1024;
-/// Their maximum length in all, in bytes, unless there is only one.
+/// The maximum total size of in-flight events, in bytes. A single event may exceed it.
 const MAX_IN_FLIGHT_BYTES: usize = 64 << 20;
 
 impl JobQueue {
@@ -139,7 +140,7 @@ impl JobQueue {
         self.jobs.is_empty() || (self.jobs.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
     }
 
-    /// Whether publishers that wait for room should go on.
+    /// Whether publishers that wait for capacity should resume.
     pub(crate) fn is_half_empty(&self) -> bool {
         self.jobs.len() <= MAX_EVENTS / 2 && self.bytes <= MAX_BYTES / 2
     }
@@ -164,8 +165,8 @@ impl JobQueue {
         dropped
     }
 
-    /// Whether a job can be taken. Those that their publishers have withdrawn are dropped, as long as they are the
-    /// next ones.
+    /// Whether a job can be taken. Drops jobs at the front of the queue that their publishers have
+    /// withdrawn.
     pub(crate) fn has_next(&mut self) -> bool {
         while let Some(job) = self.jobs.front() {
             if !job.is_withdrawn() {
@@ -187,13 +188,14 @@ impl JobQueue {
         Some(job)
     }
 
-    /// Whether jobs that some workers could not read wait for others.
+    /// Whether any job that some workers could not decode is waiting for another worker.
     pub(crate) fn has_unreadable(&self) -> bool {
         !self.unreadable.is_empty()
     }
 
-    /// The first job that some workers could not read and another one can take now, with that worker. There is no
-    /// worker if the job has ended: nobody else is left, or it was withdrawn.
+    /// Takes the first job that some workers could not decode and another worker can take now, with
+    /// that worker. The worker is `None` if the job is finished: no other worker is left, or it was
+    /// withdrawn.
     pub(crate) fn take_unreadable(
         &mut self,
         workers: &mut WorkerBalancer,
@@ -206,7 +208,7 @@ impl JobQueue {
             (has_ended || worker.is_some()).then_some((*number, worker))
         })?;
         let mut job = self.unreadable.remove(&number)?;
-        // So that they are never many more than there are workers.
+        // Keeps the set from growing much larger than the number of workers.
         job.unable.retain(|worker| workers.contains(worker));
         if worker.is_none() {
             self.finish(job.event.len());
@@ -214,7 +216,7 @@ impl JobQueue {
         Some((job, worker))
     }
 
-    /// A job that was taken is not finished, and is the next one again for the workers that may read it.
+    /// Requeues an unfinished job at the front, for the workers that may be able to decode it.
     pub(crate) fn put_back(&mut self, job: GroupJob) {
         if !job.unable.is_empty() {
             self.unreadable.insert(job.number, job);
@@ -225,13 +227,13 @@ impl JobQueue {
         self.jobs.push_front(job);
     }
 
-    /// A job of this length that was taken is finished.
+    /// Marks an in-flight job of this length as finished.
     pub(crate) fn finish(&mut self, length: usize) {
         self.in_flight -= 1;
         self.in_flight_bytes -= length;
     }
 
-    /// Ends the queue, because the group has no workers any more. Returns how many jobs are left.
+    /// Closes the queue because the group has no workers left. Returns how many jobs remained.
     pub(crate) fn close(&mut self) -> usize {
         let left = self.jobs.len() + self.unreadable.len();
         let unreadable = std::mem::take(&mut self.unreadable).into_values();
@@ -253,7 +255,7 @@ mod tests {
     use super::super::receipt::receipt;
     use super::*;
 
-    /// A worker that was started after so many seconds.
+    /// A worker with a start time of `started` seconds.
     fn worker(node: u8, started: u64) -> WorkerId {
         let started = SystemTime::UNIX_EPOCH + Duration::from_secs(started);
         WorkerId { node: NodeId::from_bytes([node; 32]), started }
@@ -316,7 +318,7 @@ mod tests {
         let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
         set(&mut workers, &[worker(0, 0), worker(1, 0)]);
         refuse_next(&mut queue, worker(0, 0));
-        // It waits while there is no worker, and for the same node after an update.
+        // The job waits while there is no worker, and is offered to the same node after an upgrade.
         set(&mut workers, &[]);
         assert_eq!(take_again(&mut queue, &mut workers), None);
         set(&mut workers, &[worker(0, 9)]);
@@ -365,7 +367,7 @@ mod tests {
         assert!(queue.unreadable[&0].unable.len() <= 2);
     }
 
-    /// What the publisher of a job is told when `end` has ended it.
+    /// The outcome reported to the publisher after `end` has finished the job.
     #[allow(clippy::disallowed_methods)]
     async fn told(may_have_run: bool, end: impl FnOnce(JobQueue, GroupJob)) -> DeliveryOutcome {
         let (sender, receipt) = receipt();

@@ -1,8 +1,8 @@
-//! Which events of a type a node wants, by key.
+//! Publisher-side filtering of events by key.
 //!
-//! A node that subscribes keeps its [`NodeInterests`]. Each publisher has a copy, the [`KeyFilter`], and
-//! sends only events that pass it. A filter may be wider than the interests, never narrower: a new
-//! filter passes everything, and keys are only taken out by a new epoch, which replaces the filter.
+//! A subscribing node tracks its [`NodeInterests`]. Each publisher has a copy, the [`KeyFilter`],
+//! and sends only matching events. A filter may be wider than the interests, never narrower: a new
+//! filter passes everything, and keys are removed only by a new epoch, which replaces the filter.
 //!
 //! Limits: beyond [`MAX_INTERESTS`] keys and patterns, a node asks for all events.
 
@@ -15,7 +15,7 @@ use super::keys::Pattern;
 
 /// The maximum number of keys and patterns that a publisher filters by.
 pub(crate) const MAX_INTERESTS: usize = 4096;
-/// The number of unused keys that publishers keep before they are told to forget them.
+/// How many unused keys publishers keep before their filters are pruned.
 const MAX_UNUSED: usize = 64;
 
 /// A key or a pattern for keys.
@@ -62,16 +62,17 @@ impl KeySelection {
     }
 }
 
-/// What all subscriptions of a node ask for together.
+/// The union of the interests of a node's subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct NodeInterests {
     /// Increases when publishers must replace their filter instead of extending it.
     epoch: u64,
     /// The subscriptions that want all events.
     everything: usize,
-    /// The subscriptions that hold publishers back when they are slow.
+    /// The subscriptions that apply backpressure to publishers.
     lossless: usize,
-    /// How many subscriptions want each key or pattern. Zero if publishers still have it.
+    /// How many subscriptions want each key or pattern. Zero for an unused entry that is still in
+    /// the publishers' filters.
     counts: BTreeMap<Interest, usize>,
     /// The keys of `counts` in the order in which they were added.
     order: Vec<Interest>,
@@ -89,9 +90,9 @@ pub(crate) struct InterestPosition {
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct FilterUpdate {
     pub(crate) epoch: u64,
-    /// When the service was started that receives the events, in milliseconds since the Unix epoch.
+    /// The start time of the receiving service, in milliseconds since the Unix epoch.
     pub(crate) since: u64,
-    /// Whether the list replaces the filter. Else it is added.
+    /// Whether the list replaces the filter instead of extending it.
     pub(crate) replaces: bool,
     /// Whether publishers wait for this node instead of dropping events.
     pub(crate) lossless: bool,
@@ -125,7 +126,8 @@ impl NodeInterests {
         }
     }
 
-    /// Removes what a subscription wanted. Returns whether publishers should be told to send less.
+    /// Removes a subscription's interests. Returns whether the publishers' filters should be
+    /// narrowed.
     pub(crate) fn remove(&mut self, wanted: &KeySelection, lossless: bool) -> bool {
         let (before, epoch) = (self.mode(), self.epoch);
         self.lossless -= usize::from(lossless);
@@ -151,12 +153,12 @@ impl NodeInterests {
         self.everything > 0 || self.counts.len() - self.unused > MAX_INTERESTS
     }
 
-    /// What publishers can only be told by replacing their filter.
+    /// The settings that can change only by replacing the publishers' filters.
     fn mode(&self) -> (bool, bool) {
         (self.wants_everything(), self.lossless > 0)
     }
 
-    /// Forgets unused keys, and lets all publishers replace their filter.
+    /// Drops unused keys, and makes all publishers replace their filter.
     fn begin_epoch(&mut self) {
         self.epoch += 1;
         self.counts.retain(|_, count| *count > 0);
@@ -164,8 +166,8 @@ impl NodeInterests {
         self.unused = 0;
     }
 
-    /// What a publisher has to be told that knows the interests up to `position`, and its position
-    /// afterwards. `None` if it knows all.
+    /// The update for a publisher that knows the interests up to `position`, and its new position.
+    /// `None` if the publisher is up to date.
     pub(crate) fn since(
         &self,
         position: Option<InterestPosition>,
@@ -195,7 +197,7 @@ pub(crate) struct KeyFilter {
 }
 
 impl KeyFilter {
-    /// Applies a change. One from an earlier epoch is ignored: it arrived late.
+    /// Applies an update. A stale update from an earlier epoch is ignored.
     pub(crate) fn update(&mut self, update: FilterUpdate) {
         if update.epoch < self.epoch {
             return;
@@ -205,7 +207,7 @@ impl KeyFilter {
             (self.epoch, self.only) = (update.epoch, None);
             return;
         };
-        // A repeated update may arrive after a later one of the same epoch, which it must not undo.
+        // A retried update may arrive after a later one of the same epoch, and must not undo it.
         if update.replaces && (update.epoch > self.epoch || self.only.is_none()) {
             (self.epoch, self.only) = (update.epoch, Some(Default::default()));
         }
@@ -244,7 +246,7 @@ impl KeyFilter {
     }
 }
 
-/// The text of a text key in postcard: its length as a varint, and its bytes.
+/// Decodes a string key from postcard: a varint length followed by the bytes.
 pub(crate) fn text_of(key: &[u8]) -> Option<&str> {
     let length = key.iter().position(|byte| byte & 0x80 == 0)? + 1;
     std::str::from_utf8(key.get(length..)?).ok()

@@ -1,7 +1,7 @@
-//! The last event of each key, for new subscribers.
+//! Retained events: the last event of each key, for new subscribers.
 //!
-//! Limits: [`MAX_KEYS`] and [`MAX_BYTES`]. Beyond them, the events that were published first are
-//! forgotten. New subscribers are told how many, up to [`MAX_FORGOTTEN`].
+//! Limits: [`MAX_KEYS`] and [`MAX_BYTES`]. Beyond them, the oldest events are evicted. The number
+//! of evicted keys is reported to new subscribers, up to [`MAX_FORGOTTEN`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ pub(crate) const MAX_KEYS: usize = 1024;
 /// The maximum length of all kept events, in bytes.
 pub(crate) const MAX_BYTES: usize = 1 << 20;
 
-/// The maximum number of keys that are known to be forgotten.
+/// The maximum number of evicted keys that are tracked.
 pub(crate) const MAX_FORGOTTEN: usize = 16_384;
 
 /// The last events by key.
@@ -23,12 +23,12 @@ pub(crate) struct LastEvents {
     numbers: BTreeMap<Bytes, u64>,
     events: BTreeMap<u64, EncodedEvent>,
     bytes: usize,
-    /// The keys whose last event is not kept any more.
+    /// The keys whose last event was evicted.
     forgotten: BTreeSet<Bytes>,
 }
 
 impl LastEvents {
-    /// Keeps an event instead of the previous one of its key. Numbers must increase.
+    /// Retains an event, replacing the previous event of its key. Numbers must increase.
     pub(crate) fn insert(&mut self, number: u64, event: EncodedEvent) {
         if let Some(previous) = self.numbers.insert(event.key(), number) {
             self.remove(previous);
@@ -56,7 +56,7 @@ impl LastEvents {
         passing.map(|(number, event)| (*number, event.clone())).collect()
     }
 
-    /// How many keys pass whose last event is not kept any more.
+    /// How many evicted keys pass the filter.
     pub(crate) fn count_forgotten(&self, passes: impl Fn(&[u8]) -> bool) -> u64 {
         self.forgotten.iter().filter(|key| passes(key)).count() as u64
     }
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(last.numbers.len(), MAX_KEYS);
         assert_eq!(last.count_forgotten(|_| true), 2 * MAX_KEYS as u64);
         assert_eq!(last.count_forgotten(|key| key == 7_u64.to_be_bytes()), 1);
-        // It is kept again, and another one is not.
+        // The key is retained again, which evicts another key.
         last.insert(9_999, event(7, 1));
         assert_eq!(last.count_forgotten(|key| key == 7_u64.to_be_bytes()), 0);
         assert_eq!(last.count_forgotten(|_| true), 2 * MAX_KEYS as u64);

@@ -1,8 +1,8 @@
-//! The bytes by which keys are compared on a node.
+//! The canonical encoding by which a node compares event keys.
 //!
-//! Promise: equal keys of one type have equal bytes, and others have not. Nodes with the same type of keys
-//! compare these bytes. A node that has another type decodes the event, and takes the bytes of the key that it
-//! finds there.
+//! Guarantee: two keys of one type have equal bytes if and only if they are equal. Nodes with the
+//! same key type compare these bytes. A node with a different type decodes the event and encodes
+//! the key that it finds there.
 
 use nebula_codec::Format;
 use nebula_codec::keys::{clear_negative_zeros, has_list};
@@ -13,8 +13,8 @@ use crate::codec::{self, CodecError};
 /// The maximum length of an encoded key, in bytes.
 pub(crate) const MAX_KEY: usize = 1024;
 
-/// How often a key is encoded anew to see whether its parts keep their order. For a set of two, each time shows it
-/// with a chance of a half.
+/// How many times a key is re-encoded to check that its order is deterministic. For a set of two,
+/// each attempt detects an unstable order with probability one half.
 const ATTEMPTS: usize = 64;
 
 /// The bytes of a key.
@@ -23,7 +23,7 @@ pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
     encode_key(key, &mut bytes).map(|()| bytes)
 }
 
-/// Appends the bytes of a key: it in postcard, with `0.0` for each `-0.0`.
+/// Appends the key in postcard, with each `-0.0` normalized to `0.0`.
 pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();
     codec::encode_into(key, Format::Postcard, out)?;
@@ -40,7 +40,7 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     Ok(())
 }
 
-/// Whether a key is encoded in the same way each time. A `HashSet` with several elements is not.
+/// Whether a key's encoding is deterministic. That of a `HashSet` with several elements is not.
 pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
     let Ok(first) = with_names(key) else { return true };
     if !has_list(&first, 1) {

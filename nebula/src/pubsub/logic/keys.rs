@@ -1,7 +1,6 @@
-//! Contains [`Pattern`], which chooses events by their text keys.
+//! [`Pattern`]: wildcard matching on string keys of events.
 //!
-//! Promise: the comparison with a key allocates nothing. Its number of steps is at most
-//! proportional to the segments of the pattern times the segments of the key.
+//! Guarantee: matching does not allocate, and takes O(pattern segments × key segments) steps.
 //!
 //! Limits: a pattern has at most 1024 bytes and 64 segments. Keys have no limit here.
 
@@ -15,14 +14,14 @@ const MAX_BYTES: usize = 1024;
 /// The maximum number of segments of a pattern.
 const MAX_SEGMENTS: usize = 64;
 
-/// The maximum length of a text that an error repeats, in characters.
+/// The maximum length of the input quoted in an error, in characters.
 const MAX_QUOTED: usize = 100;
 
-/// A pattern for text keys of events: `eu.*.orders`, `sensors.#`.
+/// A wildcard pattern for string keys of events: `eu.*.orders`, `sensors.#`.
 ///
-/// Keys and patterns consist of segments between dots. In a pattern, `*` is exactly one segment and
-/// `#` is any number of segments, also none. Both can stand at any position and more than once. All
-/// other segments match only the same text; upper and lower case differ.
+/// Keys and patterns consist of dot-separated segments. In a pattern, `*` matches exactly one
+/// segment and `#` matches zero or more. Both can appear at any position and more than once. All
+/// other segments match literally and are case-sensitive.
 ///
 /// ```
 /// use nebula::pubsub::Pattern;
@@ -37,17 +36,17 @@ const MAX_QUOTED: usize = 100;
 /// # Ok::<(), nebula::pubsub::BadPattern>(())
 /// ```
 ///
-/// A key can be any text. Its segments can be empty: `a..b` has three segments, and the empty key
-/// has one. Only a wildcard matches an empty segment, or one that contains white space, hidden
+/// A key can be any string. Its segments can be empty: `a..b` has three segments, and the empty key
+/// has one. Only a wildcard matches an empty segment, or one that contains whitespace, invisible
 /// characters, `*` or `#`, because a pattern cannot contain such a segment.
 ///
-/// A clone is one reference count. Two patterns are equal if their texts are, not whenever they
-/// match the same keys.
+/// Cloning increments a reference count. Equality compares the pattern strings, not the sets of
+/// keys that they match.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Pattern(Arc<str>);
 
 impl Pattern {
-    /// Whether it has wildcards. Without them, it matches only the key that it spells.
+    /// Whether the pattern has wildcards. Without them, it matches only the identical key.
     pub fn has_wildcards(&self) -> bool {
         self.0.contains(['*', '#'])
     }
@@ -81,7 +80,7 @@ impl Pattern {
         }
     }
 
-    /// The text as written.
+    /// The pattern as written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -104,11 +103,11 @@ impl FromStr for Pattern {
     }
 }
 
-/// The text is not a valid [`Pattern`]. The message says why, and what to write.
+/// The string is not a valid [`Pattern`]. The message says why, and how to fix it.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the pattern {pattern:?} {fault}")]
 pub struct BadPattern {
-    /// The text, or its beginning.
+    /// The input, possibly truncated.
     pattern: String,
     fault: PatternFault,
 }
@@ -154,7 +153,7 @@ fn check(text: &str) -> Result<(), PatternFault> {
     })
 }
 
-/// Returns the text, or its beginning and `…` if it is too long for an error.
+/// Truncates `text` with `…` if it is too long for an error message.
 fn shorten(text: &str) -> String {
     let mut short: String = text.chars().take(MAX_QUOTED).collect();
     if short.len() < text.len() {
@@ -201,7 +200,7 @@ mod tests {
             ("org.service.", Refused(EmptySegment)),
             ("org..service", Refused(EmptySegment)),
             ("org service", Refused(Character(' '))),
-            // Different: Macula refuses these characters. Here, keys are any text of the user.
+            // Different: Macula rejects these characters. Here, a key is any user string.
             ("org/@$%&=+[]{}|:;\"',?!.service", Valid),
             // Names with wildcards.
             ("*", Valid),

@@ -1,4 +1,5 @@
-//! The queues, orders, filters and encodings of events: plain values without a clock, tasks or a network.
+//! Sans-IO logic of events: queues, ordering, filters and encodings, without a clock, tasks or a
+//! network.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

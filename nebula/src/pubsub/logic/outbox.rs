@@ -1,7 +1,7 @@
-//! The events of one type that leave this node.
+//! Fan-out of this node's outgoing events of one type.
 //!
-//! Each event gets a number, and goes into the queue of each node and each group that wants it. The
-//! order of the numbers is the order for all subscribers.
+//! Each event gets a sequence number and is queued for each interested node and group. All
+//! subscribers see the events in sequence number order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ use crate::pubsub::tap::TapSender;
 /// The maximum number of groups that events of one type go to.
 const MAX_GROUPS: usize = 256;
 
-/// The queues of one type of events.
+/// The outgoing queues of one event type.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    /// A random number, new with each start of the process.
+    /// A random id, regenerated at each process start.
     run: u64,
-    /// The number of the next event.
+    /// The sequence number of the next event.
     next: u64,
     pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
     pub(crate) groups: BTreeMap<String, WorkerGroup>,
-    /// The last events, if the type keeps them.
+    /// The retained events, if the type has `keep_last`.
     last: Option<LastEvents>,
     /// Copies of all events, for operators.
     taps: Vec<TapSender>,
@@ -45,7 +45,8 @@ pub(crate) struct Outbox {
 #[derive(Debug)]
 pub(crate) struct RemoteSubscriber {
     pub(crate) subscribing_node: SubscribingNode,
-    /// Whether its type differs from ours, so that events are sent with names.
+    /// Whether the subscriber's event type differs from the local one, so that events are sent with
+    /// field names.
     needs_names: bool,
     pub(crate) queue: PeerQueue,
     /// Wakes the task that sends the events.
@@ -66,9 +67,9 @@ pub(crate) struct WorkerGroup {
 #[derive(Clone, Debug)]
 pub(crate) struct OutgoingEvent {
     pub(crate) key: Bytes,
-    /// As short as the type allows.
+    /// The most compact encoding that the type allows.
     pub(crate) compact: Option<EncodedEvent>,
-    /// With names.
+    /// The encoding with field names.
     pub(crate) named: Option<EncodedEvent>,
 }
 
@@ -86,7 +87,7 @@ impl OutgoingEvent {
     }
 }
 
-/// Where an event has gone.
+/// The destinations for which an event was queued.
 #[derive(Debug, Default)]
 pub(crate) struct PublishSummary {
     pub(crate) number: u64,
@@ -94,7 +95,7 @@ pub(crate) struct PublishSummary {
     pub(crate) groups: usize,
     /// How many older events were dropped to make room.
     pub(crate) dropped: u64,
-    /// What becomes of the event, by receiver, if that was asked.
+    /// The delivery receipt for each receiver, if receipts were requested.
     pub(crate) receipts: Vec<(EventDestination, Receipt)>,
 }
 
@@ -124,13 +125,13 @@ impl Outbox {
         self.run
     }
 
-    /// The number of the next event.
+    /// The sequence number of the next event.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
-    /// The encodings that receivers need. Kept events have names, because their receivers are not known
-    /// yet.
+    /// The encodings that receivers need. Retained events have field names, because their receivers
+    /// are not known yet.
     pub(crate) fn needed(&self) -> NeededEncodings {
         self.needed
     }
@@ -152,8 +153,8 @@ impl Outbox {
         (event.compact.is_some() || !compact) && (event.named.is_some() || !named)
     }
 
-    /// Whether an event can be published now. With `waits`, each queue that it would go to must have
-    /// room; otherwise only those to nodes that hold publishers back.
+    /// Whether an event can be published now. With `waits`, every destination queue must have
+    /// capacity; otherwise only the queues to lossless nodes.
     pub(crate) fn has_room(&self, event: &OutgoingEvent, waits: bool) -> bool {
         let length = event.len();
         let blocks = |peer: &RemoteSubscriber| {
@@ -165,7 +166,7 @@ impl Outbox {
             && (!waits || self.groups.values().all(|group| group.queue.has_room(length)))
     }
 
-    /// Gives an event its number, and puts it into the queues.
+    /// Assigns a sequence number to an event and enqueues it.
     pub(crate) fn publish(
         &mut self,
         event: &OutgoingEvent,
@@ -202,7 +203,7 @@ impl Outbox {
         queued
     }
 
-    /// Sends a copy of each event there. No receiver waits for that.
+    /// Adds a tap that gets a copy of each event. The tap never delays a receiver.
     pub(crate) fn add_tap(&mut self, tap: TapSender) {
         self.taps.push(tap);
         self.set_needed();
@@ -219,7 +220,7 @@ impl Outbox {
         nodes + self.groups.values().filter(|group| group.has_workers).count()
     }
 
-    /// The last events whose key passes, and how many such keys were forgotten.
+    /// The retained events whose key passes, and how many such keys were evicted.
     pub(crate) fn last_events(
         &self,
         passes: impl Fn(&[u8]) -> bool,
@@ -228,9 +229,9 @@ impl Outbox {
         (last.passing(&passes), last.count_forgotten(&passes))
     }
 
-    /// Follows the directory: begins queues for new receivers, and ends those of receivers that have
-    /// gone. An older version than the last one is ignored. `types` are those of this node. Returns the new
-    /// receivers, each with what wakes its task.
+    /// Reconciles the queues with the directory: opens queues for new receivers and closes those of
+    /// departed ones. A stale `version` is ignored. `types` are this node's. Returns the new
+    /// receivers, each with the `Notify` that wakes its task.
     pub(crate) fn set_subscribing_nodes(
         &mut self,
         version: u64,
@@ -280,14 +281,14 @@ impl Outbox {
         new
     }
 
-    /// Ends the queue of a group that has no workers. Returns how many events were left, or `None` if it
-    /// has workers again.
+    /// Closes the queue of a group that has no workers. Returns how many events were left, or
+    /// `None` if the group has workers again.
     pub(crate) fn end_unused_group(&mut self, name: &str) -> Option<usize> {
         let has_workers = self.groups.get(name).is_some_and(|group| group.has_workers);
         (!has_workers).then(|| self.end_group(name))
     }
 
-    /// Ends the queue of a group. Returns how many events were left.
+    /// Closes the queue of a group. Returns how many events were left.
     pub(crate) fn end_group(&mut self, name: &str) -> usize {
         let left = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
         self.set_needed();
@@ -300,7 +301,7 @@ impl Outbox {
             && self.groups.values().all(|group| group.queue.is_idle())
     }
 
-    /// Ends all queues, because the node stops.
+    /// Closes all queues on node shutdown.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
         std::mem::take(&mut self.peers).values_mut().for_each(RemoteSubscriber::close);

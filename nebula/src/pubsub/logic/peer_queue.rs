@@ -1,11 +1,11 @@
-//! The events of one type that wait for one other node.
+//! The send queue for one event type and one peer: batching, a send window and retransmission.
 //!
-//! Protocol: events travel in numbered batches. A batch covers the numbers from the end of the one
-//! before it, so that the other node notices a missing one. A batch is sent until it is confirmed.
-//! The first batch opens the session; until it is confirmed, no other is sent.
+//! Protocol: events are sent in batches that cover contiguous ranges of sequence numbers, so the
+//! peer detects a missing batch. A batch is retransmitted until it is acknowledged. The first batch
+//! opens the session, and no other is sent until it is acknowledged.
 //!
 //! Limits: [`MAX_EVENTS`] and [`MAX_BYTES`]. The newest event always fits. Beyond the limits the
-//! oldest events are dropped, and the next batch says how many.
+//! oldest events are dropped, and the next batch reports how many.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,44 +17,44 @@ use super::frames::{self, EncodedEvent};
 use super::interest::KeyFilter;
 use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
 
-/// The maximum number of events that wait for a node.
+/// The maximum number of events queued for a peer.
 pub(crate) const MAX_EVENTS: usize = 65_536;
-/// The maximum length of the events that wait for a node, in bytes.
+/// The maximum total size of the events queued for a peer, in bytes.
 pub(crate) const MAX_BYTES: usize = 4 << 20;
 /// The length of a full batch of several events, in bytes. Such a message always uses the lane.
 pub(crate) const BATCH_BYTES: usize = 30 << 10;
-/// The length that a batch may have while answers are quick. On a fast path it uses the lane too.
+/// The batch size limit while replies are fast. On a fast path, such a batch uses the lane too.
 const QUICK_BATCH_BYTES: usize = 94 << 10;
-/// An answer within this time is quick.
+/// A reply within this time counts as fast.
 const QUICK_ANSWER: Duration = Duration::from_millis(2);
-/// The maximum number of batches under way to a node that is far away.
+/// The send window for a distant peer, in batches.
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
-/// The maximum number of batches under way to a node nearby. Calls have to wait behind them.
+/// The send window for a nearby peer, in batches. Calls have to queue behind them.
 const MIN_IN_FLIGHT: usize = 4;
-/// For each such time that an answer takes, another batch may be under way.
+/// The send window grows by one batch for each multiple of this in the round-trip time.
 const TIME_PER_BATCH: Duration = Duration::from_micros(500);
 
-/// What a batch covers.
+/// The range of events that a batch covers.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct BatchHeader {
-    /// A random number of the publisher, new with each start of its process.
+    /// A random id of the publisher, regenerated at each process start.
     pub(crate) run: u64,
-    /// The [key](nebula::codec::type_key) of the type of the events, or else of that of their keys. The
-    /// receiver must have the same. `None` if both may differ: it cannot use the keys that are sent with the
-    /// events, and all events have names.
+    /// The [type key](nebula::codec::type_key) of the events, or else of their keys. The receiver's
+    /// must match. `None` if both may differ: the receiver then cannot use the keys sent with the
+    /// events, and all events have field names.
     pub(crate) type_key: Option<u64>,
-    /// The first number that the batch covers.
+    /// The first sequence number that the batch covers.
     pub(crate) first: u64,
-    /// The number after the last one that it covers.
+    /// The exclusive end of the covered range.
     pub(crate) end: u64,
     /// How many events were dropped before those of the batch.
     pub(crate) lost: u64,
-    /// Set in the first batch of a session: the number of the first event that was published in it.
-    /// Events with smaller numbers were kept for new subscribers.
+    /// Set in the first batch of a session: the number of the first event published in the session.
+    /// Events with smaller numbers are retained events.
     pub(crate) opened: Option<u64>,
 }
 
-/// Some events for another node.
+/// A batch of events for a peer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct EventBatch {
     pub(crate) head: BatchHeader,
@@ -62,7 +62,7 @@ pub(crate) struct EventBatch {
     pub(crate) events: Bytes,
 }
 
-/// A batch whose events are not put together yet, which takes time and needs no lock.
+/// A batch whose events are not concatenated yet. That step takes time and needs no lock.
 #[derive(Debug)]
 pub(crate) struct UnencodedBatch {
     head: BatchHeader,
@@ -73,7 +73,7 @@ pub(crate) struct UnencodedBatch {
 }
 
 impl UnencodedBatch {
-    /// Puts the events together.
+    /// Concatenates the events.
     pub(crate) fn encode(self) -> EventBatch {
         let Self { head, knows_times, events, encoded } = self;
         let events = match events.is_empty() {
@@ -96,15 +96,15 @@ struct QueuedEvent {
 pub(crate) struct SendSession {
     /// As in [`BatchHeader`].
     pub(crate) run: u64,
-    /// The number at which it begins.
+    /// The sequence number at which the session starts.
     pub(crate) start: u64,
     /// As in [`BatchHeader`].
     pub(crate) type_key: Option<u64>,
-    /// Whether the other node knows the times of events.
+    /// Whether the peer supports event timestamps.
     pub(crate) knows_times: bool,
 }
 
-/// The events that wait for one other node.
+/// The send queue for one peer.
 #[derive(Debug)]
 pub(crate) struct PeerQueue {
     pub(crate) filter: KeyFilter,
@@ -118,21 +118,21 @@ pub(crate) struct PeerQueue {
     covered: u64,
     lost: u64,
     in_flight: usize,
-    /// The shortest time that an answer took lately.
+    /// The minimum recent round-trip time.
     round_trip: Duration,
     /// The maximum length of the next batch of several events, in bytes.
     max_batch: usize,
-    /// Batches that must be sent again, by their first number.
+    /// Batches to retransmit, by their first number.
     to_resend: BTreeMap<u64, EventBatch>,
-    /// Batches that arrived before one with smaller numbers, and wait for it there. They count as
-    /// under way, and are kept in case the session ends.
+    /// Batches that arrived out of order and wait in the peer's reorder buffer. They count as in
+    /// flight, and are kept in case the session ends.
     early: BTreeMap<u64, EventBatch>,
     /// Receipts of events that were sent, by number.
     receipts: BTreeMap<u64, ReceiptSender>,
 }
 
 impl PeerQueue {
-    /// A queue for the events of a session, and for those before it that were kept.
+    /// Creates a queue for a session, seeded with the retained events.
     pub(crate) fn new(session: SendSession, kept: Vec<(u64, EncodedEvent)>) -> Self {
         let covered = kept.first().map_or(session.start, |(number, _)| *number);
         let bytes = kept.iter().map(|(_, event)| event.len()).sum();
@@ -163,12 +163,12 @@ impl PeerQueue {
             || (self.events.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
     }
 
-    /// Whether publishers that wait for room should go on.
+    /// Whether publishers that wait for capacity should resume.
     pub(crate) fn is_half_empty(&self) -> bool {
         self.events.len() <= MAX_EVENTS / 2 && self.bytes <= MAX_BYTES / 2
     }
 
-    /// Whether everything was sent and confirmed.
+    /// Whether everything was sent and acknowledged.
     pub(crate) fn is_idle(&self) -> bool {
         self.events.is_empty() && self.in_flight == 0 && self.to_resend.is_empty()
     }
@@ -194,12 +194,13 @@ impl PeerQueue {
 
     /// Counts events that were lost before they came to this node.
     pub(crate) fn add_lost(&mut self, count: u64) {
-        // The number comes from another node, and more are added later.
+        // The count comes from a peer, and more is added to it later.
         self.lost = self.lost.saturating_add(count).min(u64::MAX / 4);
     }
 
-    /// Whether there is a batch to send. While others are under way, only a full one is sent: so events
-    /// leave at once when the connection is idle, and in large batches when it is busy.
+    /// Whether there is a batch to send. As in Nagle's algorithm, only full batches are sent while
+    /// others are in flight, so events leave immediately on an idle connection and in large batches
+    /// on a busy one.
     pub(crate) fn has_batch(&self) -> bool {
         match self.in_flight {
             0 if !self.is_open => true,
@@ -209,7 +210,7 @@ impl PeerQueue {
         }
     }
 
-    /// Whether another batch may be under way.
+    /// Whether the send window allows another batch.
     fn has_window(&self) -> bool {
         let times = self.round_trip.as_micros() / TIME_PER_BATCH.as_micros();
         let window = usize::try_from(times).unwrap_or(MAX_IN_FLIGHT);
@@ -228,22 +229,22 @@ impl PeerQueue {
             None => self.build_batch(),
         };
         if !self.is_open {
-            // One that opens a session again has no events from before it.
+            // A batch that reopens a session carries no retained events.
             batch.head.opened.get_or_insert(batch.head.first);
         }
         self.in_flight += 1;
         Some(batch)
     }
 
-    /// An answer took so long. Short times count at once, and longer ones slowly, because they may only
-    /// mean that the other node is busy.
+    /// Records a round-trip sample. The estimate falls immediately but rises slowly, because a long
+    /// sample may only mean that the peer is busy.
     pub(crate) fn record_round_trip(&mut self, time: Duration) {
         let slowly = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
         self.round_trip = time.min(slowly);
         self.max_batch = if time <= QUICK_ANSWER { QUICK_BATCH_BYTES } else { BATCH_BYTES };
     }
 
-    /// The batch was received, and the node expects the number `next`.
+    /// Records the acknowledgement of a batch. The peer expects the number `next`.
     pub(crate) fn confirm(&mut self, batch: EventBatch, next: u64) {
         self.in_flight -= 1;
         self.is_open = true;
@@ -258,13 +259,14 @@ impl PeerQueue {
         }
     }
 
-    /// The batch may not have arrived. It is sent again.
+    /// Schedules retransmission of a batch that may not have arrived.
     pub(crate) fn send_again(&mut self, batch: EventBatch) {
         self.in_flight -= 1;
         self.to_resend.insert(batch.head.first, batch);
     }
 
-    /// The batch cannot be sent. Its events are lost, and it is sent again without them.
+    /// Drops the events of a batch that cannot be sent. They count as lost, and the batch is resent
+    /// without them.
     pub(crate) fn give_up(&mut self, mut batch: EventBatch) {
         let events = frames::read(&batch.events).map_or(0, |events| events.len());
         batch.head.lost += events as u64;
@@ -276,14 +278,14 @@ impl PeerQueue {
         self.send_again(batch);
     }
 
-    /// The node does not know the session of the batch. It is sent again in a new session.
+    /// Resends the batch in a new session, because the peer does not know its session.
     pub(crate) fn reopen(&mut self, batch: EventBatch) {
         self.is_open = false;
         self.to_resend.append(&mut self.early);
         self.send_again(batch);
     }
 
-    /// Ends the queue, because the node has no subscribers any more or has left.
+    /// Closes the queue because the peer has left or has no subscribers any more.
     pub(crate) fn close(&mut self) {
         let receipts = std::mem::take(&mut self.receipts).into_values();
         receipts.for_each(|receipt| settle(Some(receipt), DeliveryOutcome::Unknown));
@@ -292,8 +294,7 @@ impl PeerQueue {
         self.bytes = 0;
     }
 
-    /// Takes events for a batch from the queue. The first batch contains all events that were kept
-    /// for new subscribers.
+    /// Dequeues events for a batch. The first batch contains all retained events.
     fn build_batch(&mut self) -> UnencodedBatch {
         let (mut events, mut length) = (Vec::new(), 0);
         let mut end = self.session.start.max(self.covered);
@@ -308,7 +309,7 @@ impl PeerQueue {
             self.bytes -= sent.event.len();
             if let Some(receipt) = sent.receipt {
                 if !receipt.begin() && !cfg!(mutant = "withdrawn_event_is_sent") {
-                    // The publisher was told that nobody has it.
+                    // The event was already reported to the publisher as not delivered.
                     continue;
                 }
                 self.receipts.insert(sent.number, receipt);

@@ -1,4 +1,4 @@
-//! Tells a publisher that waits what became of its event.
+//! Delivery receipts: report the outcome of an event to a waiting publisher.
 
 use std::sync::Arc;
 
@@ -6,20 +6,20 @@ use macula::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-/// What became of an event that was published with `acknowledged()`.
+/// The outcome of an event that was published with `acknowledged()`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum DeliveryOutcome {
-    /// The subscribers of the node have it, or a worker is done with it.
+    /// The node's subscribers have the event, or a worker has handled it.
     Done,
-    /// It did not arrive.
+    /// The event did not arrive.
     NotDelivered,
-    /// It may have arrived.
+    /// The event may have arrived.
     Unknown,
     /// A worker returned this error.
     Failed(String),
 }
 
-/// Tells a publisher what became of its event.
+/// The sending half of a receipt.
 #[derive(Debug)]
 pub(crate) struct ReceiptSender {
     sender: oneshot::Sender<DeliveryOutcome>,
@@ -27,7 +27,7 @@ pub(crate) struct ReceiptSender {
     handling: Arc<Mutex<ReceiptState>>,
 }
 
-/// Where a publisher hears what became of its event.
+/// The receiving half of a receipt, held by the publisher.
 #[derive(Debug)]
 pub(crate) struct Receipt {
     receiver: oneshot::Receiver<DeliveryOutcome>,
@@ -37,11 +37,11 @@ pub(crate) struct Receipt {
 /// Whether an event for a worker may be handled.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ReceiptState {
-    /// It waits in this node.
+    /// The event is queued on this node.
     Waiting,
-    /// It was sent.
+    /// The event was sent.
     Begun,
-    /// The publisher gave up before it was sent.
+    /// The publisher stopped waiting before the event was sent.
     Withdrawn,
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
 }
 
 impl ReceiptSender {
-    /// Begins to send the event. Returns `false` if the publisher has withdrawn it.
+    /// Marks the event as sent. Returns `false` if the publisher has withdrawn it.
     pub(crate) fn begin(&self) -> bool {
         let mut handling = self.handling.lock();
         if *handling == ReceiptState::Waiting {
@@ -63,20 +63,19 @@ impl ReceiptSender {
         *handling == ReceiptState::Begun
     }
 
-    /// The event was certainly not handled, and waits again.
+    /// Marks the event as queued again, because it definitely was not handled.
     pub(crate) fn wait_again(&self) {
         *self.handling.lock() = ReceiptState::Waiting;
     }
 
-    /// Whether the publisher has given up before the event was sent.
+    /// Whether the publisher stopped waiting before the event was sent.
     pub(crate) fn is_withdrawn(&self) -> bool {
         *self.handling.lock() == ReceiptState::Withdrawn
     }
 }
 
 impl Receipt {
-    /// Waits until it is known what became of the event, at most until the deadline. An event that was
-    /// not sent by then is withdrawn.
+    /// Waits for the outcome until the deadline. An event that was not sent by then is withdrawn.
     pub(crate) async fn wait(self, deadline: Instant) -> DeliveryOutcome {
         if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
             return delivery.unwrap_or(DeliveryOutcome::Unknown);
@@ -90,7 +89,7 @@ impl Receipt {
     }
 }
 
-/// Tells the publisher what became of its event. It may have stopped waiting.
+/// Reports the outcome to the publisher, which may have stopped waiting.
 pub(crate) fn settle(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
     if let Some(receipt) = receipt {
         let _ = receipt.sender.send(delivery);

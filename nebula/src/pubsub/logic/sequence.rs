@@ -1,16 +1,16 @@
-//! The order of the batches that one publisher sends.
+//! Reordering and deduplication of one publisher's batches.
 //!
-//! Promise: each batch is delivered once and in order, whatever was repeated or overtaken on the
-//! way. What was lost between two sessions is counted.
+//! Guarantee: each batch is delivered once and in order, even if batches are duplicated or
+//! reordered in transit. Events lost between two sessions are counted.
 //!
-//! Limits: batches that arrive early are kept, at most [`MAX_EARLY`] of them.
+//! Limits: the reorder buffer holds at most [`MAX_EARLY`] batches.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::peer_queue::{EventBatch, MAX_IN_FLIGHT};
 
-/// The maximum number of early batches that are kept. A publisher has no more under way.
+/// The capacity of the reorder buffer. A publisher never has more batches in flight.
 const MAX_EARLY: usize = MAX_IN_FLIGHT;
 
 /// The batches of one publisher. `None` before the first one.
@@ -20,13 +20,13 @@ pub(crate) struct BatchSequencer(Option<ReceiveSession>);
 #[derive(Debug)]
 struct ReceiveSession {
     run: u64,
-    /// The next number.
+    /// The next expected sequence number.
     next: u64,
-    /// Batches that arrived before others with smaller numbers.
+    /// The reorder buffer: batches that arrived out of order.
     early: BTreeMap<u64, EventBatch>,
 }
 
-/// A batch whose turn it is.
+/// A batch that is ready for in-order delivery.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct OrderedBatch {
     /// How many events were lost before the batch because the nodes were disconnected.
@@ -36,7 +36,7 @@ pub(crate) struct OrderedBatch {
     pub(crate) from: u64,
 }
 
-/// The session of a batch is unknown here. The publisher must open it again.
+/// The session of a batch is unknown on this node. The publisher must reopen it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct UnknownSession;
 
@@ -56,8 +56,8 @@ impl BatchSequencer {
         }
     }
 
-    /// Takes a batch, and returns those whose turn it is now. `count` counts the events of the batch
-    /// with numbers in a range.
+    /// Accepts a batch, and returns the batches that are now deliverable. `count` counts the
+    /// batch's events with numbers in a range.
     ///
     /// # Errors
     ///
@@ -100,7 +100,7 @@ impl BatchSequencer {
 }
 
 impl ReceiveSession {
-    /// Goes on with a new session of the same publisher, which begins at the number `start`.
+    /// Continues with a new session of the same publisher, which starts at the number `start`.
     fn begin_again(
         &mut self,
         batch: EventBatch,
@@ -108,7 +108,7 @@ impl ReceiveSession {
         count: impl Fn(Range<u64>) -> u64,
     ) -> Vec<OrderedBatch> {
         let mut in_order = Vec::new();
-        // The publisher does not send these again, and what is between them is lost.
+        // The publisher does not resend these, and the gaps between them are lost.
         while let Some((first, early)) = self.early.pop_first() {
             if early.head.end > self.next {
                 let missed = first.saturating_sub(self.next);

@@ -7,19 +7,20 @@ use macula::identity::NodeId;
 
 use crate::client::reply::NodeRef;
 
-/// The begin of the name of each service that receives events.
+/// The name prefix of services that receive events.
 const PREFIX: &str = "event:";
-/// The key in the metadata of such a service for the types of its events.
+/// The metadata key under which such a service lists its event types.
 pub(crate) const TYPE_KEY_METADATA: &str = "types";
-/// The same for the type of their keys. Nodes of 0.1.0-beta have none.
+/// The metadata key for the type of the event keys. Nodes of 0.1.0-beta do not set it.
 pub(crate) const KEY_TYPE_METADATA: &str = "key";
 
-/// The [keys](nebula::codec::type_key) of the types of an event on a node; `None` if values need names.
+/// The [type keys](nebula::codec::type_key) of an event on a node; `None` if values need field
+/// names.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct EventTypeKeys {
-    /// That of the event.
+    /// The type key of the event.
     pub(crate) event: Option<u64>,
-    /// That of its key, together with the name of the field.
+    /// The type key of the event's key, combined with the field name.
     pub(crate) key: Option<u64>,
 }
 
@@ -28,10 +29,10 @@ pub(crate) struct EventTypeKeys {
 pub(crate) struct SubscribingNode {
     pub(crate) node: NodeRef,
     pub(crate) types: EventTypeKeys,
-    /// Whether its release does not tell the type of its keys, and does not know the times of events.
+    /// Whether the node's release neither advertises its key type nor supports event timestamps.
     pub(crate) is_older: bool,
-    /// When its service was started, in milliseconds since the Unix epoch. A service that is started
-    /// again is another subscriber.
+    /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
+    /// restarted service is a new subscriber.
     pub(crate) since: u64,
 }
 
@@ -44,19 +45,20 @@ pub(crate) struct SubscribingNodes {
 }
 
 impl SubscribingNode {
-    /// Whether events must be sent there with names.
+    /// Whether events for this subscriber must be encoded with field names.
     pub(crate) fn needs_names(&self, ours: EventTypeKeys) -> bool {
         let has_same_event = ours.event.is_some() && self.types.event == ours.event;
         !(has_same_event && (self.is_older || self.has_same_keys(ours)))
     }
 
-    /// Whether keys have the same type there, as far as its release tells.
+    /// Whether the subscriber advertises the same key type.
     fn has_same_keys(&self, ours: EventTypeKeys) -> bool {
         ours.key.is_some() && self.types.key == ours.key
     }
 
-    /// The type that its events or, if they have names, their keys have on both nodes. Without one, it cannot compare
-    /// the keys that are sent with them.
+    /// The type that both nodes share: that of the events or, if they are sent with field names, of
+    /// their keys. Without a common type, the subscriber cannot compare the keys sent with the
+    /// events.
     pub(crate) fn common_type(&self, ours: EventTypeKeys) -> Option<u64> {
         match self.needs_names(ours) {
             false => ours.event,
@@ -70,7 +72,7 @@ pub(crate) fn group_service(service: &str, group: &str) -> String {
     format!("{service}@{group}")
 }
 
-/// The name of the service of an event, and that of the group, in the name of the service of its workers.
+/// Splits a worker service name into the event's service name and the group name.
 pub(crate) fn group_of(service: &str) -> Option<(&str, &str)> {
     service.split_once('@')
 }

@@ -1,5 +1,6 @@
-//! Nodes that publish events with acknowledgements, to each other and to a group, while all of them are restarted one
-//! by one in each order. Messages take any time. In every second run, some or their answers are lost too.
+//! Simulates nodes that publish acknowledged events to each other and to a group during a rolling
+//! restart, in every order. Messages have arbitrary delays. In every second run, some messages or
+//! replies are also lost.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,7 +31,7 @@ const GROUP: &str = "work";
 const TYPES: EventTypeKeys = EventTypeKeys { event: Some(1), key: Some(2) };
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// A node from its start to its end.
+/// One incarnation of a node.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct ProcessId {
     node: usize,
@@ -43,10 +44,10 @@ struct Process {
     id: ProcessId,
     outbox: Outbox,
     workers: WorkerBalancer,
-    /// The processes that it finds in its directory.
+    /// The processes in this process's directory.
     known: BTreeMap<usize, ProcessId>,
     version: u64,
-    /// What it has received, by the publishing node.
+    /// Received batches, by publishing node.
     sequences: BTreeMap<usize, BatchSequencer>,
     is_handling: bool,
     is_stopping: bool,
@@ -61,16 +62,16 @@ struct Message {
 enum Content {
     /// Events for the subscription, and the queue that they are from.
     Batch(EventBatch, Arc<Notify>),
-    /// The sending node has given this one up.
+    /// The sender has dropped the receiving node.
     LateBatch(EventBatch),
     Job(WorkerId, GroupJob),
-    /// The worker has handled it.
+    /// The worker has handled the job.
     HandledJob(WorkerId, GroupJob),
     /// Asks a worker whether it is free.
     Question(WorkerId),
 }
 
-/// What a publisher is told of its event.
+/// The outcome reported to a publisher for its event.
 struct Acknowledgement {
     event: u64,
     /// `None` for the group.
@@ -174,7 +175,7 @@ impl World {
         self.rng.random_range(0..self.processes.len())
     }
 
-    /// The directory of a node gets the present records of others, each with this probability.
+    /// Updates a node's directory with the current record of each peer, with this probability.
     fn look(&mut self, at: usize, probability: f64) {
         let mut known = self.processes[at].known.clone();
         for Process { id, is_stopping, .. } in &self.processes {
@@ -193,7 +194,7 @@ impl World {
         self.events += 1;
         let mut body = self.events.to_le_bytes().to_vec();
         if self.rng.random_bool(0.3) {
-            // Several such batches are under way at a time.
+            // Several such batches are in flight at a time.
             body.resize(BATCH_BYTES, 0);
         }
         let event = encoded(Format::Postcard, None, &[], &body);
@@ -212,7 +213,7 @@ impl World {
         }
     }
 
-    /// A publisher does not wait any longer.
+    /// A publisher stops waiting.
     async fn give_up(&mut self, which: usize) {
         let acknowledgement = &mut self.acknowledgements[which];
         if let Some(receipt) = acknowledgement.receipt.take() {
@@ -271,7 +272,7 @@ impl World {
                 };
                 self.worker_answers(from, worker, job, answer);
             }
-            // Its connections have ended with it.
+            // The sender's connections closed when it exited.
             _ if !has_sender => {}
             Content::Job(worker, job) => {
                 let answer = match target.is_stopping || target.is_handling {
@@ -365,7 +366,7 @@ impl World {
         self.send(at);
     }
 
-    /// Stops a node in good order, and starts it again.
+    /// Stops a node gracefully, and starts it again.
     async fn restart(&mut self, at: usize) {
         self.processes[at].is_stopping = true;
         let id = self.processes[at].id;
@@ -393,7 +394,7 @@ impl World {
         self.look(at, 1.0);
     }
 
-    /// Lets all messages through, and ends all acknowledgements.
+    /// Delivers all messages, and resolves all acknowledgements.
     async fn settle(&mut self) {
         let has_lost = std::mem::take(&mut self.loses);
         (0..self.processes.len()).for_each(|at| self.look(at, 1.0));
@@ -407,7 +408,8 @@ impl World {
         self.loses = has_lost;
     }
 
-    /// An error names an event that was lost or doubled, or of which its publisher was told something else.
+    /// Fails with an event that was lost or duplicated, or whose outcome was misreported to its
+    /// publisher.
     fn check(&self) -> Result<(), String> {
         for Acknowledgement { event, to, delivery, .. } in &self.acknowledgements {
             // The next process of a node may get an event that was meant for the last one.
@@ -423,7 +425,7 @@ impl World {
                 Some(DeliveryOutcome::NotDelivered) => !has_arrived,
                 _ => true,
             };
-            // Those for a subscription that ends are lost with it.
+            // Events for a subscription that ends are lost with it.
             let stays = to.is_none_or(|to| self.processes[to.node].id == to);
             let is_lost = !self.loses && stays && *delivery != Some(DeliveryOutcome::Done);
             let is_doubled = times.iter().any(|times| *times > 1) && !may_repeat;

@@ -1,8 +1,8 @@
-//! The entries of this node, in the form in which other nodes get them: as numbered changes.
+//! A compacted, numbered change log of this node's entries, from which peers replicate them.
 //!
-//! Only the newest change of each entry is kept, so a node that has all changes up to some number lacks
-//! exactly those with greater numbers. Removals are kept as long as there are few of them. A node that
-//! lacks a forgotten one gets all entries again.
+//! Only the newest change of each entry is kept, so a peer that has all changes up to some number
+//! lacks exactly those with greater numbers. Tombstones are kept as long as there are few of them.
+//! A peer that lacks a discarded tombstone gets a full resync.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -16,9 +16,9 @@ use super::state::{EntryPlace, PresenceTable, cost};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 
-/// The number of removals that are always kept. Beyond it, as many are kept as there are entries.
+/// The number of tombstones that are always kept. Beyond it, as many are kept as there are entries.
 const MIN_REMOVALS: usize = if cfg!(test) { 4 } else { 1024 };
-/// A batch ends after so many bytes.
+/// A batch is closed once it exceeds this many bytes.
 const MAX_BATCH_BYTES: usize = if cfg!(test) { 256 } else { 256 << 10 };
 
 /// The changes of this node's entries.
@@ -27,11 +27,12 @@ pub(super) struct OwnEntries {
     /// The number of the last change.
     last: u64,
     changes: BTreeMap<u64, OwnChange>,
-    /// The number of the newest change of each entry that was updated, by its id. That of others is their id.
+    /// The number of the newest change of each updated entry, by id. For other entries, that number
+    /// is their id.
     updated: BTreeMap<u64, u64>,
-    /// The numbers of the removals that are kept.
+    /// The numbers of the retained tombstones.
     removals: VecDeque<u64>,
-    /// The number of the last removal that is forgotten.
+    /// The number of the last discarded tombstone.
     forgotten: u64,
 }
 
@@ -41,12 +42,12 @@ struct OwnChange {
     is_removal: bool,
 }
 
-/// Changes of one node, on their way to another.
+/// A batch of one node's changes, sent to a peer.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Batch {
-    /// They follow the change with this number. With 0, they are all entries from the beginning.
+    /// The batch follows the change with this number. With 0, it starts a full resync.
     pub(super) after: u64,
-    /// The number up to which nothing is missing after them.
+    /// The change number up to which the receiver is complete after this batch.
     pub(super) until: u64,
     pub(super) changes: Vec<EntryChange>,
 }
@@ -67,7 +68,7 @@ impl OwnEntries {
         self.last
     }
 
-    /// Adds an entry. Returns its place, with a new id.
+    /// Adds an entry. Returns its location, with a new id.
     pub(super) fn add(&mut self, name: &Arc<str>, key: Encoded) -> EntryPlace {
         self.last += 1;
         let place = EntryPlace { id: self.last, name: Arc::clone(name), key };
@@ -75,13 +76,13 @@ impl OwnEntries {
         place
     }
 
-    /// Where an entry is.
+    /// The location of an entry.
     pub(super) fn place(&self, id: u64) -> Option<&EntryPlace> {
         let number = self.updated.get(&id).unwrap_or(&id);
         self.changes.get(number).map(|change| &change.place)
     }
 
-    /// The value of an entry has changed.
+    /// Records that the value of an entry has changed.
     pub(super) fn update(&mut self, id: u64) {
         let number = self.updated.remove(&id).unwrap_or(id);
         let Some(change) = self.changes.remove(&number) else { return };
@@ -117,7 +118,7 @@ impl OwnEntries {
         let after = if after < self.forgotten || after > self.last { 0 } else { after };
         let (mut changes, mut bytes, mut until) = (Vec::new(), 0, self.last);
         for (&number, OwnChange { place, is_removal }) in self.changes.range(after + 1..) {
-            // Who begins has nothing to remove.
+            // A peer that starts from scratch needs no tombstones.
             if after == 0 && *is_removal {
                 continue;
             }
@@ -134,17 +135,17 @@ impl OwnEntries {
     }
 }
 
-/// How far this node has the entries of another one.
+/// The progress of replicating one peer's entries to this node.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedEntries {
-    /// Up to which change the table has them.
+    /// The last change that is applied to the table.
     shown: u64,
-    /// The greatest number of a change that the other node has told.
+    /// The highest change number that the peer has reported.
     newest: u64,
-    /// Whether the table has had all of them.
+    /// Whether the table has caught up with the peer at least once.
     pub(super) is_synced: bool,
-    /// The entries that arrive while the other node sends all of them again. The table keeps the old ones
-    /// until these are complete.
+    /// Entries staged during a full resync. The table keeps the old entries until the resync
+    /// completes.
     resent: Option<ResentEntries>,
 }
 
@@ -156,14 +157,14 @@ struct ResentEntries {
 }
 
 impl ReceivedEntries {
-    /// Up to which change they have arrived.
+    /// The number of the last change received.
     pub(super) fn number(&self) -> u64 {
         self.resent.as_ref().map_or(self.shown, |resent| resent.number)
     }
 
-    /// Takes a batch of entries of `node`, unless it does not follow the last one. `last` is the number of the
-    /// last change when it was sent, and `room` the number of bytes that fit. Returns `false` if there is no
-    /// room for it.
+    /// Applies a batch from `node`, unless it does not follow the previous batch. `last` is the
+    /// sender's last change number at send time, and `room` the remaining capacity in bytes.
+    /// Returns `false` if the batch does not fit.
     pub(super) fn take(
         &mut self,
         node: &Arc<NodeRef>,
@@ -172,7 +173,7 @@ impl ReceivedEntries {
         table: &mut PresenceTable,
         room: usize,
     ) -> bool {
-        // A message that was delayed has older entries than there are here.
+        // Ignore a delayed message, whose entries are stale.
         if last < self.newest {
             return true;
         }
@@ -225,7 +226,7 @@ impl ReceivedEntries {
         true
     }
 
-    /// Replaces the entries in the table by those that were sent again.
+    /// Replaces the peer's entries in the table with those of the completed resync.
     fn show_resent(&mut self, node: &Arc<NodeRef>, table: &mut PresenceTable) {
         let Some(ResentEntries { number, entries, .. }) = self.resent.take() else { return };
         self.shown = number;

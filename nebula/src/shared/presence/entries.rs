@@ -13,7 +13,8 @@ use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 use crate::shared::objects::KeyEntries;
 
-/// Up to this number, the entries of a key are a list. A tree takes ten times the room for a single one.
+/// Up to this many entries of a key are stored in a list. A tree needs ten times the memory for a
+/// single entry.
 const MAX_FEW: usize = if cfg!(test) { 2 } else { 16 };
 
 /// An entry of a node.

@@ -1,12 +1,12 @@
-//! Who is there: [`Presence`].
+//! Presence tracking: [`Presence`].
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | what users call |
-//! | `state.rs` | the entries of all nodes, and the rules by which nodes exchange them |
+//! | `mod.rs` | the public API |
+//! | `state.rs` | the entries of all nodes, and the replication protocol |
 //! | `entries.rs` | the entries of one key |
-//! | `changes.rs` | the changes of this node, and those of others as they arrive |
-//! | `service.rs` | the service through which they are sent |
+//! | `changes.rs` | the local change log, and changes received from peers |
+//! | `service.rs` | the RPC service that carries the changes |
 
 mod changes;
 mod entries;
@@ -36,10 +36,11 @@ use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 use crate::client::reply::NodeRef;
 use crate::node::Node;
 
-/// Who is there: entries that exist for as long as somebody holds them, on all nodes.
+/// Cluster-wide presence tracking: an entry is visible on all nodes for as long as its owner holds
+/// it.
 ///
-/// A node's entries vanish everywhere when the node leaves, and some seconds after it has crashed or can
-/// not be reached any more. Several entries can have the same key, such as a user with two devices.
+/// A node's entries are removed everywhere when the node leaves, and a few seconds after it crashes
+/// or becomes unreachable. Several entries can have the same key, such as a user with two devices.
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -66,12 +67,12 @@ pub struct Presence<K, V> {
 }
 
 impl<K: Wire, V: Wire> Presence<K, V> {
-    /// Adds an entry, which all nodes see until the returned value is dropped.
+    /// Adds an entry, which all nodes see until the returned guard is dropped.
     ///
     /// # Errors
     ///
-    /// The key is larger than 1 KiB or the value than 16 KiB, all entries of all nodes together take up
-    /// 64 MiB, or the node has stopped.
+    /// Fails if the key exceeds 1 KiB, the value exceeds 16 KiB, the entries of all nodes total 64
+    /// MiB, or the node has stopped.
     pub fn track(&self, key: impl IntoKey<K>, value: V) -> Result<Tracked<V>, SharedError> {
         let (key, value) = (key.with_key(Encoded::key)?, Encoded::value(&value)?);
         let object = Arc::clone(&self.object);
@@ -95,13 +96,13 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         let first = self.object.with_equal_keys(|state, keys| {
             keys.equal(&key).find_map(|key| state.first_value(name, key))
         });
-        // The others are only looked at if the first one has another type.
+        // The other values are decoded only if the first has a different type.
         let all = || self.object.with_equal_keys(|state, keys| state.values(name, keys, &key));
         first.is_some_and(|first| is_read(&first) || all().iter().any(is_read))
     }
 
-    /// The nodes that have entries with this key, this node included. A call to them reaches, for example,
-    /// the connections of a user.
+    /// The nodes that have entries with this key, including this node. Call them to reach a user's
+    /// connections, for example.
     pub fn nodes(&self, key: impl IntoKey<K>) -> Vec<NodeRef> {
         let mut nodes = self.read(key, |state, keys, key| {
             let objects = &state.table.objects;
@@ -118,7 +119,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         key: impl IntoKey<K>,
         read: impl Fn(&PresenceState, &KeyForms, &Encoded) -> Vec<R>,
     ) -> Vec<R> {
-        // What cannot be encoded was never added.
+        // A key that cannot be encoded was never added.
         let Ok(key) = key.with_key(Encoded::key) else { return Vec::new() };
         self.object.with_equal_keys(|state, keys| read(state, keys, &key))
     }
@@ -150,9 +151,9 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         entries.iter().filter_map(|(key, values)| decode(name, key, values)).collect()
     }
 
-    /// Follows the entries: first those that are there, in no particular order, then each change.
-    /// [`Change::Put`] has the values of all entries of the key, whether the key is new or its entries have
-    /// changed.
+    /// Watches the entries: first the existing ones, in no particular order, then each change.
+    /// [`Change::Put`] carries the values of all entries of the key, whether the key is new or its
+    /// entries have changed.
     ///
     /// ```no_run
     /// # async fn example(online: nebula::shared::Presence<u64, String>) {
@@ -178,13 +179,13 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         })
     }
 
-    /// Waits until this node has the entries of all nodes, at most 10 seconds. A node that has just
-    /// started lacks them for some milliseconds.
+    /// Waits up to 10 seconds until this node has the entries of all nodes. A newly started node
+    /// lacks them for a few milliseconds.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotSynced`] has the nodes whose entries are missing. They arrive later, unless the
-    /// nodes leave.
+    /// [`SharedError::NotSynced`] lists the nodes whose entries are missing. The entries arrive
+    /// later, unless those nodes leave.
     pub async fn synced(&self) -> Result<(), SharedError> {
         let missing = |node: &Node, hub: &ObjectHub<PresenceState>| {
             let mut missing = others_serving(node, SERVICE);
@@ -196,7 +197,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     }
 }
 
-/// Begins to exchange entries with other nodes, unless this node does so already.
+/// Starts replicating presence entries, unless already started.
 pub(super) fn take_part(node: &Node) {
     presence_hub(node);
 }
@@ -231,18 +232,18 @@ impl<V: Wire> Tracked<V> {
     ///
     /// # Errors
     ///
-    /// As for [`Presence::track`]. The entry keeps its value then.
+    /// As for [`Presence::track`]. On error, the entry keeps its previous value.
     pub fn update(&self, value: V) -> Result<(), SharedError> {
         let value = Encoded::value(&value)?;
         self.object.hub.change(|state| state.update(self.id, value))
     }
 
-    /// Waits until so many other nodes have the entry with its present value, at most 5 seconds.
+    /// Waits up to 5 seconds until `nodes` other nodes have the entry with its current value.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotConfirmed`]: fewer nodes have confirmed it in time. The entry stays, and is sent to
-    /// all nodes that are there.
+    /// [`SharedError::NotConfirmed`] if too few nodes acknowledged it in time. The entry remains,
+    /// and is still sent to all live nodes.
     pub async fn on(&self, nodes: usize) -> Result<(), SharedError> {
         Arc::clone(&self.object.hub).confirmed(&self.node, nodes).await
     }

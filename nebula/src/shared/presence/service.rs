@@ -17,7 +17,7 @@ use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::{ObjectHub, PeerClient};
 use crate::shared::{MAX_RECEIVED_BYTES, SharedError};
 
-/// The entries of a node. The first call starts the exchange with other nodes.
+/// The presence hub of a node. The first call starts replication.
 pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
     let mut is_new = false;
     let run = rand::random();
@@ -35,7 +35,7 @@ pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
     hub
 }
 
-/// Ends the exchange because the node stops. The services of the application may use the objects until they have
+/// Stops replication on node shutdown. Application services may use the objects until they have
 /// stopped too.
 async fn finish(
     hub: Arc<ObjectHub<PresenceState>>,
@@ -94,7 +94,7 @@ impl WatchedObject for ObjectHandle<PresenceState> {
     }
 }
 
-/// Its name, which the directory lists for each node that takes part.
+/// The service name, which the directory lists for each participating node.
 pub(super) const SERVICE: &str = "nebula.presence";
 
 /// Served by each node that uses a [`Presence`](super::Presence).

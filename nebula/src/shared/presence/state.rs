@@ -1,8 +1,8 @@
-//! The entries of all nodes, and how nodes exchange them.
+//! The presence entries of all nodes, and their single-writer replication protocol.
 //!
-//! Only the node that wrote an entry sends it, changes it and removes it. The entries of a node are there
-//! for exactly as long as that very run of the node is listed. So nobody can bring back the entries of a
-//! node that has gone, and a node that was cut off brings its own.
+//! Only the node that created an entry sends, updates and removes it. A node's entries exist for
+//! exactly as long as that run of the node is listed in the directory. So no peer can resurrect the
+//! entries of a departed node, and a node that was partitioned restores its own.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -24,11 +24,11 @@ use crate::shared::protocol::{
 };
 use crate::shared::{MAX_BYTES, MAX_RECEIVED_BYTES, SharedError};
 
-/// The entries of all nodes, and the other nodes.
+/// The entries of all nodes, and the state of each peer.
 #[derive(Debug)]
 pub(super) struct PresenceState {
     this_node: Arc<NodeRef>,
-    /// A random number that tells the runs of a node apart.
+    /// A random id that distinguishes the runs of a node.
     run: u64,
     own: OwnEntries,
     pub(super) table: PresenceTable,
@@ -44,20 +44,20 @@ pub(super) struct Message {
     run: u64,
     /// The number of its last change.
     last: u64,
-    /// The run of the receiving node, as far as the sending one knows, and up to which change the sending
-    /// node has its entries.
+    /// The receiver's run, as known to the sender, and the last of the receiver's changes that the
+    /// sender has.
     received: (u64, u64),
     batch: Option<Batch>,
 }
 
-/// The answer to a [`Message`].
+/// The reply to a [`Message`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Answer {
     /// The receiving node has all changes up to this number.
     Received(u64),
-    /// The receiving node does not know the sending one, or not this run of it. It may know it soon.
+    /// The receiver does not know the sender, or this run of it. That may change soon.
     Unknown,
-    /// The receiving node has no room for the changes.
+    /// The receiver has no capacity for the changes.
     Full,
 }
 
@@ -68,7 +68,7 @@ impl PresenceState {
         Self { this_node: Arc::new(this_node), run, own, table, peers, sent: 0, received: 0 }
     }
 
-    /// Adds an entry of this node. Returns its place.
+    /// Adds an entry of this node. Returns its location.
     pub(super) fn add(
         &mut self,
         name: &Arc<str>,
@@ -110,8 +110,8 @@ impl PresenceState {
         self.peers.get(peer).is_some_and(|peer| peer.state.is_synced)
     }
 
-    /// Takes a message of another node. Also returns whether that node has lost entries of this one, which
-    /// must be sent to it again.
+    /// Handles a message from a peer. Also returns whether the peer has lost entries of this node,
+    /// which must be resent.
     pub(super) fn receive(&mut self, from: NodeId, message: Message) -> (Answer, bool) {
         let Message { run, last, received: (own_run, received), batch } = message;
         let room = MAX_RECEIVED_BYTES.saturating_sub(self.table.bytes());
@@ -159,7 +159,7 @@ impl ExchangeProtocol for PresenceState {
         &mut self.peers
     }
 
-    /// The entries of nodes that are not listed vanish.
+    /// Removes the entries of nodes that are not listed.
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>> {
         self.peers.set(listed, |gone| self.table.retain(&gone.node, |_| false))
     }
@@ -206,7 +206,7 @@ impl ExchangeProtocol for PresenceState {
     }
 }
 
-/// What an entry counts for, besides its name, key and value.
+/// The accounted overhead of an entry, besides its name, key and value.
 const ENTRY_BYTES: usize = 32;
 
 /// The entries of all nodes.
@@ -218,7 +218,7 @@ pub(super) struct PresenceTable {
     bytes: usize,
 }
 
-/// Where an entry is.
+/// The location of an entry.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct EntryPlace {
     pub(super) id: u64,
@@ -226,7 +226,7 @@ pub(super) struct EntryPlace {
     pub(super) key: Encoded,
 }
 
-/// What an entry counts for in the limit of all entries.
+/// The size of an entry, as counted against the total limit.
 pub(super) fn cost(name: &str, key: &[u8], value: &[u8]) -> usize {
     ENTRY_BYTES + name.len() + key.len() + value.len()
 }
@@ -237,7 +237,7 @@ impl PresenceTable {
         self.entries
     }
 
-    /// What all entries count for together.
+    /// The total accounted size of all entries.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -288,7 +288,7 @@ impl PresenceTable {
         });
     }
 
-    /// Removes those entries of a node that `keep` refuses.
+    /// Removes the entries of a node for which `keep` returns `false`.
     pub(super) fn retain(&mut self, node: &NodeRef, keep: impl Fn(&EntryPlace) -> bool) {
         let places = self.objects.iter().flat_map(|(name, key, entries)| {
             entries.of_node(node.id).map(move |entry| EntryPlace {

@@ -1,4 +1,4 @@
-//! Keys with values ([`Map`]), values without an order ([`Set`]), and a single value ([`Register`]).
+//! The CRDT collections: [`Map`], [`Set`] and [`Register`].
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::shared::handle::{WatchedObject as _, impl_shared_object};
 use crate::shared::key_forms::KeyReader;
 use crate::shared::{Change, Key, SharedError, Watch};
 
-/// Keys with values that all nodes can change.
+/// A replicated map (a CRDT) that all nodes can modify.
 ///
-/// If two nodes insert the same key at the same time, the later value wins, by the clocks of these nodes. If one
-/// inserts and the other removes, the insertion wins.
+/// Concurrent inserts of the same key are last-writer-wins, by the wall clocks of the writing
+/// nodes. An insert wins over a concurrent removal.
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -47,8 +47,8 @@ impl<K: Wire, V: Wire> Map<K, V> {
     ///
     /// # Errors
     ///
-    /// The key is larger than 1 KiB or the value than 16 KiB, the shared objects take up 64 MiB, or the node
-    /// has stopped. The map stays as it is then.
+    /// Fails if the key exceeds 1 KiB, the value exceeds 16 KiB, the shared objects total 64 MiB,
+    /// or the node has stopped. On error, the map is unchanged.
     pub fn insert(
         &self,
         key: impl IntoKey<K>,
@@ -57,7 +57,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
         self.object.put(key.with_key(Encoded::key)?, Encoded::value(&value)?)
     }
 
-    /// Removes a key, if it is there.
+    /// Removes a key, if present.
     ///
     /// # Errors
     ///
@@ -68,12 +68,12 @@ impl<K: Wire, V: Wire> Map<K, V> {
 
     /// The value of a key.
     pub fn get(&self, key: impl IntoKey<K>) -> Option<V> {
-        // What cannot be encoded was never inserted.
+        // A key that cannot be encoded was never inserted.
         let key = key.with_key(Encoded::key).ok()?;
         self.object.get(&key)?.decode(self.object.name())
     }
 
-    /// Whether a key is there.
+    /// Whether the map contains the key.
     pub fn contains(&self, key: impl IntoKey<K>) -> bool {
         self.get(key).is_some()
     }
@@ -95,7 +95,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
         entries.filter_map(|(key, value)| Some((key.decode(name)?, value.decode(name)?))).collect()
     }
 
-    /// Follows the map: first the keys that are there, in no particular order, then each change.
+    /// Watches the map: first the existing keys, in no particular order, then each change.
     pub fn watch(&self) -> Watch<Change<K, V>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
             let key = change.key.decode(name)?;
@@ -106,13 +106,13 @@ impl<K: Wire, V: Wire> Map<K, V> {
         })
     }
 
-    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
-    /// once.
+    /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
+    /// node started. Later calls return immediately.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
-    /// has left too early. Or this node has stopped.
+    /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had
+    /// the state left too early. Also fails if this node has stopped.
     pub async fn synced(&self) -> Result<(), SharedError> {
         self.object.synced().await
     }
@@ -128,9 +128,9 @@ impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
 
 impl_shared_object!(Map<K, V> { object, types });
 
-/// Values that all nodes can insert and remove.
+/// A replicated set (a CRDT) that all nodes can modify.
 ///
-/// If one node inserts a value while another removes it, the insertion wins.
+/// The set is add-wins: an insert wins over a concurrent removal of the same value.
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -156,9 +156,9 @@ pub struct Set<T> {
 /// A change of a [`Set`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum SetChange<T> {
-    /// The value is in the set now.
+    /// The value was inserted.
     Inserted(T),
-    /// The value is not in the set any more.
+    /// The value was removed.
     Removed(T),
 }
 
@@ -167,13 +167,13 @@ impl<T: Wire> Set<T> {
     ///
     /// # Errors
     ///
-    /// The value is larger than 1 KiB, the shared objects take up 64 MiB, or the node has stopped. The set stays
-    /// as it is then.
+    /// Fails if the value exceeds 1 KiB, the shared objects total 64 MiB, or the node has stopped.
+    /// On error, the set is unchanged.
     pub fn insert(&self, value: impl IntoKey<T>) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.object.put(value.with_key(Encoded::key)?, [][..].into())
     }
 
-    /// Removes a value, if it is there.
+    /// Removes a value, if present.
     ///
     /// # Errors
     ///
@@ -182,9 +182,9 @@ impl<T: Wire> Set<T> {
         self.object.remove(value.with_key(Encoded::key)?)
     }
 
-    /// Whether a value is there.
+    /// Whether the set contains the value.
     pub fn contains(&self, value: impl IntoKey<T>) -> bool {
-        // What cannot be encoded was never inserted.
+        // A value that cannot be encoded was never inserted.
         value.with_key(Encoded::key).is_ok_and(|value| self.object.get(&value).is_some())
     }
 
@@ -204,7 +204,7 @@ impl<T: Wire> Set<T> {
         entries.iter().filter_map(|(value, _)| value.decode(self.object.name())).collect()
     }
 
-    /// Follows the set: first the values that are there, in no particular order, then each change.
+    /// Watches the set: first the existing values, in no particular order, then each change.
     pub fn watch(&self) -> Watch<SetChange<T>> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
             let is_there = !change.values.is_empty();
@@ -213,13 +213,13 @@ impl<T: Wire> Set<T> {
         })
     }
 
-    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
-    /// once.
+    /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
+    /// node started. Later calls return immediately.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
-    /// has left too early. Or this node has stopped.
+    /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had
+    /// the state left too early. Also fails if this node has stopped.
     pub async fn synced(&self) -> Result<(), SharedError> {
         self.object.synced().await
     }
@@ -235,9 +235,9 @@ impl<T: Wire> OpenObject for Set<T> {
 
 impl_shared_object!(Set<T> { object, value });
 
-/// A single value that all nodes can replace.
+/// A replicated register (a CRDT): a single value that all nodes can replace.
 ///
-/// If two nodes set it at the same time, the later one wins, by the clocks of these nodes.
+/// Concurrent writes are last-writer-wins, by the wall clocks of the writing nodes.
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -270,8 +270,8 @@ impl<T: Wire> Register<T> {
     ///
     /// # Errors
     ///
-    /// The value is larger than 16 KiB, the shared objects take up 64 MiB, or the node has stopped. The
-    /// register keeps its value then.
+    /// Fails if the value exceeds 16 KiB, the shared objects total 64 MiB, or the node has stopped.
+    /// On error, the register keeps its value.
     pub fn set(&self, value: T) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.object.put(key(), Encoded::value(&value)?)
     }
@@ -281,21 +281,21 @@ impl<T: Wire> Register<T> {
         self.object.get(&key())?.decode(self.object.name())
     }
 
-    /// Follows the value: first as it is, if it was set, then each change. Changes that nobody has read become
-    /// one.
+    /// Watches the value: first the current one, if set, then each change. Unread changes are
+    /// coalesced.
     pub fn watch(&self) -> Watch<T> {
         Watch::new(Arc::clone(&self.object) as _, |name, change| {
             change.values.first()?.decode(name)
         })
     }
 
-    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
-    /// once.
+    /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
+    /// node started. Later calls return immediately.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
-    /// has left too early. Or this node has stopped.
+    /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had
+    /// the state left too early. Also fails if this node has stopped.
     pub async fn synced(&self) -> Result<(), SharedError> {
         self.object.synced().await
     }

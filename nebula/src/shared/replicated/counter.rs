@@ -1,4 +1,4 @@
-//! A number to which all nodes add: [`Counter`].
+//! The CRDT counter: [`Counter`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::shared::handle::private::OpenObject;
 use crate::shared::key_forms::KeyReader;
 use crate::shared::{Key, SharedError, SharedObject, Watch};
 
-/// A number to which all nodes can add at the same time. Every addition counts.
+/// A replicated counter (a CRDT) that all nodes can add to concurrently. Every addition counts.
 ///
-/// It begins at 0, and wraps around at the limits of an `i64`. It cannot be kept above a limit, such as the
-/// number of tickets that are left: two nodes could take the last one at the same time.
+/// The counter starts at 0, and wraps around at the limits of an `i64`. It cannot enforce a lower
+/// bound, such as for the number of tickets left: two nodes could take the last one concurrently.
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -41,8 +41,8 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// Adds a number, which may be negative. Other nodes get what was added in the last 10 milliseconds
-    /// together, so what a node added last is lost if it crashes.
+    /// Adds a number, which may be negative. Additions are replicated in 10-millisecond batches, so
+    /// a node's most recent additions are lost if it crashes.
     ///
     /// # Errors
     ///
@@ -60,19 +60,20 @@ impl Counter {
         self.cell.sum()
     }
 
-    /// Follows the number: first as it is, then each change. Changes that nobody has read become one.
+    /// Watches the counter: first the current value, then each change. Unread changes are
+    /// coalesced.
     pub fn watch(&self) -> Watch<i64> {
         let sum = |_: &str, change: &KeyChange| change.values.first().map(|sum| read_number(sum));
         Watch::new(Arc::clone(&self.object) as _, sum)
     }
 
-    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
-    /// once.
+    /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
+    /// node started. Later calls return immediately.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
-    /// has left too early. Or this node has stopped.
+    /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had
+    /// the state left too early. Also fails if this node has stopped.
     pub async fn synced(&self) -> Result<(), SharedError> {
         self.object.synced().await
     }

@@ -1,8 +1,9 @@
-//! The file with the copy, a database of the crate `redb`.
+//! The on-disk copy of the replica: a `redb` database file.
 //!
-//! Format 1 has three tables: `format` with the number of the format, `seen` with the number of the last change of
-//! each writer, and `values` with the versions of each key of each object, both encoded with names. Each
-//! transaction takes the file from one state of the node to a later one, so a crash leaves one of them.
+//! Format 1 has three tables: `format` holds the format number, `seen` the number of each writer's
+//! last change, and `values` the versions of each key of each object, both encoded with field
+//! names. Each transaction moves the file from one state of the node to a later one, so a crash
+//! leaves one of those states.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -30,16 +31,16 @@ const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values")
 pub(super) struct StoredFile {
     path: PathBuf,
     database: Database,
-    /// Whether it has what this run of the node has loaded and merged.
+    /// Whether the file holds the state that this run of the node has loaded and merged.
     pub(super) is_current: AtomicBool,
 }
 
 pub(super) type KeyVersions = BTreeMap<ValuePlace, Vec<Version>>;
 
-/// What has changed in a node.
+/// A node's changes since the last save.
 #[derive(Clone, Default)]
 pub(super) struct UnsavedChanges {
-    /// The versions of the keys that have changed; none if the key is gone.
+    /// The versions of each changed key; empty if the key was removed.
     pub(super) values: KeyVersions,
     /// The writers with new changes, and the numbers of their last ones.
     pub(super) seen: BTreeMap<u64, u64>,
@@ -51,13 +52,13 @@ impl UnsavedChanges {
     }
 }
 
-/// The content cannot be read.
+/// The error for corrupt content.
 fn damaged(reason: impl Display) -> DatabaseFailure {
     format!("{reason}. If it is damaged, delete it: the node gets everything from the others")
         .into()
 }
 
-/// An error of the database, or text that says what is wrong.
+/// A database error or a plain error message.
 type DatabaseFailure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) fn storage_error(path: &Path, reason: impl Display) -> SharedError {
@@ -72,12 +73,12 @@ impl StoredFile {
         Ok(Self { path, database, is_current: AtomicBool::new(false) })
     }
 
-    /// What it has.
+    /// Reads the stored state.
     pub(super) fn read(&self) -> Result<Delta, SharedError> {
         read(&self.database).map_err(|reason| self.error(damaged(reason)))
     }
 
-    /// The error for a file that nobody can read.
+    /// The error for a corrupt file.
     pub(super) fn damaged(dir: &Path) -> SharedError {
         storage_error(&dir.join(NAME), damaged("its content makes no sense"))
     }
@@ -130,7 +131,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     drop(options.open(path)?);
     macula::disk::sync_directory(&dir.join("."))?;
-    // Otherwise the database trusts a file that was closed in good order.
+    // Otherwise the database trusts a file that was closed cleanly.
     let checks = !cfg!(mutant = "damaged_copy_is_loaded");
     Database::builder().set_check_integrity_on_open(checks).create(path).map_err(
         |error| match error {
@@ -142,7 +143,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     )
 }
 
-/// Reads the content, as what a node that has seen nothing lacks.
+/// Reads the content as a delta from the empty state.
 fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     let transaction = database.begin_read()?;
     let (mut seen, mut values) = (Seen::default(), DeltaBuilder::default());

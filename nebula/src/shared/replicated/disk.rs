@@ -1,4 +1,4 @@
-//! Keeps a copy of counters, registers, sets and maps on disk.
+//! Persistence of counters, registers, sets and maps.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,22 +20,23 @@ use crate::node::Node;
 use crate::shared::SharedError;
 use crate::shared::protocol::ExchangeProtocol as _;
 
-/// The time from the beginning of one transaction to that of the next. If all nodes crash, what was written since
-/// the last one began is lost. It is short, because a transaction may take long on a slow disk.
+/// The interval between the starts of two transactions. If all nodes crash, writes since the start
+/// of the last transaction are lost. The interval is short because a transaction may take long on a
+/// slow disk.
 const SAVE_EVERY: Duration = Duration::from_millis(250);
-/// The longest pause after a failure.
+/// The maximum backoff after a failure.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// How often the log says that it still fails.
+/// How often a persistent failure is logged.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Loads what was stored in a directory, and stores there what changes from now on.
+/// Loads the state stored in a directory, and saves all further changes there.
 pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), SharedError> {
     run_in_task(node, begin(node.clone(), dir)).await
 }
 
 async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     let hub = ReplicatedHub::of(&node);
-    // Locked until it has begun, so that a node never keeps two copies.
+    // Locked until persistence has started, so that a node never keeps two copies.
     let mut is_persisted = hub.is_persisted.lock().await;
     if *is_persisted {
         return Err(storage_error(&dir, "this node has a copy already"));
@@ -67,7 +68,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     Ok(())
 }
 
-/// The copy of a node.
+/// A node's on-disk copy.
 struct DiskCopy {
     hub: Arc<ReplicatedHub>,
     dir: PathBuf,
@@ -77,14 +78,15 @@ struct DiskCopy {
 
 #[derive(Default)]
 struct SavedFile {
-    /// `None` after it could not be written. The database refuses everything then until it is opened again.
+    /// `None` after a failed write, because the database then rejects all operations until it is
+    /// reopened.
     file: Option<StoredFile>,
-    /// What the file has seen; `None` if it is not known.
+    /// The file's version vector; `None` if unknown.
     seen: Option<Seen>,
 }
 
 impl DiskCopy {
-    /// Writes what has changed since the last time, or everything if that failed.
+    /// Writes the changes since the last save, or everything if that save failed.
     async fn save(&self) -> Result<(), SharedError> {
         match &mut *self.saved.lock().await {
             Some(saved) => self.save_to(saved).await,
@@ -92,7 +94,7 @@ impl DiskCopy {
         }
     }
 
-    /// Writes the rest, and closes the file.
+    /// Flushes the remaining changes, and closes the file.
     async fn finish(&self) -> Result<(), SharedError> {
         let mut saved = self.saved.lock().await;
         let Some(mut last) = saved.take() else { return Ok(()) };
@@ -103,7 +105,7 @@ impl DiskCopy {
     }
 
     async fn save_to(&self, saved: &mut SavedFile) -> Result<(), SharedError> {
-        // Everything is written the next time if this does not come to its end.
+        // If this save does not complete, the next one writes everything.
         let before = saved.seen.take();
         let (values, seen) = self.take_unsaved(before.is_none()).await?;
         let last = |writer| before.as_ref().map_or(0, |seen| seen.last(writer));
@@ -123,7 +125,7 @@ impl DiskCopy {
         let written = written.await.unwrap_or_else(|_| Err(panicked()));
         let error = written.as_ref().err().map(ToString::to_string);
         self.hub.with(|state| {
-            // Everything is written the next time, so what changes until then need not be remembered.
+            // The next save writes everything, so changes until then need not be tracked.
             if error.is_some() {
                 state.replica.store.end_saving();
             }
@@ -133,7 +135,7 @@ impl DiskCopy {
         Ok(())
     }
 
-    /// The keys that have changed, or `all` keys, with their versions, and what the node has seen with them.
+    /// The changed keys, or `all` keys, with their versions and the matching version vector.
     async fn take_unsaved(&self, all: bool) -> Result<(KeyVersions, Seen), SharedError> {
         let merging = Arc::clone(&self.hub.merging).lock_owned().await;
         let mut left = self.hub.with(|state| {
@@ -146,7 +148,8 @@ impl DiskCopy {
         let (hub, is_short) = (Arc::clone(&self.hub.hub), left <= STEP);
         let take = move || {
             let (mut values, mut seen) = (Vec::new(), Seen::default());
-            // A key that changes again is taken again, so the last step leaves the state of one moment.
+            // A key that changes again is taken again, so the last step yields a point-in-time
+            // snapshot.
             let mut step = |state: &mut ReplicatedState| {
                 left = left.saturating_sub(STEP);
                 values.extend(state.replica.store.take_unsaved(left));
@@ -211,9 +214,9 @@ impl DiskCopy {
     }
 }
 
-/// Writes the rest before the node stops.
+/// Flushes the remaining changes before the node stops.
 async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
-    // Afterwards, nothing is written to the objects any more, so nothing is missing on disk.
+    // The objects accept no writes after this, so nothing is missing on disk.
     finish(Arc::clone(&copy.hub), node).await?;
     Ok(copy.finish().await?)
 }

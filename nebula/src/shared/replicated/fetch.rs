@@ -1,4 +1,5 @@
-//! Fetches what a node lacks: when it starts, when others say so, and in comparisons from time to time.
+//! Anti-entropy: pulls missing state at startup, when a peer turns out to be ahead, and in periodic
+//! comparisons.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,24 +25,24 @@ use crate::codec::{self, CodecError};
 use crate::node::Node;
 use crate::shared::MAX_RECEIVED_BYTES;
 
-/// The pause between comparisons with another node; up to a quarter more or less, so that nodes which started
-/// together do not all compare at the same time.
+/// The anti-entropy interval. It has ±25% jitter, so that nodes which started together do not all
+/// compare at the same time.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
-/// The number of nodes that are asked in turn until one answers.
+/// The maximum number of peers tried in turn until one replies.
 const MAX_COMPARED: usize = 3;
-/// The pause after a round in which some node did not answer, while this node starts.
+/// The retry delay during startup, after a round in which some peer did not reply.
 const PAUSE: Duration = Duration::from_millis(100);
-/// After this time, a starting node goes on without the nodes that do not answer.
+/// After this time, a starting node proceeds without the unresponsive peers.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The length of a piece.
+/// The size of one chunk of a transfer.
 const PIECE_BYTES: usize = 256 << 10;
-/// An encoded delta is not longer than this.
+/// The maximum size of an encoded delta.
 const MAX_DELTA_BYTES: u64 = 2 * MAX_RECEIVED_BYTES as u64;
-/// A node may take so long from one piece to the next.
+/// Idle timeout between two chunks of a transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Nothing was fetched.
+/// Why a fetch failed.
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error(transparent)]
@@ -58,7 +59,7 @@ enum FetchError {
     Merge(MergeError),
 }
 
-/// Keeps a node in step with the others until it stops.
+/// Keeps a node in sync with its peers until it stops.
 pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     let client = ReplicaContractClient::new(&node);
     if timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await.is_err() {
@@ -67,7 +68,7 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
             "this node starts without the shared state of others, since none has sent it"
         );
     }
-    // A merge goes on after the timeout.
+    // A merge keeps running after the timeout.
     drop(hub.merging.lock().await);
     hub.with(|state| state.is_synced = true);
     hub.notify_progress();
@@ -93,7 +94,7 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     }
 }
 
-/// The other nodes that took part and are stopping.
+/// The participating peers that are shutting down.
 fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
     let view = node.mesh().view();
     let records = view.nodes().iter().filter_map(|other| other.record.as_deref());
@@ -105,7 +106,8 @@ fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
     leaving.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
 }
 
-/// Fetches all from a node that has fetched all itself. If there is none, it asks every node.
+/// Fetches the full state from a peer that is itself synced. If there is none, fetches from every
+/// peer.
 async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContractClient) {
     // A node may leave meanwhile.
     let mut leaving = nodes_leaving(node);
@@ -139,8 +141,8 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
     }
 }
 
-/// Compares with a random node. If that does not answer, the next one is asked at once: a node that has
-/// crashed is still known for some seconds.
+/// Compares with a random peer. If it does not reply, the next is tried immediately, because a
+/// crashed node stays listed for a few seconds.
 async fn compare(
     hub: &ReplicatedHub,
     node: &Node,
@@ -158,8 +160,8 @@ async fn compare(
     result
 }
 
-/// Compares with a node, and fetches what it has more. If this node lacks something of a node that has left, it also
-/// finds out whether the other one has everything.
+/// Compares with a peer, and fetches the changes that are missing here. If this node lacks state of
+/// a departed node, it also checks whether the peer has everything.
 async fn compare_with(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,
@@ -173,7 +175,8 @@ async fn compare_with(
     Ok(())
 }
 
-/// Fetches and merges all that another node has seen and this one has not. Returns whether that node has everything.
+/// Fetches and merges the changes that a peer has seen and this node has not. Returns whether the
+/// peer has everything.
 async fn fetch(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,
@@ -196,10 +199,10 @@ async fn fetch(
         let piece = next.filter(|piece| !piece.is_empty()).ok_or(FetchError::Ended)?;
         all.extend_from_slice(&piece);
     }
-    // It may be long.
+    // The delta may be large.
     let decoded = spawn_blocking(move || codec::decode::<Delta>(&all, Format::Cbor)).await;
     let delta = decoded.map_err(|_| FetchError::Ended)??;
-    // Until it has started, a node promises nothing about what it shows.
+    // Until its initial sync is done, a node makes no guarantee about what reads return.
     let is_starting = hub.with(|state| !state.is_synced);
     hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
     hub.with(|state| state.sources.fetched_all(from, is_synced));
@@ -207,7 +210,7 @@ async fn fetch(
     Ok(is_synced)
 }
 
-/// What other nodes fetch from this one, if it is longer than a piece: one thing for each node.
+/// The multi-chunk transfers that peers are fetching from this node: one per peer.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingTransfers(Mutex<BTreeMap<NodeId, OutgoingTransfer>>);
 
@@ -219,7 +222,7 @@ struct OutgoingTransfer {
 }
 
 impl OutgoingTransfers {
-    /// Begins a transfer to a node. Returns its id and the first piece.
+    /// Starts a transfer to a peer. Returns its id and the first chunk.
     fn begin(&self, to: NodeId, bytes: Bytes) -> (u64, Bytes) {
         let (id, first) = (rand::random(), bytes.slice(..bytes.len().min(PIECE_BYTES)));
         if first.len() < bytes.len() {
@@ -228,7 +231,7 @@ impl OutgoingTransfers {
         (id, first)
     }
 
-    /// The piece of a transfer that begins at this position. After the last one, the transfer has ended.
+    /// The chunk of a transfer that starts at this position. The last chunk ends the transfer.
     pub(super) fn next(&self, to: NodeId, id: u64, position: u64) -> Option<Bytes> {
         let mut transfers = self.0.lock();
         let transfer = transfers.get_mut(&to).filter(|transfer| transfer.id == id)?;
@@ -243,17 +246,17 @@ impl OutgoingTransfers {
         Some(piece)
     }
 
-    /// Ends transfers that nobody has used for some time.
+    /// Expires idle transfers.
     fn end_old(&self) {
         self.0.lock().retain(|_, transfer| transfer.last_used.elapsed() < TRANSFER_TIMEOUT);
     }
 }
 
-/// The first piece of what this node has seen after `since`, for another node.
+/// The first chunk of the delta after `since`, for a peer.
 pub(super) async fn first_piece(hub: &ReplicatedHub, to: NodeId, since: &Seen) -> FirstPiece {
     let Some((is_synced, delta)) = hub.copy(since).await else { return FirstPiece::default() };
     let Some(delta) = delta else { return FirstPiece { is_synced, ..FirstPiece::default() } };
-    // It may be long.
+    // The delta may be large.
     let encoded = spawn_blocking(move || {
         let mut bytes = Vec::new();
         codec::encode_into(&delta, Format::Cbor, &mut bytes).map(|()| Bytes::from(bytes))

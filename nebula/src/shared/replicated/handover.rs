@@ -1,7 +1,7 @@
-//! Gives the other nodes what must outlive a node that stops.
+//! Handover on graceful shutdown: transfers to the peers the state that must outlive this node.
 //!
-//! This is done twice: first while the node still answers, so that others can fetch as much as they lack, and then
-//! after its application has stopped, for what was written meanwhile.
+//! Handover runs twice: first while the node still serves calls, so that peers can fetch whatever
+//! they lack, and again after the application has stopped, for the writes made in between.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -17,16 +17,16 @@ use crate::node::Node;
 use crate::shared::SharedError;
 use crate::shared::protocol::ExchangeProtocol as _;
 
-/// A node that has started so recently may be about to take part.
+/// A node that started this recently may be about to join replication.
 const START_TIME: Duration = Duration::from_secs(1);
 /// How often the other nodes are checked.
 const PERIOD: Duration = Duration::from_millis(5);
-/// It ends when there was no progress for this time.
+/// A handover is abandoned after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest time for each of the two.
+/// Timeout for each of the two handover phases.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Gives the other nodes what they lack, before a node refuses calls because it stops.
+/// Hands over the state that peers lack, before the stopping node starts to reject calls.
 pub(crate) async fn hand_over(node: &Node) {
     if let Some(hand_over) = node.extensions().get::<HandOver>() {
         hand_over.0(node).await;
@@ -42,7 +42,7 @@ pub(super) async fn hand_over_replica(node: &Node) {
     }
 }
 
-/// Ends the exchange because the node stops. The services of the application may use the objects until they have
+/// Stops replication on node shutdown. Application services may use the objects until they have
 /// stopped too.
 pub(super) async fn finish(
     hub: Arc<ReplicatedHub>,
@@ -98,7 +98,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
     }
 }
 
-/// The other nodes that take part, or are about to, and have not got everything.
+/// The peers that participate, or are about to, and still lack some state.
 fn lacking(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
     let view = node.mesh().view();
     let others = view.nodes().iter().filter(|other| other.id != node.id());
@@ -114,7 +114,8 @@ fn lacking(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
     lacking.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
 }
 
-/// Whether this time, in milliseconds since the Unix epoch, was a moment ago. The clocks of two nodes differ a little.
+/// Whether this time, in milliseconds since the Unix epoch, is recent, allowing for slight clock
+/// skew.
 fn is_recent(time: u64) -> bool {
     since_epoch(SystemTime::now()).abs_diff(Duration::from_millis(time)) < START_TIME
 }

@@ -1,13 +1,13 @@
-//! Objects that are there as long as one node is: [`Counter`], [`Register`], [`Set`] and [`Map`].
+//! CRDTs that survive as long as any node does: [`Counter`], [`Register`], [`Set`] and [`Map`].
 //!
 //! | file | content |
 //! |---|---|
-//! | `counter.rs`, `collections.rs` | what users call; `object.rs` has what they have in common |
-//! | `logic/` | the values of a node, and the rules by which nodes merge and exchange them |
-//! | `service.rs` | the service through which they do, and what a node gives to the others before it stops |
-//! | `fetch.rs` | how a node fetches what it lacks |
-//! | `steps.rs` | how it copies and merges much without keeping readers waiting |
-//! | `disk.rs` | a copy on disk |
+//! | `counter.rs`, `collections.rs` | the public API; `object.rs` has the common code |
+//! | `logic/` | the replica, and the merge and replication rules |
+//! | `service.rs` | the replication service, and the handover before a node stops |
+//! | `fetch.rs` | anti-entropy: fetching missing state |
+//! | `steps.rs` | incremental copies and merges that keep readers responsive |
+//! | `disk.rs` | persistence |
 
 mod collections;
 mod counter;
@@ -42,7 +42,7 @@ pub(crate) fn storage_error(node: &Node) -> Option<String> {
     node.extensions().get::<service::ReplicatedHub>()?.with(|state| state.storage_error.clone())
 }
 
-/// Begins to exchange changes with other nodes, unless this node does so already.
+/// Starts replication with other nodes, unless already started.
 pub(super) fn take_part(node: &Node) {
     service::ReplicatedHub::of(node);
 }

@@ -1,4 +1,4 @@
-//! An object of a node: what counters, registers, sets and maps have in common.
+//! The common implementation of counters, registers, sets and maps.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::ObjectHub;
 use crate::shared::key_forms::{KeyForms, KeyReader};
 
-/// An object of a node.
+/// An untyped handle to a replicated object.
 pub(super) struct ReplicatedObject {
     pub(super) node: Node,
     pub(super) hub: Arc<ReplicatedHub>,
@@ -45,7 +45,8 @@ impl ReplicatedObject {
         let now = since_epoch(SystemTime::now()).as_millis() as u64;
         self.handle.with_equal_keys(|state, keys| {
             self.hub.check_open()?;
-            // A key that is there stays as it is, so that the program that wrote it finds it too.
+            // An existing key keeps its stored encoding, so that the program that wrote it still
+            // finds it.
             let stored = self.stored(state, keys, &key);
             if stored.is_empty() {
                 return state.replica.put(self.place(&key), now, value.clone());
@@ -69,7 +70,7 @@ impl ReplicatedObject {
         Ok(ReplicatedWrite(self))
     }
 
-    /// The places of the stored keys that are equal to this one.
+    /// The locations of the stored keys that are equal to `key`.
     fn stored(&self, state: &ReplicatedState, keys: &KeyForms, key: &Encoded) -> Vec<ValuePlace> {
         let objects = &state.replica.store.objects;
         let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
@@ -147,7 +148,7 @@ impl WatchedObject for ReplicatedObject {
     fn poll_next(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
         let mut change = ready!(self.handle.poll_change(id, task));
         if let Some(change) = change.as_mut().filter(|_| self.handle.id.kind == Kind::COUNTER) {
-            // Its keys are the nodes that have added to it, and its value is their sum.
+            // A counter's keys are the nodes that have added to it, and its value is their sum.
             while let Poll::Ready(Some(_)) = self.handle.poll_change(id, task) {}
             let sum = self.hub.with(|state| state.replica.store.sum(&self.handle.id));
             change.values = vec![sum.to_le_bytes()[..].into()];
@@ -160,16 +161,17 @@ impl WatchedObject for ReplicatedObject {
     }
 }
 
-/// A change that this node has made and sends to the others. There is no need to wait for that.
+/// A write that is applied locally and replicates in the background. Waiting for replication is
+/// optional.
 pub struct ReplicatedWrite<'o>(pub(super) &'o ReplicatedObject);
 
 impl ReplicatedWrite<'_> {
-    /// Waits until so many other nodes have the change, at most 5 seconds.
+    /// Waits up to 5 seconds until `nodes` other nodes have the change.
     ///
     /// # Errors
     ///
-    /// [`SharedError::NotConfirmed`]: fewer nodes have confirmed it in time. This node has the change, and sends
-    /// it to all nodes that are there.
+    /// [`SharedError::NotConfirmed`] if too few nodes acknowledged it in time. The change is still
+    /// applied locally, and sent to all live nodes.
     pub async fn on(self, nodes: usize) -> Result<(), SharedError> {
         Arc::clone(&self.0.hub.hub).confirmed(&self.0.node, nodes).await
     }

@@ -1,5 +1,5 @@
-//! The counters of this node. Adding to one only changes two numbers. What was added is written to the replica
-//! soon afterwards, together.
+//! The open counters of this node. An addition only updates two atomics, and is flushed to the
+//! replica in a batch soon afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use crate::shared::encoded::Encoded;
 /// What all handles of a counter share.
 #[derive(Debug, Default)]
 pub(super) struct AtomicCounter {
-    /// The sum of all nodes, with all that was added here.
+    /// The sum across all nodes, including all local additions.
     sum: AtomicI64,
-    /// What was added here and is not in the replica.
+    /// Local additions that are not yet flushed to the replica.
     unwritten: AtomicI64,
 }
 
@@ -46,7 +46,7 @@ struct OpenCounter {
     others: i64,
 }
 
-/// The key of what this run of the node has added. Nobody else changes it.
+/// The key for the additions of this run of the node, which is its only writer.
 fn own_key(replica: &Replica) -> Encoded {
     replica.writer().to_le_bytes()[..].into()
 }
@@ -63,7 +63,7 @@ impl OpenCounters {
         Arc::clone(&counter.cell)
     }
 
-    /// Writes what was added to the replica, and forgets counters without handles.
+    /// Flushes additions to the replica, and drops counters without handles.
     pub(super) fn write(&mut self, replica: &mut Replica) {
         self.all.retain(|id, counter| {
             // Read first: without other handles, nothing can be added any more.

@@ -25,10 +25,10 @@ use crate::service::instance::Service;
 use crate::shared::hub::{ObjectHub, PeerClient};
 use crate::shared::protocol::ExchangeProtocol as _;
 
-/// What was added to counters in this time is written together.
+/// The batching interval for counter additions.
 const WRITE_COUNTERS_EVERY: Duration = Duration::from_millis(10);
 
-/// The values that a node has.
+/// A node's replica, with the state of its replication tasks.
 pub(super) struct ReplicatedHub {
     pub(super) hub: Arc<ObjectHub<ReplicatedState>>,
     /// Notified when something was added to a counter.
@@ -36,15 +36,15 @@ pub(super) struct ReplicatedHub {
     pub(super) transfers: OutgoingTransfers,
     /// Locked during a copy for another node.
     pub(super) copying: Arc<Mutex<()>>,
-    /// Locked during a merge, and by those who must not see a part of one.
+    /// Locked during a merge, and by tasks that must not see a partial merge.
     pub(super) merging: Arc<Mutex<()>>,
-    /// Whether there is a copy on disk. Locked while one begins.
+    /// Whether persistence is enabled. Locked while it starts.
     #[cfg(feature = "persist")]
     pub(super) is_persisted: Mutex<bool>,
 }
 
 impl ReplicatedHub {
-    /// The values of a node. The first call starts the exchange with other nodes.
+    /// The hub of a node. The first call starts replication.
     pub(super) fn of(node: &Node) -> Arc<Self> {
         node.extensions().get_or_insert_with(|| HandOver(|node| hand_over_replica(node).boxed()));
         let mut is_new = false;
@@ -80,7 +80,7 @@ impl ReplicatedHub {
                 () = self.closed() => return,
             }
             self.with(ReplicatedState::write_gathered);
-            // Always, since others may have written what was added.
+            // Always notify, because another task may have flushed the additions.
             self.notify_changed();
             sleep(WRITE_COUNTERS_EVERY).await;
         }
@@ -127,7 +127,7 @@ impl ReplicaContract for ReplicaService {
     }
 }
 
-/// Its name, which the directory lists for each node that takes part.
+/// The service name, which the directory lists for each participating node.
 pub(super) const SERVICE: &str = "nebula.replica";
 
 /// Served by each node that uses a counter, a register, a set or a map.
@@ -147,14 +147,14 @@ pub(super) trait ReplicaContract {
     async fn fetch_more(&self, cx: &Context, transfer: u64, position: u64) -> Option<Bytes>;
 }
 
-/// The first piece of a [`Delta`](super::logic::versions::Delta), encoded with names.
+/// The first chunk of a [`Delta`](super::logic::versions::Delta), encoded with field names.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct FirstPiece {
     /// Whether this node has fetched what others had when it started.
     pub(super) is_synced: bool,
-    /// A number for [`fetch_more`](ReplicaContract::fetch_more).
+    /// The transfer id for [`fetch_more`](ReplicaContract::fetch_more).
     pub(super) transfer: u64,
-    /// The length of all pieces together; 0 if there is nothing new.
+    /// The total length of all chunks; 0 if there is nothing new.
     pub(super) length: u64,
     pub(super) bytes: Bytes,
 }

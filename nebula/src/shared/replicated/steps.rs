@@ -1,7 +1,7 @@
-//! Copies and merges many values in steps, between which the application reads and writes.
+//! Incremental copies and merges, between whose steps the application can read and write.
 //!
-//! What is short takes one step in the task that asks. The rest runs on a thread of its own, which also goes on
-//! if that task is dropped.
+//! A small operation takes one step on the calling task. Larger ones run on a blocking thread,
+//! which continues if that task is dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,10 @@ use super::logic::versions::{Delta, Seen};
 use super::service::ReplicatedHub;
 use crate::shared::hub::ObjectHub;
 
-/// The number of values of one step.
+/// The number of values per step.
 pub(super) const STEP: usize = 1024;
-/// The pause between two steps. The lock is not fair: without it, a thread that waits would not get it.
+/// The pause between two steps. The lock is not fair, so waiting threads would starve without the
+/// pause.
 const PAUSE: Duration = Duration::from_micros(50);
 
 /// Calls `step` with the state until it returns `true`, each time after a pause. This blocks the thread.
@@ -53,8 +54,8 @@ impl ReplicatedHub {
         Some((has_everything, Some(copy.into_delta())))
     }
 
-    /// Merges a delta. With `in_steps`, the application may see a part of it, in which a later change can come
-    /// before an earlier one.
+    /// Merges a delta. With `in_steps`, the application may see a partial merge, in which a later
+    /// change can appear before an earlier one.
     pub(super) async fn merge(&self, delta: Delta, in_steps: bool) -> Result<(), MergeError> {
         let merging = Arc::clone(&self.merging).lock_owned().await;
         if delta.len() <= STEP {

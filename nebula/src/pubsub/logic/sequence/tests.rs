@@ -1,5 +1,5 @@
-//! Runs a queue and a sequence against a network that loses, repeats and reorders batches, and lets
-//! sessions end on both sides. What arrives must be in order, and what does not must be counted.
+//! Runs a queue and a sequencer over a network that drops, duplicates and reorders batches, and
+//! ends sessions on both sides. Delivered events must be in order, and lost events must be counted.
 
 use std::ops::Range;
 
@@ -13,17 +13,17 @@ use super::BatchSequencer;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Publishes so many events.
+    /// Publishes this many events.
     Publish(u64),
     /// Publishes a large event.
     PublishLarge,
-    /// The oldest, or another, batch under way arrives, and its answer arrives or is lost.
+    /// An in-flight batch (the oldest or another) arrives, and its reply arrives or is lost.
     Arrive { which: usize, answered: bool },
-    /// A batch under way is lost.
+    /// An in-flight batch is lost.
     Lose { which: usize },
     /// A copy of an earlier batch arrives late.
     Repeat { which: usize },
-    /// The publisher gives the subscriber up, and finds it again after so many events.
+    /// The publisher drops the subscriber, and rediscovers it after this many events.
     Disconnect(u64),
 }
 
@@ -54,7 +54,7 @@ struct SimulatedConnection {
     sequence: BatchSequencer,
     /// The number after the last event that was received or counted as missed.
     expected: u64,
-    /// Whether the publisher has given the subscriber up.
+    /// Whether the publisher has dropped the subscriber.
     was_disconnected: bool,
 }
 

@@ -1,5 +1,4 @@
-//! Nodes that track entries while messages are lost, nodes crash, and each finds out at another time who is
-//! there.
+//! Simulates nodes that track entries under message loss, crashes and diverging membership views.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +29,7 @@ struct SimulatedNode {
 struct World {
     rng: SmallRng,
     nodes: Vec<SimulatedNode>,
-    /// Messages that arrive late, after their sender has given them up.
+    /// Messages that arrive late, after their sender has stopped waiting.
     late: Vec<(usize, usize, Message)>,
     /// Whether a node can reach another.
     is_connected: [[bool; NODES]; NODES],
@@ -70,7 +69,7 @@ impl World {
         self.rng.random_range(0..self.nodes.len())
     }
 
-    /// A node finds out who is there.
+    /// Refreshes a node's membership view.
     fn look(&mut self, at: usize) {
         let others =
             (0..self.nodes.len()).filter(|&other| other != at && self.is_connected[at][other]);
@@ -148,7 +147,7 @@ impl World {
         }
     }
 
-    /// Lets all messages through until nobody has anything to send.
+    /// Delivers all messages until no node has anything to send.
     fn settle(&mut self) {
         self.is_connected = [[true; NODES]; NODES];
         (0..self.nodes.len()).for_each(|index| self.look(index));
@@ -182,7 +181,7 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
             let (at, to) = (world.pick(), world.pick());
             match world.rng.random_range(0..40) {
                 0 => {
-                    // It is killed and started again.
+                    // The node is killed and restarted.
                     world.nodes[at] = world.start(at);
                     world.look(at);
                 }
@@ -211,7 +210,8 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
     }
 }
 
-/// The laws of the exchange: any order, repeated, in pieces, and as single changes or from the beginning.
+/// Replicas converge whether changes are reordered, duplicated, split, sent incrementally or sent
+/// in full.
 #[test]
 #[ignore = "slow"]
 fn nodes_agree_on_entries_however_they_are_exchanged() {
@@ -222,7 +222,7 @@ fn nodes_agree_on_entries_however_they_are_exchanged() {
             match world.rng.random_range(0..8) {
                 0..5 => world.change(at),
                 5 if !world.late.is_empty() => {
-                    // It may arrive again.
+                    // The message may be delivered again.
                     let (from, to, message) = world.late[0].clone();
                     world.nodes[to].state.receive(node_ref(from).id, message);
                 }

@@ -1,7 +1,7 @@
-//! Copies what another node lacks, in steps between which the replica may change.
+//! Builds the delta for a peer incrementally. The replica may change between steps.
 //!
-//! Promise: the delta leads to the state at the beginning of the copy. Later changes are left out, and the store
-//! hands over the values that they remove.
+//! Guarantee: the delta yields the state at the start of the copy. Later changes are excluded, and
+//! the store hands over the values that they remove.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::versions::{ChangeId, Delta, DeltaBuilder, Removed, Seen, ValuePlace, 
 pub(crate) struct DeltaCopy {
     since: Seen,
     until: Seen,
-    /// For each writer whose removals are not all copied: the number up to which they are.
+    /// The progress of each writer whose removals are not fully copied, as a change number.
     next_removals: BTreeMap<u64, u64>,
     /// The same for values.
     next_values: BTreeMap<u64, u64>,
@@ -23,7 +23,7 @@ pub(crate) struct DeltaCopy {
 }
 
 impl Replica {
-    /// All that this node has seen after `since`. `None` if that is nothing.
+    /// The changes that this node has seen after `since`. `None` if there are none.
     pub(crate) fn delta(&self, since: &Seen) -> Option<Delta> {
         let mut copy = DeltaCopy::new(since, self.seen())?;
         copy.copy_removals(self, usize::MAX);
@@ -31,10 +31,10 @@ impl Replica {
         Some(copy.into_delta())
     }
 
-    /// Begins to copy the [`delta`](Self::delta). There must be no other copy, and no merge that has not ended.
+    /// Starts copying the [`delta`](Self::delta). No other copy and no merge may be in progress.
     pub(crate) fn begin_copy(&mut self, since: &Seen) -> Option<DeltaCopy> {
         let mut copy = DeltaCopy::new(since, self.seen())?;
-        // Reserved now, since a list that grows in a step moves all its values while readers wait.
+        // Reserve now, because reallocating during a step would move all values while readers wait.
         let changes =
             copy.until.iter().map(|(writer, last)| last.saturating_sub(since.last(writer)));
         let changes = changes.fold(0, u64::saturating_add);
@@ -90,7 +90,7 @@ impl DeltaCopy {
             let last = self.until.last(writer);
             let end = replica.removals.end_of_part(writer, after, last, count);
             let Some(removals) = replica.removals.of_writer(writer, after, end) else {
-                // Some are forgotten, so all values that exist are listed.
+                // Some removals were discarded, so list all live values instead.
                 self.removed = Removed::AllBut(Vec::new());
                 self.next_removals.clear();
                 self.next_values = self.until.iter().map(|(writer, _)| (writer, 0)).collect();

@@ -1,9 +1,9 @@
-//! How nodes exchange their changes.
+//! The delta replication protocol.
 //!
-//! A node sends its own changes to all others. What a node still lacks, such as the changes of a node that has
-//! crashed, it [fetches](crate::shared::replicated::fetch).
+//! A node pushes its own changes to all peers. It [fetches](crate::shared::replicated::fetch)
+//! whatever it still lacks, such as the changes of a crashed node.
 //!
-//! A node that stops first gives all that it has to the others: see [`leaving`](super::leaving).
+//! A stopping node first hands its state over to its peers: see [`leaving`](super::leaving).
 
 use std::sync::Arc;
 
@@ -25,20 +25,20 @@ use crate::shared::protocol::{
 };
 use crate::shared::replicated::open_counters::{AtomicCounter, OpenCounters};
 
-/// The values of a node, and the other nodes.
+/// A node's replica, and the state of each peer.
 #[derive(Debug)]
 pub(crate) struct ReplicatedState {
     pub(crate) replica: Replica,
     pub(crate) counters: OpenCounters,
     peers: ExchangePeers<HandOverProgress>,
-    /// Whether this node has fetched what others had when it started.
+    /// Whether this node has completed its initial sync.
     pub(crate) is_synced: bool,
     pub(crate) sources: SyncSources,
-    /// A node that has something that this one lacks.
+    /// A peer that has changes which this node lacks.
     pub(crate) ahead: Option<NodeId>,
     /// Set when this node stops.
     hand_over: Option<HandOverState>,
-    /// How often others have fetched something.
+    /// How many fetches peers have made.
     pub(crate) fetches: u64,
     /// Why the copy on disk is not up to date.
     pub(crate) storage_error: Option<String>,
@@ -49,7 +49,7 @@ pub(crate) struct ReplicatedState {
 /// What one node sends to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Message {
-    /// The random number of the sending node's run.
+    /// The sender's random run id.
     run: u64,
     pub(crate) content: Content,
 }
@@ -57,24 +57,24 @@ pub(crate) struct Message {
 /// The content of a [`Message`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Content {
-    /// Asks what the receiving node has seen of the sending one.
+    /// Asks which of the sender's changes the receiver has seen.
     Ask,
     /// Changes of the sending node.
     Changes(Delta),
-    /// Compares what both have seen, by its [fingerprint](super::versions::Seen::fingerprint).
+    /// Compares the two version vectors by [fingerprint](super::versions::Seen::fingerprint).
     Compare(u64),
 }
 
-/// The answer to a [`Message`].
+/// The reply to a [`Message`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Answer {
     /// The receiving node has seen the changes of the sending one up to this number.
     Seen(u64),
-    /// The receiving node cannot take the changes now, because it lacks others.
+    /// The receiver cannot apply the changes yet, because it lacks changes that they depend on.
     Behind,
-    /// Both have seen the same.
+    /// The version vectors are equal.
     Same,
-    /// They have not.
+    /// The version vectors differ.
     Different,
 }
 
@@ -95,7 +95,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Takes a message of another node.
+    /// Handles a message from a peer.
     pub(crate) fn receive(&mut self, from: NodeId, message: Message) -> Answer {
         if !self.is_synced {
             return Answer::Behind;
@@ -127,12 +127,12 @@ impl ReplicatedState {
         Message { run: self.replica.writer(), content }
     }
 
-    /// Asks another node whether both have seen the same.
+    /// The message that asks a peer whether the version vectors are equal.
     pub(crate) fn comparison(&self) -> Message {
         self.message(Content::Compare(self.replica.seen().fingerprint()))
     }
 
-    /// Another node fetches what it has not seen, or a piece of it.
+    /// Records that a peer is fetching a delta, or a chunk of one.
     pub(crate) fn fetched(&mut self, by: NodeId, seen: Option<&Seen>) {
         let peer = self.peers.get_mut(by).filter(|_| self.hand_over.is_some());
         if peer.is_none_or(|peer| peer.state.fetches(seen)) {
@@ -140,7 +140,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Merges what another node has seen.
+    /// Merges a delta from a peer.
     pub(crate) fn merge(&mut self, delta: Delta) -> Result<(), MergeError> {
         let mut merge = Merge::new(delta, self.replica.seen())?;
         self.begin_merge(&merge)?;
@@ -180,8 +180,8 @@ impl ReplicatedState {
         self.counters.open(id, &self.replica)
     }
 
-    /// Begins to hand over to the other nodes what must outlive this one. With `only_sends`, they cannot fetch it
-    /// any more. Returns whether there is anything.
+    /// Starts the handover of the state that must outlive this node. With `only_sends`, peers can
+    /// no longer fetch it. Returns whether there is anything to hand over.
     pub(crate) fn begin_hand_over(&mut self, only_sends: bool) -> bool {
         let (own, seen) = (self.replica.writer(), self.replica.seen());
         let new = || HandOverState { seen: seen.of_others(own), ..HandOverState::default() };
@@ -190,7 +190,7 @@ impl ReplicatedState {
         seen.len() > 0
     }
 
-    /// Whether another node has all of that.
+    /// Whether a peer has all the state being handed over.
     pub(crate) fn has_handed_over(&self, to: NodeId) -> bool {
         let has = |all: &HandOverState| {
             let peer = self.peers.get(to);
@@ -230,7 +230,8 @@ impl ExchangeProtocol for ReplicatedState {
 
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>> {
         let new = self.peers.set(listed, drop);
-        // After a partition, they may have changes of nodes that have gone. Nodes choose different ones.
+        // After a partition, new peers may have changes of departed nodes. Different nodes choose
+        // different peers.
         let chosen = self.replica.writer() as usize % new.len().max(1);
         self.ahead = self.ahead.or(new.get(chosen).map(|node| node.id));
         new
@@ -273,7 +274,7 @@ impl ExchangeProtocol for ReplicatedState {
         state.answered(answer);
         match answer {
             Some(Answer::Seen(number)) => confirmed.replace(number) != Some(number),
-            // The next message asks up to which change, since there may be new ones.
+            // The next message asks for the peer's position, since there may be new changes.
             Some(Answer::Same) => confirmed.take().is_some(),
             Some(Answer::Different) => {
                 *confirmed = None;

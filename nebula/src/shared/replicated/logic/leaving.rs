@@ -1,7 +1,7 @@
-//! What a node that stops still gives to the others, and what a node that starts still expects.
+//! Progress tracking for the handover of a stopping node and the initial sync of a starting node.
 //!
-//! A node that stops compares with each other node until that has all it had. While others can call it, they
-//! fetch what they lack. Afterwards it sends that itself.
+//! A stopping node compares with each peer until that peer has all of its state. While peers can
+//! still call the node, they fetch what they lack. Afterwards, the node pushes it.
 
 use std::collections::BTreeMap;
 
@@ -12,40 +12,41 @@ use super::replica::Replica;
 use super::versions::{Delta, Seen};
 use crate::client::reply::NodeRef;
 
-/// The most bytes that a node sends in one message when others cannot fetch them any more.
+/// The maximum size of a pushed message once peers can no longer fetch, in bytes.
 const MAX_LAST_BYTES: usize = 8 << 20;
 
-/// What a node had when it began to stop.
+/// A node's state when it began to stop.
 #[derive(Debug, Default)]
 pub(crate) struct HandOverState {
-    /// The number of its last own change.
+    /// The number of the node's last own change.
     pub(crate) last: u64,
-    /// What it had seen of others.
+    /// The node's version vector for other writers.
     pub(crate) seen: Seen,
-    /// Others cannot fetch it any more.
+    /// Whether peers can no longer fetch the state.
     pub(crate) only_sends: bool,
 }
 
-/// How far another node is with that.
+/// One peer's progress in the handover.
 #[derive(Debug, Default)]
 pub(crate) struct HandOverProgress {
-    /// What it has seen, as far as is known.
+    /// The peer's version vector, as far as is known.
     pub(crate) seen: Seen,
-    /// What it has seen too if it confirms the message that is under way.
+    /// What the peer will also have seen if it acknowledges the in-flight message.
     pub(crate) unconfirmed: Option<Seen>,
-    /// It lacks something, or has something more.
+    /// Whether the peer's version vector differs, in either direction.
     is_different: bool,
-    /// It has confirmed that it has seen the same as this node.
+    /// Whether the peer has confirmed that the version vectors are equal.
     has_confirmed: bool,
-    /// How often in turn it has begun to fetch without having seen more than before.
+    /// How many consecutive fetches the peer has started without having seen more than before.
     repeated: u32,
 }
 
-/// After so many fetches that have brought nothing, a node probably has no room for what it gets.
+/// After this many fetches without progress, a peer probably has no capacity for the state.
 const MAX_REPEATED: u32 = 3;
 
 impl HandOverProgress {
-    /// It begins to fetch what it has not `seen`, or goes on with that. Returns whether that is progress.
+    /// Records that the peer starts fetching what it has not `seen`, or continues a fetch. Returns
+    /// whether that is progress.
     pub(crate) fn fetches(&mut self, seen: Option<&Seen>) -> bool {
         if let Some(seen) = seen {
             self.repeated = if self.seen.contains_all(seen) { self.repeated + 1 } else { 0 };
@@ -58,7 +59,8 @@ impl HandOverProgress {
         self.seen.contains_all(&all.seen) && (self.has_confirmed || !all.only_sends)
     }
 
-    /// All that the other node lacks, if it cannot fetch it. It has the own changes up to `confirmed`.
+    /// The delta that the peer lacks, if it cannot fetch it. The peer has this node's own changes
+    /// up to `confirmed`.
     pub(crate) fn last_delta(
         &mut self,
         all: &HandOverState,
@@ -84,7 +86,7 @@ impl HandOverProgress {
         Some(delta)
     }
 
-    /// The other node has answered the last message, or not.
+    /// Records the peer's reply to the last message, or the lack of one.
     pub(crate) fn answered(&mut self, answer: Option<Answer>) {
         let unconfirmed = self.unconfirmed.take();
         match answer {
@@ -95,33 +97,34 @@ impl HandOverProgress {
                 }
             }
             Some(Answer::Different) => self.is_different = true,
-            // It may have been started again.
+            // The peer may have restarted.
             Some(Answer::Behind) => self.seen = Seen::default(),
             None => {}
         }
     }
 }
 
-/// The nodes that took part when this one started, and from which it has not got everything.
+/// The peers that participated when this node started, and whose state it has not fully received.
 #[derive(Debug, Default)]
 pub(crate) struct SyncSources(BTreeMap<NodeId, SyncSource>);
 
 #[derive(Debug)]
 struct SyncSource {
     node: NodeRef,
-    /// Something is lost if it leaves now.
+    /// Whether state is lost if the peer leaves now.
     has_more: bool,
 }
 
 impl SyncSources {
-    /// Adds a node. `has_more`: it has something that this one will not get if it leaves.
+    /// Adds a peer. `has_more` means that it has state which this node will not get if the peer
+    /// leaves.
     pub(crate) fn add(&mut self, node: NodeRef, has_more: bool) {
         let source = self.0.entry(node.id).or_insert(SyncSource { node, has_more });
         source.has_more |= has_more;
     }
 
-    /// This node has all that the other one has seen. `has_everything`: that one lacks nothing of others, so that it
-    /// also has what nodes had that have left.
+    /// Records that this node has everything that `from` has seen. `has_everything` means that
+    /// `from` is fully synced, so it also has the state of departed nodes.
     pub(crate) fn fetched_all(&mut self, from: NodeId, has_everything: bool) {
         if has_everything && !cfg!(mutant = "lost_source_counts_for_ever") {
             self.0.clear();
@@ -130,25 +133,26 @@ impl SyncSources {
         }
     }
 
-    /// Whether there is something that this node does not have, or that it has lost.
+    /// Whether this node is still missing state, or has lost some.
     pub(crate) fn have_more(&self) -> bool {
         self.0.values().any(|source| source.has_more)
     }
 
-    /// A node compares with this one. If it stops, it goes on with that until this one has everything.
+    /// Records that a peer compares with this node. A stopping peer keeps comparing until this node
+    /// has everything.
     pub(crate) fn note_comparison(&mut self, with: NodeId) {
         if let Some(source) = self.0.get_mut(&with) {
             source.has_more = false;
         }
     }
 
-    /// The nodes that are still there.
+    /// The sources that are still live.
     pub(crate) fn expected(&self, is_there: impl Fn(NodeId) -> bool) -> Vec<NodeRef> {
         let expected = self.0.values().filter(|source| is_there(source.node.id));
         expected.map(|source| source.node.clone()).collect()
     }
 
-    /// A node that has left too early.
+    /// A source that left before its state was received.
     pub(crate) fn lost(&self, is_there: impl Fn(NodeId) -> bool) -> Option<NodeRef> {
         let mut lost = self.0.values().filter(|it| it.has_more && !is_there(it.node.id));
         lost.next().map(|source| source.node.clone())
@@ -171,7 +175,7 @@ mod tests {
         let is_there = |id| id == node(2).id;
         assert_eq!(sources.expected(is_there), [node(2)]);
         assert_eq!(sources.lost(is_there), Some(node(3)));
-        // This one may have lost the same.
+        // This peer may have lost the same state.
         sources.fetched_all(node(4).id, false);
         assert!(sources.have_more() && sources.lost(is_there).is_some());
         sources.fetched_all(node(4).id, true);

@@ -1,7 +1,8 @@
-//! Merges what another node has seen, at once or in steps.
+//! Merges a peer's delta, in one step or incrementally.
 //!
-//! Between two steps, this node may read and write. It must not merge anything else, begin a copy or save its values:
-//! it has some of the changes, and counts none of them as seen before the last step.
+//! Between two steps, this node may read and write. It must not merge anything else, start a copy
+//! or save its values, because it has some of the changes but counts none as seen before the last
+//! step.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -14,15 +15,16 @@ use super::store::cost;
 use super::versions::{ChangeId, Delta, DeltaValue, Removed, Seen, ValuePlace, Version};
 use crate::shared::MAX_RECEIVED_BYTES;
 
-/// The limit for the number of values and writers together, which also counts what the limit in bytes does not.
+/// The limit on the number of values plus writers. It also covers what the byte limit does not
+/// count.
 pub(super) const MAX_COUNT: usize = 4 << 20;
 
 /// Why a delta was not merged. Nothing has changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum MergeError {
-    /// It builds on changes that were not seen here.
+    /// The delta depends on changes that this node has not seen.
     Behind,
-    /// There is no room for it.
+    /// The delta exceeds the remaining capacity.
     Full,
 }
 
@@ -32,7 +34,7 @@ pub(crate) struct Merge {
     until: Seen,
     /// The values that are new.
     values: vec::IntoIter<(ValuePlace, Version)>,
-    /// What they count for.
+    /// The accounted size of the new values.
     bytes: usize,
     removals: Removals,
     /// The number of all values of the delta.
@@ -84,7 +86,7 @@ impl Merge {
 }
 
 impl Replica {
-    /// Merges what another node has seen. It may be repeated.
+    /// Merges a peer's delta. Idempotent.
     #[cfg(test)]
     pub(crate) fn merge(&mut self, delta: Delta) -> Result<(), MergeError> {
         let mut merge = Merge::new(delta, self.seen())?;
@@ -93,7 +95,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Begins a merge, if there is room. It must then be completed.
+    /// Starts a merge, if there is capacity. The merge must then be completed.
     pub(crate) fn begin_merge(&mut self, merge: &Merge) -> Result<(), MergeError> {
         let count = self.store.len() + merge.values.len() + self.seen.len() + merge.until.len();
         if self.store.bytes() + merge.bytes > MAX_RECEIVED_BYTES || count > MAX_COUNT {
@@ -108,7 +110,7 @@ impl Replica {
 
     /// Merges at most `count` values and as many removals. Returns whether the merge is complete.
     pub(crate) fn merge_more(&mut self, merge: &mut Merge, count: usize) -> bool {
-        // First the new values, so that no watcher is told that a key has gone which was replaced.
+        // Add the new values first, so that watchers never see a replaced key as removed.
         for (ValuePlace { object, key }, version) in merge.values.by_ref().take(count) {
             let object = self.store.objects.stored_id(&*object).unwrap_or(object);
             self.store.add(ValuePlace { object, key }, version);

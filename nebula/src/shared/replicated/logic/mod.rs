@@ -1,4 +1,5 @@
-//! The values of a node, and the rules by which nodes merge and exchange them: without a clock, tasks or a network.
+//! Sans-IO logic of the CRDTs: the replica and its merge and replication rules, without a clock,
+//! tasks or a network.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

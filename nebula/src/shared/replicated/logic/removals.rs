@@ -1,8 +1,8 @@
-//! Which change has replaced or removed the value of which other one.
+//! The removal log: records which change replaced or removed the value of which other change.
 //!
-//! A node that has seen a change has also seen all values that it removed. So these pairs are all that must be
-//! sent besides values. Old ones are forgotten. A node that lacks a forgotten one is sent the list of all
-//! values that still exist.
+//! A node that has seen a change has also seen all values that the change removed, so these pairs
+//! are all that must be sent besides values. Old pairs are discarded. A node that lacks a discarded
+//! pair is sent the list of all live values.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::versions::{ChangeId, Seen};
 
-/// The number of removals that are kept if there are so many values: as many, and never fewer than 16,384. Tests
-/// keep few, so that they often need forgotten ones.
+/// The log capacity for this many values: one removal per value, and at least 16,384. Tests keep
+/// few, so that they often need discarded removals.
 fn max_removals(values: usize) -> usize {
     if cfg!(test) { 4 } else { values.max(16 << 10) }
 }
@@ -27,15 +27,15 @@ pub(crate) struct Removal {
 /// The two changes of a removal, in either order.
 type Pair = (ChangeId, ChangeId);
 
-/// The removals that are remembered.
+/// The bounded log of removals.
 #[derive(Debug, Default)]
 pub(crate) struct RemovalLog {
     by: BTreeSet<Pair>,
     of: BTreeSet<Pair>,
     /// From the oldest to the newest.
     order: VecDeque<Removal>,
-    /// Of these changes, some removals may be forgotten: both of those they made, and of those that removed
-    /// their values.
+    /// The changes for which removals may have been discarded: both the removals that they made,
+    /// and those that removed their values.
     forgotten: Seen,
 }
 
@@ -58,7 +58,7 @@ impl RemovalLog {
         }
     }
 
-    /// Of what was seen until now, removals may be unknown.
+    /// Marks the removals of all changes in `seen` as possibly unknown.
     pub(crate) fn forget(&mut self, seen: &Seen) {
         self.forgotten.add_all(seen);
     }
@@ -75,8 +75,8 @@ impl RemovalLog {
         end(&self.by).min(end(&self.of))
     }
 
-    /// The removals by the changes of a writer in this range, and of their values. `None` if some may be
-    /// forgotten.
+    /// The removals made by a writer's changes in this range, and the removals of their values.
+    /// `None` if some may have been discarded.
     pub(crate) fn of_writer(&self, writer: u64, after: u64, until: u64) -> Option<Vec<Removal>> {
         if after < self.forgotten.last(writer) {
             return None;

@@ -1,12 +1,13 @@
-//! The values of counters, registers, sets and maps on a node, and how they are merged with those of others.
+//! The delta-state CRDT behind counters, registers, sets and maps.
 //!
-//! Each change has an id, and a node knows which changes it has seen. A write replaces all values of its key
-//! that the node had then. A value exists for a node exactly if the node has seen the change that wrote it,
-//! and none that replaced it. So nodes that have seen the same have the same values, in whatever order and
-//! however often the changes arrived, and nothing is kept of what was removed.
+//! Each change has an id, and a node knows which changes it has seen. A write replaces all values
+//! of its key that the node had at that time. A value exists on a node if and only if the node has
+//! seen the change that wrote it, and no change that replaced it. So nodes that have seen the same
+//! changes converge, regardless of reordering and duplication, and removed values leave nothing
+//! behind.
 //!
-//! In the terms of the literature, this is a delta-state CRDT, an observed-remove map without tombstones: a
-//! [`ChangeId`] is a dot, and [`Seen`] a version vector.
+//! This is an observed-remove map without tombstones: a [`ChangeId`] is a dot, and [`Seen`] a
+//! version vector.
 
 use super::removals::{Removal, RemovalLog};
 use super::store::{VersionStore, cost};
@@ -19,14 +20,14 @@ use crate::shared::{MAX_BYTES, SharedError};
 /// Up to this size, the changes of a node are sent in one message.
 const MAX_PUSH_BYTES: usize = if cfg!(test) { 1024 } else { 1 << 20 };
 
-/// The values of a node.
+/// A node's replica of all counters, registers, sets and maps.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    /// The random number of this run of the node.
+    /// The random id of this run of the node.
     writer: u64,
     pub(super) seen: Seen,
     pub(super) removals: RemovalLog,
-    /// A [merge](super::merge) has begun and is not complete.
+    /// Whether a [merge](super::merge) is in progress.
     pub(super) is_merging: bool,
     pub(crate) store: VersionStore,
 }
@@ -38,7 +39,7 @@ impl Replica {
         Self { writer, seen, removals, is_merging: false, store }
     }
 
-    /// The random number of this run of the node.
+    /// The random id of this run of the node.
     pub(crate) fn writer(&self) -> u64 {
         self.writer
     }
@@ -69,11 +70,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Sets the value of a key, also if there is no room.
+    /// Sets the value of a key, ignoring the size limit.
     pub(crate) fn put_unlimited(&mut self, place: ValuePlace, now: u64, value: Encoded) {
         let change = self.begin_change();
         let replaced = self.changes_of(&place);
-        // First the new value, so that no watcher is told that the key has gone.
+        // Add the new value first, so that watchers never see the key as removed.
         self.store.add(place, Version { change, time: now, value });
         self.replace(change, replaced);
     }
@@ -107,8 +108,8 @@ impl Replica {
         }
     }
 
-    /// The changes that this node has made after the one with this number. `None` if they are too many, or
-    /// are not enough: then the other node needs a [`delta`](Self::delta).
+    /// This node's own changes after the number `after`. `None` if they are too large or not
+    /// sufficient, in which case the peer needs a [`delta`](Self::delta).
     pub(crate) fn own_changes(&self, after: u64) -> Option<Delta> {
         let (mut values, mut bytes) = (DeltaBuilder::default(), 0);
         for (place, version) in self.store.written_after(self.writer, after) {

@@ -1,4 +1,4 @@
-//! The values that a node has, found by object and key, and by the change that wrote them.
+//! A node's value store, indexed by object and key, and by the change that wrote each value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -8,26 +8,27 @@ use super::versions::{ChangeId, Kind, ObjectId, ValuePlace, Version};
 use crate::shared::encoded::Encoded;
 use crate::shared::objects::ObjectTable;
 
-/// What a value counts for, besides its name, key and value.
+/// The accounted overhead of a value, besides its name, key and value.
 const VALUE_BYTES: usize = 64;
 
 /// The values of all objects.
 #[derive(Debug, Default)]
 pub(crate) struct VersionStore {
-    /// A key has several versions if they were written without knowledge of each other.
+    /// A key has several versions if they were written concurrently.
     pub(crate) objects: ObjectTable<Arc<ObjectId>, Vec<Version>>,
-    /// Where each change has left a value.
+    /// The location of each change's live value.
     by_change: BTreeMap<ChangeId, ValuePlace>,
     /// The sums of counters.
     sums: BTreeMap<Arc<ObjectId>, i64>,
     bytes: usize,
-    /// The places that have changed since the last [`take_unsaved`](Self::take_unsaved).
+    /// The keys that have changed since the last [`take_unsaved`](Self::take_unsaved).
     unsaved: Option<BTreeSet<ValuePlace>>,
     /// While a [copy](super::copy) is made: the values that were removed since its last step.
     pub(super) removed: Option<Vec<(ValuePlace, Version)>>,
 }
 
-/// What a value counts for in the limit. Counters are free: their entries cannot be removed.
+/// The size of a value, as counted against the limit. Counters are exempt, because their entries
+/// cannot be removed.
 pub(crate) fn cost(place: &ValuePlace, value: &[u8]) -> usize {
     match place.object.kind {
         Kind::COUNTER => 0,
@@ -35,7 +36,7 @@ pub(crate) fn cost(place: &ValuePlace, value: &[u8]) -> usize {
     }
 }
 
-/// The version that is shown.
+/// The version that reads return.
 fn winner<'v>(versions: impl IntoIterator<Item = &'v Version>) -> Option<&'v Version> {
     versions.into_iter().reduce(|a, b| if b.wins_over(a) { b } else { a })
 }
@@ -46,7 +47,7 @@ impl VersionStore {
         self.by_change.len()
     }
 
-    /// What all values count for together.
+    /// The total accounted size of all values.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -76,13 +77,13 @@ impl VersionStore {
         keys.filter_map(|(key, versions)| Some((key, &winner(versions)?.value)))
     }
 
-    /// The changes that have left a value.
+    /// The changes that have a live value.
     #[cfg(test)]
     pub(crate) fn changes(&self) -> impl Iterator<Item = ChangeId> {
         self.changes_from(Bound::Unbounded)
     }
 
-    /// The changes that have left a value, in order from this one on.
+    /// The changes that have a live value, in order, starting at `from`.
     pub(crate) fn changes_from(&self, from: Bound<ChangeId>) -> impl Iterator<Item = ChangeId> {
         self.by_change.range((from, Bound::Unbounded)).map(|(change, _)| *change)
     }
@@ -127,7 +128,7 @@ impl VersionStore {
         }
     }
 
-    /// Changes the versions of a key. Watchers are told if its value has changed.
+    /// Changes the versions of a key. Notifies watchers if its value has changed.
     fn edit(&mut self, place: &ValuePlace, edit: impl FnOnce(&mut Vec<Version>)) {
         let ValuePlace { object, key } = place;
         let value = |versions: &[Version]| winner(versions).map(|version| version.value.clone());
@@ -148,26 +149,26 @@ impl VersionStore {
         }
     }
 
-    /// From now on, changes are remembered for [`take_unsaved`](Self::take_unsaved), which first returns
+    /// Starts tracking changes for [`take_unsaved`](Self::take_unsaved), which first returns
     /// everything.
     #[cfg(feature = "persist")]
     pub(crate) fn begin_saving(&mut self) {
         self.unsaved = Some(self.by_change.values().cloned().collect());
     }
 
-    /// Changes are not remembered any more.
+    /// Stops tracking changes.
     #[cfg(feature = "persist")]
     pub(crate) fn end_saving(&mut self) {
         self.unsaved = None;
     }
 
-    /// The number of places that have changed and were not taken.
+    /// The number of changed keys that have not been taken.
     #[cfg(feature = "persist")]
     pub(crate) fn count_unsaved(&self) -> usize {
         self.unsaved.as_ref().map_or(0, BTreeSet::len)
     }
 
-    /// Takes places that have changed, with their versions, until only so many are left.
+    /// Takes changed keys with their versions, until only `left` remain.
     #[cfg(feature = "persist")]
     pub(crate) fn take_unsaved(&mut self, left: usize) -> Vec<(ValuePlace, Vec<Version>)> {
         let Some(unsaved) = &mut self.unsaved else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! The ids of changes, which of them a node has seen, and what one node has that another one lacks.
+//! Change ids (dots), version vectors and deltas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::removals::Removal;
 use crate::shared::encoded::Encoded;
 
-/// What identifies a change: who made it, and its number among the changes of that writer.
+/// A dot: identifies a change by its writer and its number among that writer's changes.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct ChangeId {
     /// A random number for each run of a node, so that no id is ever used twice.
@@ -17,7 +17,7 @@ pub(crate) struct ChangeId {
     pub(crate) number: u64,
 }
 
-/// Up to which number the changes of each writer have been seen.
+/// A version vector: the number up to which each writer's changes have been seen.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Seen(BTreeMap<u64, u64>);
 
@@ -31,18 +31,18 @@ impl Seen {
         change.number <= self.last(change.writer)
     }
 
-    /// Whether everything that `other` has seen was seen.
+    /// Whether this version vector includes everything in `other`.
     pub(crate) fn contains_all(&self, other: &Self) -> bool {
         other.iter().all(|(writer, number)| number <= self.last(writer))
     }
 
-    /// The changes of `writer` up to this number were seen.
+    /// Marks the changes of `writer` up to this number as seen.
     pub(crate) fn add(&mut self, writer: u64, number: u64) {
         let last = self.0.entry(writer).or_default();
         *last = number.max(*last);
     }
 
-    /// What `other` has seen was seen.
+    /// Merges `other` into this version vector.
     pub(crate) fn add_all(&mut self, other: &Self) {
         other.iter().for_each(|(writer, number)| self.add(writer, number));
     }
@@ -51,7 +51,7 @@ impl Seen {
         self.0.iter().map(|(&writer, &number)| (writer, number))
     }
 
-    /// What was seen of other writers.
+    /// This version vector without the entry of `writer`.
     pub(crate) fn of_others(&self, writer: u64) -> Self {
         Self(self.iter().filter(|(other, _)| *other != writer).collect())
     }
@@ -60,7 +60,7 @@ impl Seen {
         self.0.len()
     }
 
-    /// A number that differs, with near certainty, if something else was seen.
+    /// A hash that almost certainly differs for different version vectors.
     pub(crate) fn fingerprint(&self) -> u64 {
         let mix = |hash: u64, number: u64| {
             (hash.rotate_left(5) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -71,8 +71,8 @@ impl Seen {
     }
 }
 
-/// A kind of objects. Objects of different kinds may have the same name. Kinds of later versions are stored and
-/// passed on like those that are known.
+/// A kind of object. Objects of different kinds may have the same name. Unknown kinds from later
+/// versions are stored and forwarded like known ones.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Kind(u8);
 
@@ -83,14 +83,14 @@ impl Kind {
     pub(crate) const MAP: Self = Self(3);
 }
 
-/// An object.
+/// The identity of an object.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct ObjectId {
     pub(crate) kind: Kind,
     pub(crate) name: String,
 }
 
-/// Where a value is.
+/// The location of a value.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct ValuePlace {
     pub(crate) object: Arc<ObjectId>,
@@ -107,8 +107,8 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    /// Whether this one is shown, if both were written without knowledge of the other: the later one by
-    /// the clocks of the writers, and of equally late ones that of the smaller writer.
+    /// Whether this version wins over a concurrent one: last writer wins by wall clock, and the
+    /// smaller writer id breaks ties.
     pub(crate) fn wins_over(&self, other: &Self) -> bool {
         (self.time, other.change) > (other.time, self.change)
     }
@@ -117,9 +117,9 @@ impl Version {
 /// The changes from one state to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Delta {
-    /// What its receiver must have seen.
+    /// The version vector that the receiver must already include.
     pub(crate) since: Seen,
-    /// What it has seen afterwards.
+    /// What the receiver has seen after the merge.
     pub(crate) until: Seen,
     /// The objects of the values.
     pub(crate) objects: Vec<ObjectId>,
@@ -127,7 +127,7 @@ pub(crate) struct Delta {
     pub(crate) removed: Removed,
 }
 
-/// What a value or a removal needs in a message, besides its key and value.
+/// The message overhead of a value or a removal, besides its key and value.
 pub(crate) const VALUE_BYTES: usize = 64;
 
 impl Delta {
@@ -140,7 +140,7 @@ impl Delta {
         self.values.len() + removed
     }
 
-    /// About the length of its encoding.
+    /// The approximate encoded size.
     pub(crate) fn bytes(&self) -> usize {
         let values =
             self.values.iter().map(|DeltaValue(_, key, .., value)| key.len() + value.len());
@@ -161,9 +161,9 @@ pub(crate) struct DeltaValue(
 /// Which values do not exist any more.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Removed {
-    /// These.
+    /// An explicit list of removals.
     These(Vec<Removal>),
-    /// Of all that were seen, those that are neither in this list nor among the values of the delta.
+    /// Every seen value that is neither in this list nor among the values of the delta.
     AllBut(Vec<ChangeId>),
 }
 

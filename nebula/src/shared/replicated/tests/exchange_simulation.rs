@@ -1,5 +1,4 @@
-//! Nodes that exchange their changes while messages are lost, nodes are restarted, and each finds out at another
-//! time who is there.
+//! Simulates replication under message loss, restarts and diverging membership views.
 
 use std::sync::Arc;
 
@@ -17,10 +16,10 @@ use crate::shared::replicated::logic::versions::{Kind, ObjectId, ValuePlace};
 struct World {
     rng: SmallRng,
     nodes: Vec<ReplicatedState>,
-    /// Messages that arrive late, after their sender has given them up.
+    /// Messages that arrive late, after their sender has stopped waiting.
     late: Vec<(usize, usize, Message)>,
     runs: u64,
-    /// The keys that nobody removes.
+    /// The keys that are never removed.
     kept: Vec<ValuePlace>,
 }
 
@@ -63,7 +62,7 @@ impl World {
         (0..self.nodes.len()).filter(move |&other| other != at)
     }
 
-    /// A node finds out who is there. Some are not reached.
+    /// Refreshes a node's membership view. Some peers are unreachable.
     fn look(&mut self, at: usize) {
         let mut listed = std::collections::BTreeMap::new();
         for other in self.others(at) {
@@ -91,7 +90,7 @@ impl World {
         }
     }
 
-    /// A node writes a value that nobody removes.
+    /// A node writes a value that is never removed.
     fn write_kept(&mut self, at: usize) {
         let key = (1000 + self.kept.len() as u64).to_le_bytes();
         let place = ValuePlace { object: flags(), key: key[..].into() };
@@ -117,7 +116,7 @@ impl World {
         self.nodes[from].answered(peer, answer);
     }
 
-    /// A node fetches from one that has something more, or from the given one.
+    /// A node fetches from a peer that is ahead, or else from `otherwise`.
     fn fetch(&mut self, at: usize, otherwise: usize) {
         let ahead = self.nodes[at].ahead.take();
         let from = self.others(at).find(|&other| Some(node_ref(other).id) == ahead);
@@ -132,7 +131,7 @@ impl World {
         self.nodes[at].is_synced = true;
     }
 
-    /// A node stops in good order, while its application still writes.
+    /// A node stops gracefully, while its application still writes.
     fn stop(&mut self, at: usize) {
         for only_sends in [false, true] {
             self.write_kept(at);
@@ -142,7 +141,7 @@ impl World {
                 steps += 1;
                 assert!(steps < 10_000, "{at} does not end");
                 let (from, to) = (self.pick(), self.pick());
-                // Nobody can call it any more.
+                // The stopping node no longer accepts calls.
                 if from == to || only_sends && to == at {
                     continue;
                 }
@@ -162,7 +161,7 @@ impl World {
         }
     }
 
-    /// Checks that no node believes that another one has changes which it has not.
+    /// Checks that no node overestimates which changes a peer has.
     fn check_confirmed(&mut self) {
         for from in 0..self.nodes.len() {
             for to in self.others(from) {
@@ -180,7 +179,7 @@ impl World {
         }
     }
 
-    /// All nodes find out who is there.
+    /// Refreshes the membership view of all nodes.
     fn look_at_all(&mut self) {
         for at in 0..self.nodes.len() {
             let listed = self.others(at).map(|other| {
@@ -191,7 +190,7 @@ impl World {
         }
     }
 
-    /// Lets all messages through, without comparisons that no message has asked for.
+    /// Delivers all messages, without unsolicited comparisons.
     fn settle(&mut self) {
         self.look_at_all();
         let nodes = self.nodes.len();
@@ -200,7 +199,7 @@ impl World {
                 self.others(from).for_each(|to| self.send(from, to, 0.0));
             }
             for at in 0..nodes {
-                // As in the comparisons that each node makes from time to time.
+                // As in each node's periodic anti-entropy comparison.
                 let other = (at + 1) % nodes;
                 let comparison = self.nodes[at].comparison();
                 let answer = self.nodes[other].receive(node_ref(at).id, comparison);
@@ -249,8 +248,8 @@ fn nodes_have_the_same_values_after_losses_and_restarts() {
     }
 }
 
-/// Each node is stopped as soon as the one before it has been started again, so that it may be the only one that has
-/// anything.
+/// Each node stops as soon as the previous one has restarted, so it may be the only node with any
+/// state.
 #[test]
 fn nothing_is_lost_when_all_nodes_are_restarted_one_by_one() {
     for seed in 0..1000 {

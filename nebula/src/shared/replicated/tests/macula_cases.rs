@@ -1,8 +1,8 @@
 //! The cases of Macula's tests for replicated data types, with their numbers in
 //! nebula/tests/docs/conformance/macula.md.
 //!
-//! The nodes here have no network. Each row says what the nodes do, and what a node shows that has merged what
-//! all of them have. This is checked for merging in every order, in every grouping, and repeatedly.
+//! The nodes here have no network. Each row lists the nodes' operations, and the value after
+//! merging all replicas. It is checked for every merge order, every grouping and repeated merges.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ fn registers_pass_the_cases_of_macula() {
         (1, &[], ""),
         (1, &[Set(A, 5, "x")], "x"),
         (2, &[Set(A, 1, "x"), Set(A, 2, "y"), Set(A, 3, "z")], "z"),
-        // Different: who knows a value replaces it, also with a clock that is behind.
+        // Different: a causally later write wins, even if the writer's clock is behind.
         (2, &[Set(A, 3, "x"), Set(A, 3, "y"), Set(A, 1, "z")], "z"),
         (2, &[Set(A, 3, "x"), Send(A, B), Set(B, 1, "y")], "y"),
         (3, &[Set(A, 100, "old"), Set(B, 200, "new")], "new"),
@@ -77,7 +77,7 @@ fn sets_pass_the_cases_of_macula() {
         (7, &[Insert(A, "a"), Insert(B, "b"), Insert(C, "a"), Insert(C, "c")], "a b c"),
         (8, &[Insert(A, "a"), Remove(A, "a"), Insert(A, "a")], "a"),
         (8, &[Insert(A, "a"), Send(A, B), Remove(A, "a"), Send(A, B), Insert(B, "a")], "a"),
-        // At the same time.
+        // Concurrent operations.
         (8, &[Insert(A, "a"), Send(A, B), Remove(A, "a"), Insert(B, "a")], "a"),
     ];
     check(Kind::SET, &cases);
@@ -93,7 +93,7 @@ fn counters_pass_the_cases_of_macula() {
         (11, &[Add(A, 3), Add(B, 5)], "8"),
         (11, &[Add(A, 3), Add(B, 5), Add(C, 2)], "10"),
         (11, &[Add(A, 3), Send(A, B), Add(B, 5), Add(A, 1)], "9"),
-        // Different: Macula refuses these for a counter that only grows.
+        // Different: Macula rejects these for a grow-only counter.
         (11, &[Add(A, 3), Add(A, 0), Add(A, -1)], "2"),
         (12, &[Add(A, 1), Add(A, 5)], "6"),
         (12, &[Add(A, 10), Add(A, -1), Add(A, -3)], "6"),

@@ -1,4 +1,4 @@
-//! Nodes that write at the same time, while messages are lost, delayed and repeated, and nodes are restarted.
+//! Simulates concurrent writes under message loss, delay, duplication and restarts.
 //!
 //! After each step, a node must have exactly the values that follow from the changes that it has seen.
 
@@ -87,7 +87,7 @@ impl World {
         before.into_iter().for_each(|one| self.removed_by.entry(one).or_default().push(change));
     }
 
-    /// A node makes its own changes, or all that the other one lacks, ready for it.
+    /// A node prepares a delta for a peer: its own changes, or everything that the peer lacks.
     fn send(&mut self, from: usize, to: usize, only_own: bool) {
         let seen = self.nodes[to].1.seen();
         let (writer, node) = &self.nodes[from];
@@ -99,7 +99,7 @@ impl World {
         self.delayed.extend(delta.map(|delta| (to, delta)));
     }
 
-    /// One of the deltas arrives, perhaps not for the last time.
+    /// One of the deltas arrives, and may arrive again later.
     fn arrive(&mut self) {
         if self.delayed.is_empty() {
             return;
@@ -114,7 +114,7 @@ impl World {
         self.check(to);
     }
 
-    /// A node fetches in steps, while the other one goes on writing and merging, and it goes on writing itself.
+    /// A node fetches incrementally and keeps writing, while the source keeps writing and merging.
     fn fetch_in_steps(&mut self, from: usize, to: usize) {
         let (since, count) = (self.nodes[to].1.seen().clone(), self.rng.random_range(1..4));
         let Some(mut copy) = self.nodes[from].1.begin_copy(&since) else { return };
@@ -234,7 +234,8 @@ fn replicas_have_the_same_values_after_losses_partitions_and_restarts() {
     }
 }
 
-/// The laws of merging: any order, repeated, in pieces, and as own changes or full deltas.
+/// Replicas converge whether changes are reordered, duplicated, split, or sent as own changes or
+/// full deltas.
 #[test]
 #[ignore = "slow"]
 fn replicas_agree_however_their_changes_are_exchanged() {
