@@ -1,4 +1,5 @@
-//! Calls that go on in the background, since their results have no receiver, and the counts of casts.
+//! Detached calls, which run in the background with no receiver for their results, and cast
+//! counters.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,10 +15,9 @@ use tokio_util::task::TaskTracker;
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 
-/// The calls of one node whose results have no receiver. Each ends by its own deadline, and all of
-/// them with the node.
+/// A node's detached calls. Each is bounded by its own deadline, and all stop with the node.
 pub(crate) struct BackgroundCalls {
-    /// The runtime of the node, since the runtime of the caller may end before the call.
+    /// The node's runtime, because the caller's runtime may shut down before the call finishes.
     runtime: Handle,
     tasks: TaskTracker,
     stopped: CancellationToken,
@@ -35,7 +35,7 @@ impl BackgroundCalls {
         }
     }
 
-    /// Runs these calls to their end.
+    /// Runs `calls` to completion.
     pub(crate) fn run(&self, calls: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stopped.clone();
         let task = async move {
@@ -52,20 +52,20 @@ impl BackgroundCalls {
         &self.stopped
     }
 
-    /// Returns the counters of the one-way calls.
+    /// Returns the cast counters.
     pub(crate) fn counts(&self) -> Arc<CastCounters> {
         Arc::clone(&self.counts)
     }
 
-    /// Stops all calls, and those that are added later.
+    /// Cancels all calls, including any added later.
     #[cfg(feature = "testing")]
     pub(crate) fn stop(&self) {
         self.tasks.close();
         self.stopped.cancel();
     }
 
-    /// Waits until all calls have ended. Stops those that have not ended by `over`, and those that
-    /// are added later.
+    /// Waits for all calls to finish. Cancels calls that are still running at `over`, and any added
+    /// later.
     pub(crate) async fn finish(&self, over: Instant) {
         self.tasks.close();
         if timeout_at(over, self.tasks.wait()).await.is_err() {
@@ -85,17 +85,17 @@ impl fmt::Debug for BackgroundCalls {
     }
 }
 
-/// The number of one-way calls that a node has made since it started: see
-/// [`Call::cast`](crate::Call::cast). Calls that have begun and were neither answered nor failed
-/// are under way.
+/// Counts of the fire-and-forget calls that a node has made since it started: see
+/// [`Call::cast`](crate::Call::cast). Calls that have begun but are neither answered nor failed are
+/// in flight.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct CastCounts {
     /// Calls that were accepted, queued or handed to a connection.
     pub begun: u64,
-    /// Calls of these that the method answered, with a value or with its own error.
+    /// Begun calls that the method answered, with a value or with its own error.
     pub answered: u64,
-    /// Calls of these without an answer: refused, lost, panicked, over time, or cancelled when the
+    /// Begun calls that got no answer: rejected, lost, panicked, timed out, or cancelled when the
     /// node stopped.
     pub failed: u64,
 }
@@ -110,7 +110,7 @@ pub(crate) struct CastCounters {
 
 impl CastCounters {
     pub(crate) fn read(&self) -> CastCounts {
-        // Results are read before beginnings, so that there are never more results than calls.
+        // Read the results before `begun`, so that there are never more results than calls.
         let (answered, failed) = (self.answered.load(Relaxed), self.failed.load(Relaxed));
         CastCounts { begun: self.begun.load(Relaxed), answered, failed }
     }

@@ -1,4 +1,4 @@
-//! The builders of a call to one node: a method, its arguments and its options.
+//! Builders for a unicast call: a method, its arguments and its options.
 
 use std::any::TypeId;
 use std::fmt;
@@ -30,12 +30,14 @@ use crate::payload::streams::SentToMany;
 
 /// A call of the method `M` that has not been made yet.
 ///
-/// Awaiting it sends the call to one node and returns `Result<T, CallError<E>>`;
-/// [`all`](Self::all), [`first`](Self::first) and [`quorum`](Self::quorum) send it to several. Where
-/// a `Future` is expected, as in `join_all`, add [`.into_future()`](IntoFuture::into_future). A call
-/// borrows its client, so a task must own the client: `tokio::spawn(async move {
-/// users.find(1).await })`. `Targets` records whether the nodes were configured ([`Configured`]),
-/// picked by a closure ([`PickedTarget`]), or neither yet ([`AnyTarget`]): they can be set once.
+/// Awaiting it sends the call to one node and returns `Result<T, CallError<E>>`.
+/// [`all`](Self::all), [`first`](Self::first) and [`quorum`](Self::quorum) multicast it instead.
+/// Where a `Future` is expected, as in `join_all`, add [`.into_future()`](IntoFuture::into_future).
+/// A call borrows its client, so a spawned task must own the client:
+/// `tokio::spawn(async move { users.find(1).await })`.
+///
+/// `Targets` is a typestate that lets the targets be set only once: configured ([`Configured`]),
+/// picked by a closure ([`PickedTarget`]), or not yet set ([`AnyTarget`]).
 #[must_use = "a call does nothing until it is awaited: `.await`, or `.all()`, `.first()`, \
               `.quorum(..)` first"]
 pub struct Call<'a, M: Method, Targets = AnyTarget> {
@@ -55,8 +57,8 @@ impl<'a, M: Method> Call<'a, M> {
         Self { spec, args, input, targets: PhantomData }
     }
 
-    /// Restricts the call to nodes that match the selector. If no node matches, the call fails; it
-    /// is not sent to others.
+    /// Restricts the call to nodes that match the selector. If no node matches, the call fails
+    /// without falling back to other nodes.
     pub fn on(mut self, selector: impl IntoSelector) -> Call<'a, M, Configured> {
         self.spec.options = self.spec.options.on(selector);
         self.retyped()
@@ -68,7 +70,7 @@ impl<'a, M: Method> Call<'a, M> {
         self.retyped()
     }
 
-    /// Sends the call to the node that `choose` picks from those that serve the method now.
+    /// Sends the call to the node that `choose` picks from the method's current providers.
     pub fn pick(
         self,
         choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
@@ -76,8 +78,7 @@ impl<'a, M: Method> Call<'a, M> {
         self.pick_many(choose)
     }
 
-    /// Sends the call to the nodes that `choose` picks from those that serve the method now, once
-    /// to each.
+    /// Sends the call once to each node that `choose` picks from the method's current providers.
     pub fn pick_many<I: IntoIterator<Item = NodeInfo>>(
         mut self,
         choose: impl FnOnce(Nodes) -> I + Send + 'a,
@@ -89,29 +90,30 @@ impl<'a, M: Method> Call<'a, M> {
 }
 
 impl<'a, M: Method, Targets> Call<'a, M, Targets> {
-    /// Sets the timeout of the call, measured from its first poll: 24 hours at most (more is cut to
-    /// that). It cannot exceed the deadline of a handler that makes the call. With zero the call
-    /// fails at once with [`CallError::Deadline`], and nothing is sent.
+    /// Sets the call's timeout, measured from its first poll and capped at 24 hours.
+    ///
+    /// A call made by a handler cannot exceed that handler's deadline. A zero timeout fails
+    /// immediately with [`CallError::Deadline`], and nothing is sent.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.spec.options = self.spec.options.timeout(timeout);
         self
     }
 
-    /// Ends the stream that the method returns when no item has come for this time: see
+    /// Sets the idle timeout between items of the stream that the method returns: see
     /// [`Options::idle`](crate::Options::idle).
     pub fn idle(mut self, time: Duration) -> Self {
         self.spec.options = self.spec.options.idle(time);
         self
     }
 
-    /// Waits until the deadline while no node is known to serve the method: see
+    /// Waits for a provider, up to the deadline, if none is known: see
     /// [`Options::wait_for_provider`](crate::Options::wait_for_provider).
     pub fn wait_for_provider(mut self) -> Self {
         self.spec.options = self.spec.options.wait_for_provider();
         self
     }
 
-    /// Fails at once if no node is known to serve the method: see
+    /// Fails immediately if no provider is known: see
     /// [`Options::no_wait`](crate::Options::no_wait).
     pub fn no_wait(mut self) -> Self {
         self.spec.options = self.spec.options.no_wait();
@@ -124,51 +126,55 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         self
     }
 
-    /// Sets the order in which the candidates are asked: `users.find(1).policy(Policy::sticky(1))`.
-    /// It applies to a call to one node, hedged or not; `all`, `first` and `quorum` ask every node,
-    /// whatever the policy.
+    /// Sets the load-balancing policy, which orders the candidates:
+    /// `users.find(1).policy(Policy::sticky(1))`. It applies to unicast calls, hedged or not.
+    /// `all`, `first` and `quorum` call every node regardless of the policy.
     pub fn policy(mut self, policy: Policy) -> Self {
         self.spec.options = self.spec.options.policy(policy);
         self
     }
 
-    /// Sends this header with the call, for plugins and handlers to read
-    /// ([`Context::header`](crate::Context::header)). It replaces the client's header of this key.
-    /// A key is a lower-case token of at most 64 bytes, a value any text of at most 8 KiB; there are
-    /// at most 32 headers and 16 KiB in all. With any other header the call fails with
-    /// [`CallError::Protocol`] before anything is sent.
+    /// Adds a request header for plugins and handlers to read
+    /// ([`Context::header`](crate::Context::header)), replacing the client's header with the same
+    /// key.
+    ///
+    /// A key is a lower-case token of at most 64 bytes, and a value is any string of at most 8 KiB.
+    /// A call has at most 32 headers, totalling at most 16 KiB. A header that breaks these rules
+    /// fails the call with [`CallError::Protocol`] before anything is sent.
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.spec.options = self.spec.options.header(key, value);
         self
     }
 
-    /// Sets how often the handler may [extend](crate::Context::extend) this call: 0 is never, 1000
-    /// is the most (more is cut to that). In all, the call takes at most its timeout times one more
-    /// than this, never more than 24 hours, and never more than a handler that makes the call had
-    /// left.
+    /// Sets how many times the handler may [extend](crate::Context::extend) this call's deadline. 0
+    /// disables extensions, and values are capped at 1000.
+    ///
+    /// The call takes at most `timeout * (extensions + 1)` in total, never more than 24 hours, and
+    /// never more than the calling handler, if any, had left.
     pub fn max_extensions(mut self, extensions: u32) -> Self {
         self.spec.options = self.spec.options.max_extensions(extensions);
         self
     }
 
-    /// Sets whether attempts that are under way when [`first`](Self::first) or
-    /// [`quorum`](Self::quorum) of this call is decided are cancelled or finished. Other calls
-    /// ignore it.
+    /// Sets whether attempts that are still in flight when [`first`](Self::first) or
+    /// [`quorum`](Self::quorum) is decided are cancelled or run to completion. Other calls ignore
+    /// this option.
     pub fn stragglers(mut self, stragglers: Stragglers) -> Self {
         self.spec.options = self.spec.options.stragglers(stragglers);
         self
     }
 
-    /// Sends a second request to another node when the first has not replied within the 95th
-    /// percentile of the method's recent latency (50 ms before anything is known). The call returns
-    /// the first reply and cancels the other request. The second request counts as a retry in the
-    /// node's retry budget.
+    /// Hedges the call: sends a second request to another node if the first has not replied within
+    /// the method's recent p95 latency (50 ms until measured).
     ///
-    /// The percentile follows the measured calls: if more than one in twenty calls of the method is
-    /// slow, it becomes the latency of the slow ones. Then the second request is sent later, and
+    /// The call returns the first reply and cancels the other request. The second request counts
+    /// against the node's retry budget.
+    ///
+    /// The percentile tracks measured calls. If more than one in twenty calls of the method is
+    /// slow, p95 becomes the latency of the slow calls, so the second request is sent later and
     /// hedging helps less.
     ///
-    /// Call it last: afterwards the call can only be awaited, given a timeout, or asked for its
+    /// Call this method last: a hedged call can only be awaited, given a timeout, or converted with
     /// [`reply`](Hedged::reply).
     pub fn hedge(mut self) -> Hedged<'a, M>
     where
@@ -184,13 +190,15 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
 
 impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// Sends the call to one node, and returns a [`FullReply`](crate::call::FullReply) instead of
-    /// the bare value: the node that replied, how long the call took, and the headers that the
-    /// handler or a plugin there [sent back](crate::Context::reply_header). All options of a call
-    /// to one node apply; a client without a node names its service `local`.
+    /// the bare value.
     ///
-    /// An error has no such headers, not even the method's own error: [`all`](Self::all) of a call
-    /// [`to`](Call::to) one node [has them](crate::call::Replies::headers). It costs a few
-    /// allocations more than the plain call.
+    /// The reply includes the node that replied, the call's duration, and the [reply
+    /// headers](crate::Context::reply_header) set by the handler or a server-side plugin. All
+    /// unicast options apply. A client without a node reports its service as `local`.
+    ///
+    /// Errors carry no reply headers, not even the method's own error. To [read
+    /// them](crate::call::Replies::headers), use [`all`](Self::all) on a call [`to`](Call::to) one
+    /// node. `reply` costs a few more allocations than a plain call.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -243,19 +251,20 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         First::new(self.unsent())
     }
 
-    /// Makes the call without waiting for its end: the future is ready as soon as the call is on
-    /// its way. That is when the service of this node has accepted or queued it, or when it was
-    /// handed to a connection or to the attempt to open one.
+    /// Makes a fire-and-forget call: the future resolves as soon as the call is dispatched.
     ///
-    /// The call goes on in the background within its timeout, like any other: if a node cannot take
-    /// it, the next one is asked. The end of a handler that makes it does not cancel it, though the
-    /// handler's deadline applies to it too. [`Node::shutdown`](crate::Node::shutdown) waits for it
-    /// within the grace period. Its result is dropped, and counted by
+    /// A call is dispatched when the local service has accepted or queued it, or when it has been
+    /// handed to an open or pending connection.
+    ///
+    /// The call continues in the background until its timeout, and fails over like any other call
+    /// if a node cannot accept it. A cast made by a handler inherits the handler's deadline, but is
+    /// not cancelled when the handler exits. [`Node::shutdown`](crate::Node::shutdown) waits for it
+    /// during the grace period. The result is dropped, and counted by
     /// [`Node::cast_counts`](crate::Node::cast_counts).
     ///
-    /// `Ok(())` promises no more than that: the call may still be lost, refused or late, and no
-    /// error is returned then. A method runs at most once, unless it is idempotent. The future must
-    /// be awaited within a Tokio runtime.
+    /// `Ok(())` guarantees only dispatch: the call may still be lost, be rejected or time out, and
+    /// no error is returned then. The method runs at most once, unless it is idempotent. The future
+    /// must be awaited within a Tokio runtime.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -278,8 +287,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///
     /// # Errors
     ///
-    /// Fails if it is known at once that the method does not run: no node can be asked, there is no
-    /// room here, or the arguments cannot be sent.
+    /// Fails if it is immediately known that the method will not run: no node is eligible, there is
+    /// no local capacity, or the arguments cannot be sent.
     pub fn cast(self) -> Cast<'a, M>
     where
         M::Input: SentToMany,
@@ -288,7 +297,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         Cast(self.unsent())
     }
 
-    /// Sends the call to every target and ends as soon as enough nodes succeeded, or too few can.
+    /// Sends the call to every target, and returns as soon as enough nodes have succeeded or the
+    /// quorum has become impossible.
     pub fn quorum<Q: Threshold<Targets>>(self, successes: Q) -> Quorum<'a, M>
     where
         Targets: ChoosesNodes,
@@ -298,12 +308,12 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         Quorum::new(self.unsent(), successes)
     }
 
-    /// Drops the type that records where the targets come from.
+    /// Erases the `Targets` typestate.
     fn unsent(self) -> UnsentCall<'a, M> {
         UnsentCall { spec: self.spec, args: self.args, input: self.input }
     }
 
-    /// Changes the type that records where the targets come from.
+    /// Changes the `Targets` typestate.
     pub(super) fn retyped<Other>(self) -> Call<'a, M, Other> {
         let Self { spec, args, input, .. } = self;
         Call { spec, args, input, targets: PhantomData }
@@ -327,7 +337,7 @@ impl<M: Method, Targets> fmt::Debug for Call<'_, M, Targets> {
     }
 }
 
-/// A call that asks a second node when the first is slow, and has not been made yet: see
+/// An unsent hedged call, which tries a second node if the first is slow: see
 /// [`Call::hedge`](crate::Call::hedge).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
@@ -339,8 +349,8 @@ impl<'a, M: Method> Hedged<'a, M> {
         self
     }
 
-    /// See [`Call::reply`](crate::Call::reply). It returns the node that replied, first or second, and its reply
-    /// headers.
+    /// See [`Call::reply`](crate::Call::reply). Returns whichever of the two nodes replied, and its
+    /// reply headers.
     pub fn reply(self) -> CallWithMetadata<'a, M> {
         CallWithMetadata(self.0)
     }
@@ -363,8 +373,8 @@ impl<M: Method> fmt::Debug for Hedged<'_, M> {
     }
 }
 
-/// A call to one node that returns its reply with the node and the headers, which has not been made
-/// yet: see [`Call::reply`](crate::Call::reply).
+/// An unsent unicast call that returns its reply together with the node and the headers: see
+/// [`Call::reply`](crate::Call::reply).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 

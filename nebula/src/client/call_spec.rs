@@ -1,4 +1,4 @@
-//! A call that has not been made yet, without the type that records where its targets come from.
+//! An unsent call, without the `Targets` typestate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::payload::method::Method;
 use crate::payload::types::TypesKey;
 use crate::payload::values::CallPayload;
 
-/// A call with its arguments, which has not been made yet.
+/// An unsent call with its arguments.
 pub(crate) struct UnsentCall<'a, M: Method> {
     pub(crate) spec: CallSpec<'a>,
     pub(crate) args: M::Args,
@@ -37,9 +37,9 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) options: Options,
     pub(crate) target: CallTarget<'a>,
     pub(crate) hedge: bool,
-    /// The caller reads a stream, also if it does not know the method.
+    /// Whether the caller reads a stream, even if it does not know the method.
     pub(crate) wants_stream: bool,
-    /// Nobody waits for its end.
+    /// Whether the call is fire-and-forget.
     pub(crate) is_cast: bool,
 }
 
@@ -89,8 +89,7 @@ impl<'a> CallSpec<'a> {
         self.options.chosen_by().unwrap_or(self.defaults().policy)
     }
 
-    /// Returns whether attempts that are left over once the result is decided are cancelled or
-    /// finished.
+    /// Returns whether stragglers are cancelled or run to completion once the result is decided.
     pub(crate) fn stragglers(&self) -> Stragglers {
         let own = self.options.stragglers_option().or(self.shared.options.stragglers_option());
         let (service, method) = self.method.contract().unzip();

@@ -1,5 +1,5 @@
-//! The state of a node that its calls use. Calls that are polled outside of a Tokio runtime, for
-//! example by another executor, use that of the node for their timers, tasks and local handlers.
+//! Node state shared by outgoing calls. Calls polled outside a Tokio runtime, for example by
+//! another executor, use the node's runtime for their timers, tasks and local handlers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -47,7 +47,7 @@ pub(crate) struct CallingNode {
     pub(crate) started: Instant,
     pub(crate) name: Box<str>,
     pub(crate) tags: BTreeSet<String>,
-    /// This node, as the handlers that it calls see it.
+    /// This node's identity as a caller, as seen by handlers.
     pub(crate) caller: Arc<Caller>,
     /// Notifies of each change of the services of this node.
     pub(crate) services_here: watch::Receiver<()>,
@@ -60,16 +60,16 @@ pub(crate) struct CallingNode {
     pub(crate) retries: RetryBudget,
     pub(crate) choices: CallRandomSource,
     pub(crate) routes: ProviderCache,
-    /// The same for bridges.
+    /// Like `routes`, for bridges.
     pub(crate) far_routes: ProviderCache,
     pub(crate) histories: MethodHistories,
     pub(crate) interceptors: InterceptorChain,
     /// The last calls that failed.
     pub(crate) failed_calls: FailedCallLog,
-    /// Calls whose results have no receiver.
+    /// Detached calls.
     pub(crate) background: BackgroundCalls,
     pub(crate) defaults: NodeCallDefaults,
-    /// Calls to this node itself encode and decode their values, like those to other nodes.
+    /// Whether local calls encode and decode their values, as remote calls do.
     pub(crate) encodes_local_calls: bool,
     /// The task that keeps `live` up to date, until the node has stopped.
     pub(crate) follower: AbortHandle,
@@ -108,12 +108,12 @@ impl CallingNode {
         self.stopped.load(Ordering::SeqCst) || self.follower.is_finished()
     }
 
-    /// The current topology of the node. Load it once where it is used twice, since it may change.
+    /// The node's current topology. It may change, so load it once if you need it twice.
     pub(crate) fn declared(&self) -> Option<Arc<DeclaredTopology>> {
         self.topology.load()
     }
 
-    /// The service of this node that has the method, whether or not it takes calls now.
+    /// The local service that has the method, whether or not it currently accepts calls.
     pub(crate) fn serving(&self, method: &CalledMethod) -> Option<Arc<ServedService>> {
         let served = self.slots.served(method.names().0)?;
         method.position_in(&served).is_some().then_some(served)
@@ -126,7 +126,8 @@ impl fmt::Debug for CallingNode {
     }
 }
 
-/// For clients without a node. It starts when the first of them is polled outside of a runtime.
+/// The fallback runtime for clients without a node. Starts when such a client is first polled
+/// outside a runtime.
 static SPARE_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(1).thread_name("nebula-local").enable_all();
@@ -136,7 +137,7 @@ static SPARE_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 /// Whether this thread is in a runtime.
 #[inline]
 pub(crate) fn is_in_runtime() -> bool {
-    // In a task, no handle is cloned: all threads would contend for its counter.
+    // Inside a task, avoid cloning the handle: all threads would contend for its reference count.
     tokio::task::try_id().is_some() || Handle::try_current().is_ok()
 }
 
@@ -158,7 +159,8 @@ pub(crate) async fn in_runtime<T>(
     node: Option<Arc<CallingNode>>,
     work: impl Future<Output = T>,
 ) -> T {
-    // Calls that fail at once may be repeated without a pause, and other tasks must run meanwhile.
+    // Calls that fail immediately may be retried in a tight loop, which must not starve other
+    // tasks.
     consume_budget().await;
     let mut work = pin!(work);
     poll_fn(|task| {
@@ -172,7 +174,7 @@ pub(crate) async fn in_runtime<T>(
 const KEPT: usize = 64;
 /// The longest error that is kept, in bytes.
 const MAX_ERROR: usize = 1024;
-/// Writing an error takes some microseconds, so that of several calls in this time only one is kept.
+/// Formatting an error takes microseconds, so at most one failure per interval is recorded.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 
 /// The last calls that failed.
@@ -200,7 +202,7 @@ impl FailedCallLog {
         failures.push_back((now, failed));
     }
 
-    /// The calls, the newest first.
+    /// Returns the failed calls, newest first.
     pub(crate) fn read(&self) -> Vec<FailedCall> {
         let failures = self.0.lock();
         let aged = |(at, failed): &(Instant, FailedCall)| FailedCall {
@@ -211,11 +213,11 @@ impl FailedCallLog {
     }
 }
 
-/// A call that a node has made to one other node, and that failed.
+/// A failed unicast call from a node to another node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct FailedCall {
-    /// The time since it failed.
+    /// The time since the call failed.
     pub age: Duration,
     /// The name of the service.
     pub service: String,

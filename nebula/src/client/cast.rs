@@ -1,7 +1,7 @@
-//! One-way calls: the caller does not wait for their end.
+//! Casts: fire-and-forget calls.
 //!
-//! The candidates are found first, as for any other call. Then a task makes the call, and reports
-//! after its first poll whether it has begun.
+//! Candidates are found first, as for any other call. A spawned task then makes the call, and
+//! reports after its first poll whether the call has begun.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -27,7 +27,7 @@ use crate::client::plan::{CallPlan, CallStart};
 use crate::payload::method::Method;
 use crate::payload::values::{CallPayload, CallValues};
 
-/// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
+/// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Cast<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
@@ -69,7 +69,7 @@ fn cast(
     .boxed()
 }
 
-/// Finds the candidates of the call. The end of a handler that makes it does not cancel it, and its
+/// Finds the call's candidates. The call is not cancelled when the calling handler exits, and its
 /// reply headers are dropped.
 async fn begin(
     spec: &mut CallSpec<'_>,
@@ -114,7 +114,7 @@ async fn send(
                 && let Some(begun) = begun.take()
             {
                 one_way.begins();
-                // The caller may have been dropped; the call goes on.
+                // The caller may have been dropped; the call continues.
                 let _ = begun.send(Ok(()));
             }
             polled

@@ -1,11 +1,11 @@
-//! The counters of a node's calls, for the facade of the crate `metrics`; no-ops without the
-//! feature. The guide has the table of names: `docs/guide/observability.md`.
+//! Counters for a node's calls, reported through the `metrics` facade; no-ops without the feature.
+//! The metric names are listed in `docs/guide/observability.md`.
 
 use crate::client::error::attempt::Outcome;
 
-/// Further attempts of calls made on this node, after one has failed.
+/// Retries made by this node after a failed attempt.
 pub(crate) const RETRIES: &str = "nebula_retries_total";
-/// Hedged attempts of calls made on this node, beside a slow one.
+/// Hedged attempts made by this node alongside a slow attempt.
 pub(crate) const HEDGES: &str = "nebula_hedges_total";
 
 /// Adds one to a counter of this node.
@@ -16,7 +16,7 @@ pub(crate) fn count(counter: &'static str, node: &str) {
     let _ = (counter, node);
 }
 
-/// Counts an attempt made on this node that ended without a reply of its method.
+/// Counts an attempt by this node that finished without a reply from the method.
 #[inline]
 pub(crate) fn failed(node: &str, outcome: &Outcome) {
     #[cfg(feature = "metrics")]

@@ -1,8 +1,8 @@
-//! Drives a call to one node: it makes an attempt on the next candidate, and retries, fails over or
-//! ends according to the result.
+//! Drives a unicast call: makes an attempt on the next candidate, then retries, fails over or
+//! finishes, depending on the result.
 //!
 //! The rule in [`retry`](crate::client::strategy::retry) decides. Dropping the driver cancels the
-//! attempts that are under way.
+//! attempts in flight.
 
 mod confirm;
 mod far;
@@ -34,36 +34,36 @@ use crate::cluster::choices::CallRandom;
 use crate::payload::values::CallPayload;
 use crate::service::served::ServedService;
 
-/// A call between its first poll and its end.
+/// A call from its first poll to its completion.
 pub(crate) struct CallDriver {
-    /// None for a client without a node, which has its service.
+    /// `None` for a client without a node, which holds its service directly.
     own_node: Option<Arc<CallingNode>>,
     plan: CallPlan,
     candidates: Candidates,
-    /// The order of the candidates. `None` as long as only the service of this process was asked.
+    /// The order of the candidates. `None` while only the local service has been tried.
     order: Option<CandidateOrder>,
     /// `None` as long as there was nothing to choose.
     draw: Option<CallRandom>,
     args: EncodedArgs,
     failover: FailoverMachine,
     log: AttemptLog,
-    /// The attempt under way.
+    /// The attempt in flight.
     running: Option<RunningAttempt>,
-    /// The hedged attempt beside it. Boxed, since hardly any call has one.
+    /// The concurrent hedged attempt. Boxed, because few calls have one.
     hedged: Option<Box<RunningAttempt>>,
     /// The timer after which a slow attempt is hedged; `None` once that was done.
     hedge: Option<Pin<Box<Sleep>>>,
-    /// The next candidate is to be asked now.
+    /// Whether to try the next candidate now.
     starts_next: bool,
     /// Hardly any time has passed since the call began, so the clock is not read again.
     is_fresh: bool,
 }
 
-/// The next step of a call when no attempt is under way.
+/// The next step of a call with no attempt in flight.
 pub(crate) enum NextStep {
     /// The reply is in the payload, or there is none.
     End(Result<(), CallError>),
-    /// The candidates must be found again, after this pause.
+    /// Look up the candidates again after this backoff.
     StartOver(Duration),
     /// A node was lost: find out which of the other candidates are alive.
     Confirm,
@@ -93,7 +93,7 @@ impl CallDriver {
         })
     }
 
-    /// Creates the driver of a call that starts with the service of this process, from `start` on.
+    /// Creates the driver of a call that begins with the local service, resuming from `start`.
     pub(crate) fn local(
         plan: CallPlan,
         served: Arc<ServedService>,
@@ -117,7 +117,7 @@ impl CallDriver {
     ) -> Result<bool, CallError> {
         let Some(own_node) = &self.own_node else { return Ok(false) };
         let Some(found) = Candidates::known(own_node, &self.plan) else { return Ok(false) };
-        // The closure of the application may take any time.
+        // The application's closure may take arbitrarily long.
         self.is_fresh = pick.is_none();
         let found = Candidates::pick(found, own_node, &mut self.plan, pick.take());
         self.adopt(found).map(|()| true)
@@ -143,7 +143,7 @@ impl CallDriver {
                     }
                     () = sleep(after) => {}
                 }
-                // Also reads the current state of the local service that refused the call before.
+                // Also refreshes the state of the local service that rejected the call earlier.
                 self.plan.local = own_node.serving(&self.plan.method);
             }
             let found = Candidates::find(&own_node, &mut self.plan, WaitUntil::AnyCandidate).await;
@@ -179,7 +179,7 @@ impl CallDriver {
         Ok(())
     }
 
-    /// Makes attempts until one of them ends the call, or candidates must be found.
+    /// Makes attempts until the call completes or needs new candidates.
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,
@@ -207,7 +207,7 @@ impl CallDriver {
         }
     }
 
-    /// Returns the result of an attempt that has ended, if one has.
+    /// Returns the result of a finished attempt, if any.
     fn poll_attempts(
         &mut self,
         payload: &mut dyn CallPayload,
@@ -233,9 +233,9 @@ impl CallDriver {
         Some(ended)
     }
 
-    /// Ends the attempt on the only candidate if that has fallen silent, another one has appeared,
-    /// and the call may be repeated. Where there were several from the start, the connection ends
-    /// the attempt.
+    /// Abandons the attempt on the only candidate if that node has become unresponsive, another
+    /// candidate has appeared, and the call may be retried. If there were several candidates from
+    /// the start, the connection aborts the attempt instead.
     fn leave_silent_node(&mut self, payload: &dyn CallPayload) -> Option<Box<FailedAttempt>> {
         let Self { own_node, plan, candidates, running, failover, .. } = self;
         let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
@@ -261,7 +261,8 @@ impl CallDriver {
     ///
     /// # Errors
     ///
-    /// Fails if the call ends: no candidate or no time is left, or the arguments cannot be sent.
+    /// Fails if the call cannot continue: no candidate or no time is left, or the arguments cannot
+    /// be sent.
     fn start_attempt(
         &mut self,
         payload: &mut dyn CallPayload,
@@ -280,9 +281,9 @@ impl CallDriver {
         let (Some(own_node), Some(node)) = (own_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
-        // A node to which there are two ways is as good as two nodes.
+        // A node with two paths is as good as two nodes.
         let has_other = candidates.nodes.len() > 1 || own_node.mesh.has_relayed_path(&node.id);
-        // To leave the last node when it stalls would only end the call.
+        // Abandoning the last node when it stalls would only fail the call.
         let stays = self.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
         let can_fail_over = has_other && !stays;
         let keeps_args = plan.hedge;
@@ -296,7 +297,7 @@ impl CallDriver {
                 }
                 Ok(())
             }
-            // A hedged attempt that cannot be sent does not end the first attempt.
+            // A hedged attempt that cannot be sent does not abort the first attempt.
             Err(_) if running.is_some() || hedged.is_some() => Ok(()),
             Err(reason) => {
                 let mut unsent = plan.unsent(Some(own_node), reason);
@@ -306,7 +307,7 @@ impl CallDriver {
         }
     }
 
-    /// Whether a hedged attempt is to be started beside the slow one.
+    /// Whether to start a hedged attempt alongside the slow attempt.
     fn hedge_is_due(&mut self, task: &mut Context<'_>) -> bool {
         let (Some(timer), Some(own_node)) = (&mut self.hedge, &self.own_node) else { return false };
         if !self.failover.has_next() || timer.poll_unpin(task).is_pending() {
@@ -320,9 +321,9 @@ impl CallDriver {
         self.starts_next
     }
 
-    /// Handles a failed attempt. Returns `None` if the call goes on with another one, which is
-    /// impossible once a node has read from a stream of the caller, or if a handler of this process
-    /// has taken the only copy of the arguments.
+    /// Handles a failed attempt. Returns `None` if the call continues with another attempt. That is
+    /// impossible once a node has read from the caller's stream, or a local handler has consumed
+    /// the only copy of the arguments.
     fn failed(
         &mut self,
         mut error: FailedAttempt,
@@ -340,7 +341,7 @@ impl CallDriver {
             // next attempt.
             self.plan.term = error.term;
         }
-        // What the node of an object has decided holds, since no other one would run the call.
+        // The decision of the actor's node is final, because no other node would run the call.
         let is_open = |retry: &RetryFacts| retry.again || !self.plan.policy.is_keyed();
         let retry = error.retry.filter(is_open);
         let Some(failed) = retry.filter(|_| can_repeat && !is_input_taken) else {
@@ -394,8 +395,8 @@ impl CallDriver {
         next
     }
 
-    /// Finds the other candidates, once the service of this process has refused the call. An
-    /// attempt on one of them is a retry like any other.
+    /// Finds the other candidates after the local service has rejected the call. An attempt on any
+    /// of them counts as an ordinary retry.
     fn find_other_candidates(&mut self) {
         let Self { own_node, plan, draw, .. } = self;
         let for_others = matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_));
@@ -416,7 +417,7 @@ impl CallDriver {
         }
     }
 
-    /// Ends the call with the error of this attempt.
+    /// Fails the call with this attempt's error.
     fn end(&mut self, error: FailedAttempt) -> NextStep {
         let log = self.log.take(&self.plan.method);
         NextStep::End(Err(error.into_call_error(&self.plan.method, log)))

@@ -1,4 +1,4 @@
-//! The future of a call to one node.
+//! The future of a unicast call.
 
 use std::fmt;
 use std::hint::cold_path;
@@ -26,21 +26,21 @@ use crate::payload::values::{CallPayload, CallValues};
 use crate::service::served::ServedService;
 use crate::service::slot::ServedServiceRef;
 
-/// The future of a [`Call`](crate::Call). Nothing happens before its first poll; dropping it cancels the call.
-/// It panics if it is polled after its end.
+/// The future of a [`Call`](crate::Call). It does nothing until polled, and dropping it cancels the
+/// call. Panics if polled after completion.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Unicast<'a, M: Method> {
     state: UnicastState<'a>,
     values: CallValues<M>,
 }
 
-/// The state of a call to one node, independent of its types.
+/// The type-erased state of a unicast call.
 pub(crate) enum UnicastState<'a> {
     New(CallSpec<'a>),
     Driven(Box<CallDriver>),
-    /// It waits for a retry, or for candidates.
+    /// Waiting for a retry, or for candidates.
     Searching(CandidateSearch<'a>),
-    /// It has a span, or interceptors.
+    /// The call has a span or interceptors.
     Observed(Box<(UnicastState<'a>, CallObservers)>),
     Ended,
 }
@@ -67,7 +67,7 @@ impl<M: Method> Future for Unicast<'_, M> {
 }
 
 impl<M: Method> CallValues<M> {
-    /// Returns the result for the caller of a call that has ended.
+    /// Returns the caller's result for a finished call.
     #[inline]
     pub(crate) fn answer(
         &mut self,
@@ -132,8 +132,8 @@ impl<'a> UnicastState<'a> {
             cold_path();
             return self.poll_started(payload, task);
         };
-        // Calls that end at once may be repeated without a pause, and other tasks must run meanwhile.
-        // Without its guard, the budget stays spent.
+        // Calls that complete immediately may be made in a tight loop, which must not starve other
+        // tasks. Forgetting the guard keeps the coop budget spent.
         std::mem::forget(ready!(poll_proceed(task)));
         match begin(spec, payload, task) {
             ControlFlow::Break(ended) => {
@@ -150,8 +150,8 @@ impl<'a> UnicastState<'a> {
         }
     }
 
-    /// Polls a call that has begun. Separate, so that the first poll, which for most calls within
-    /// this process is the last, has a small frame.
+    /// Polls a call that has begun. A separate function, so that the first poll, which completes
+    /// most local calls, has a small stack frame.
     #[inline(never)]
     fn poll_started(
         &mut self,
@@ -196,9 +196,8 @@ impl<'a> UnicastState<'a> {
     }
 }
 
-/// Begins a call, and ends it if its handler is in this process and ready at once; otherwise
-/// returns the next state. Nothing is merged, cloned or moved in case it is needed later, before
-/// the call turns out to go on.
+/// Begins a call, and completes it if its handler is local and immediately ready; otherwise returns
+/// the next state. Nothing is merged, cloned or moved until the call turns out to need more polls.
 // `cold_path` here and in the functions that this one calls marks the branches that do not lead
 // straight to a handler. Without it the compiler considers that path, after many branches,
 // unlikely, and does not inline its calls.
@@ -253,7 +252,7 @@ fn begin<'a>(
 
 /// The first step of a call.
 pub(crate) enum CallRoute<'a> {
-    /// The service of this process runs it, if it can. There may be no node.
+    /// The local service runs the call, if it can. There may be no node.
     Local { own_node: Option<&'a Arc<CallingNode>>, served: ServedServiceRef<'a>, position: u16 },
     /// The candidates are found first; this node may be among them.
     Cluster { own_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
@@ -299,7 +298,7 @@ fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedSer
         CallTarget::Unsaid => {
             spec.policy().prefers_local()
                 && spec.selector().is_none_or(|selector| {
-                    // A selector that the topology does not know is refused wherever it is used.
+                    // A selector that the topology does not know is rejected wherever it is used.
                     let is_known =
                         |own: Arc<DeclaredTopology>| own.topology.check(selector).is_ok();
                     selector.matches(&own_node.name, &own_node.tags)

@@ -59,7 +59,7 @@ impl<S: Service> Handle<S> {
         Self::sharing(ClientState::new(S::INFO, place, renamed))
     }
 
-    /// Returns a handle that calls only services of such a version.
+    /// Returns a handle that calls only services whose version matches `requirement`.
     pub fn version(&self, requirement: &str) -> Result<Self, BadVersion> {
         let requirement = requirement.parse()?;
         Ok(self.with(|options| options.version(requirement)))

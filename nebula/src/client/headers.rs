@@ -12,7 +12,7 @@ pub(crate) struct CallHeaders {
     pub(super) headers: Headers,
     /// The first invalid header.
     fault: Option<(String, HeaderError)>,
-    /// The span of the call. It is sent in the headers unless they name another one.
+    /// The call's span. It is sent in the headers unless they already name another span.
     pub(super) span: Option<TraceContext>,
 }
 
@@ -29,7 +29,7 @@ impl CallHeaders {
     }
 }
 
-/// Merges the headers of a call: its own replace those of its client, and both replace the
+/// Merges the headers of a call: the call's headers override the client's, and both override the
 /// inherited trace. Also returns the reason if they cannot be sent.
 pub(crate) fn merge(
     client: Option<&CallHeaders>,

@@ -1,5 +1,4 @@
-//! What a node remembers of the methods that it calls: their latency, the encodings that other nodes
-//! take, and the nodes that serve them.
+//! Per-method caches of a calling node: latency estimates, negotiated encodings, and providers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +16,8 @@ use crate::client::reply::NodeRef;
 use crate::client::strategy::timing::{CallBatcher, LatencyEstimate};
 use crate::payload::types::{NO_KEY, TypesKey};
 
-/// The histories of all methods for which a node has clients, by wire id. A client keeps those of
-/// its own methods.
+/// The histories of all methods for which a node has clients, by wire id. Each client holds the
+/// histories of its own methods.
 #[derive(Debug, Default)]
 pub(crate) struct MethodHistories(Mutex<BTreeMap<u64, Arc<MethodHistory>>>);
 
@@ -29,24 +28,23 @@ impl MethodHistories {
     }
 }
 
-/// A node, and the key of the types of a client that calls it.
+/// A node, and the types key of a client that calls it.
 type EncodingKey = (NodeId, [u8; 8]);
 
-/// The data that earlier calls of one method have left.
+/// State accumulated from earlier calls of one method.
 #[derive(Debug, Default)]
 pub(crate) struct MethodHistory {
     pub(crate) latency: LatencyEstimate,
     pub(crate) batcher: CallBatcher,
-    /// The encodings of nodes that do not take the first one, each with the incarnation of its
-    /// node. Two clients of one method may have different types, so the encodings are kept for each
-    /// key of types.
+    /// The encodings of nodes that rejected the default encoding, each with the node's incarnation.
+    /// Two clients of one method may have different types, so encodings are kept per types key.
     encodings: Mutex<BTreeMap<EncodingKey, (u64, NegotiatedEncoding)>>,
     has_encodings: AtomicBool,
 }
 
 impl MethodHistory {
-    /// Returns the encoding that this node takes, if it has refused another one. After a restart of
-    /// the node the first encoding is tried again.
+    /// Returns the encoding that `node` accepts, if it has rejected another. After the node
+    /// restarts, the default encoding is tried again.
     #[inline]
     pub(crate) fn encoding(
         &self,
@@ -61,7 +59,7 @@ impl MethodHistory {
         (then == incarnation(mesh, node)).then_some(encoding)
     }
 
-    /// Stores the encoding that a node takes.
+    /// Stores the encoding that a node accepts.
     pub(crate) fn set_encoding(
         &self,
         mesh: &Mesh,
@@ -86,11 +84,11 @@ fn incarnation(mesh: &Mesh, node: &NodeId) -> u64 {
     mesh.record(node).map_or(0, |record| record.incarnation)
 }
 
-/// A method: its wire id and its shape.
+/// A method's wire id and signature key.
 type ProviderCacheKey = (u64, [u8; 8]);
 
-/// The nodes that serve each method, cached for as long as none of them changes. Calls without a
-/// selector use it.
+/// The providers of each method, cached until any of them changes. Used by calls without a
+/// selector.
 #[derive(Debug, Default)]
 pub(crate) struct ProviderCache(ArcSwap<BTreeMap<ProviderCacheKey, CachedProviders>>);
 
@@ -110,8 +108,8 @@ impl ProviderCache {
         is_current.then(|| route.nodes.clone())
     }
 
-    /// Caches the nodes of a method. If two calls do so at once, one entry may be lost, and is
-    /// found again.
+    /// Caches the providers of a method. If two calls race, one entry may be lost and is then
+    /// recomputed.
     pub(crate) fn put(&self, view: &View, key: ProviderCacheKey, nodes: &Arc<[NodeRef]>) {
         let Some(providers) = view.provider_list(key.0).cloned() else { return };
         let mut next = BTreeMap::clone(&self.0.load());

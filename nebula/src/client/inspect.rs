@@ -13,39 +13,42 @@ use crate::payload::method::Method;
 use crate::payload::types::TypesKey;
 
 impl<M: Method, Targets> Call<'_, M, Targets> {
-    /// Explains which known nodes can be asked, and what excludes each of the others, as far as
-    /// this node knows now. It is the explanation in
-    /// [`NoProvider`](crate::call::CallError::NoProvider) when no node can be asked. It sends
-    /// nothing and waits for nothing, while the call itself would wait if this node is still
-    /// joining.
+    /// Reports which known nodes are eligible for the call and why the others are excluded,
+    /// according to this node's current view.
     ///
-    /// It uses the selector of the call, else of the client, the method or the service. A closure
-    /// given to [`pick`](Call::pick) is not run, since it may run only once: all nodes that it
-    /// would receive count as nodes that can be asked.
+    /// This is the report in [`NoProvider`](crate::call::CallError::NoProvider) when no node is
+    /// eligible. It sends nothing and never waits, whereas the call itself would wait while this
+    /// node is still joining.
+    ///
+    /// The report uses the selector of the call, or else of the client, the method or the service.
+    /// A closure given to [`pick`](Call::pick) is not run, because it can run only once, so all
+    /// nodes that it would receive count as eligible.
     pub fn why(&self) -> CandidateReport {
         self.spec.why()
     }
 
-    /// Returns the nodes that can be asked now, sorted by name: an awaited call asks one of them,
-    /// [`all`](Self::all) asks each of them. Empty if the selector names what the topology does not
-    /// declare. For a closure see [`why`](Self::why). Nothing is sent.
+    /// Returns the currently eligible nodes, sorted by name: an awaited call goes to one of them,
+    /// and [`all`](Self::all) goes to each.
+    ///
+    /// Empty if the selector names something that the topology does not declare. For a pick
+    /// closure, see [`why`](Self::why). Nothing is sent.
     pub fn available_nodes(&self) -> Vec<NodeRef> {
         self.spec.available_nodes()
     }
 
-    /// The full names of the nodes that the topology declares and that match the call, live or not,
-    /// sorted: those that [`majority`](crate::call::majority) counts. A call without a selector
-    /// matches all of them.
+    /// Returns the sorted full names of the topology's nodes that match the call, live or not.
+    /// These are the nodes that [`majority`](crate::call::majority) counts. A call without a
+    /// selector matches all declared nodes.
     ///
-    /// Empty without a topology, for a client without a node, and where a closure picks: then the
-    /// number of configured nodes is unknown.
+    /// Empty without a topology, for a client without a node, and with a pick closure, because the
+    /// number of configured nodes is then unknown.
     pub fn configured_nodes(&self) -> Vec<String> {
         self.spec.configured_nodes()
     }
 }
 
 impl CallSpec<'_> {
-    /// Explains which nodes can be asked, and what excludes the others.
+    /// Reports which nodes are eligible, and why the others are excluded.
     pub(crate) fn why(&self) -> CandidateReport {
         let (service, method) = self.method.names();
         let alone = || CandidateReport::new(service, method).available(&NodeRef::in_process().name);
@@ -60,7 +63,7 @@ impl CallSpec<'_> {
         .unwrap_or_else(alone)
     }
 
-    /// Returns the nodes that can be asked, sorted by name.
+    /// Returns the eligible nodes, sorted by name.
     pub(crate) fn available_nodes(&self) -> Vec<NodeRef> {
         self.inspect(|query, topology| match unknown(query.plan, topology) {
             Some(_) => Vec::new(),

@@ -1,4 +1,4 @@
-//! The key of a call to a keyed service, and the turns that the call holds.
+//! The actor key of a call to a keyed service, and the chain of actors that wait for the call.
 
 use std::fmt::{self, Write as _};
 
@@ -15,19 +15,20 @@ use crate::payload::method::Method;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
 
-/// The length of a key in bytes, at most.
+/// The maximum length of an actor key, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
-/// The entry in the metadata of a keyed service that is exclusive, by which callers assign its keys to nodes.
+/// The metadata entry of an exclusive keyed service, by which callers assign its keys to nodes.
 #[doc(hidden)]
 pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
-/// The number of objects in a chain of calls that are remembered: the last ones.
+/// The maximum number of actors tracked in a call chain. The most recent are kept.
 const MAX_TURNS: usize = 8;
 
 /// Returns the value of the header [`KEY_HEADER`] if it is a key.
 ///
 /// # Errors
 ///
-/// There is none, or it is empty or too long. The status has the code `key_required` or `invalid_key`.
+/// Fails if the key is missing, empty or too long. The status code is `key_required` or
+/// `invalid_key`.
 #[doc(hidden)]
 #[inline]
 pub fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
@@ -49,11 +50,11 @@ fn bad_key(is_given: bool) -> Refusal {
     })
 }
 
-/// The parameter of the client of a keyed service before `key(..)` has named an object.
+/// The type parameter of a keyed service's client before `key(..)` has selected an actor.
 #[derive(Clone, Copy, Debug)]
 pub struct NoKey;
 
-/// The parameter of the client that `key(..)` returns: `CartClient<WithKey>` calls one object.
+/// The type parameter of the client that `key(..)` returns: `CartClient<WithKey>` calls one actor.
 #[derive(Clone, Debug)]
 pub struct WithKey(Option<(Headers, StickyKey)>);
 
@@ -80,7 +81,7 @@ impl WithKey {
     }
 }
 
-/// A key while it is formatted, which needs no allocation.
+/// A buffer for formatting a key without allocating.
 struct KeyText {
     bytes: [u8; MAX_KEY_BYTES],
     len: usize,
@@ -95,14 +96,14 @@ impl fmt::Write for KeyText {
     }
 }
 
-/// The parameter of a client whose methods can be called.
+/// The type parameter of a client whose methods can be called.
 #[diagnostic::on_unimplemented(
     message = "a call of a `keyed` service needs the key of its object",
     label = "this client has no key",
     note = "write `.key(..)` before the method, as in `carts.key(\"ada\").add(..)`"
 )]
 pub trait HasKey {
-    /// Sends the call to the object.
+    /// Addresses the call to the actor.
     fn address<'a, M: Method>(&self, call: Call<'a, M>) -> Call<'a, M, OneObject>;
 }
 
@@ -113,7 +114,7 @@ impl HasKey for WithKey {
     }
 }
 
-/// The call goes to the object of a key, on whichever node that is.
+/// Marks a call that goes to a key's actor, on whichever node hosts it.
 #[derive(Clone, Copy, Debug)]
 pub struct OneObject;
 
@@ -129,7 +130,7 @@ impl ChoosesNodes for AnyTarget {}
 impl ChoosesNodes for Configured {}
 impl ChoosesNodes for PickedTarget {}
 
-/// No method implements the bound: these only make the compiler say what is wrong.
+/// No method satisfies the bound: these stubs exist only for their compiler diagnostics.
 #[doc(hidden)]
 impl<M: Method> Call<'_, M, OneObject> {
     pub fn on(self, _: impl Sized) -> Self
@@ -154,12 +155,12 @@ impl<M: Method> Call<'_, M, OneObject> {
     }
 }
 
-/// Adds the objects that wait for a call of this service to its headers: that of the handler which makes the call, and
-/// those that wait for the handler.
+/// Adds to the headers the actors that wait for this call: the calling handler's actor, and the
+/// actors that wait for that handler.
 ///
 /// # Errors
 ///
-/// The call goes to one of them, so it would wait for its own end.
+/// Fails if the call targets one of those actors, because it would deadlock.
 pub(crate) fn pass_turns(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
     let name =
         |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());

@@ -35,7 +35,7 @@ pub(crate) struct NamedMethod {
     name: Box<str>,
     id: u64,
     contract: Option<MethodContract>,
-    /// Set for a stored call, which runs only where the method still has such a signature.
+    /// Set for a stored call, which runs only where the method still has a compatible signature.
     signature: Option<StoredSignature>,
 }
 
@@ -51,7 +51,7 @@ impl CalledMethod {
     }
 
     /// Creates the method of a stored call. Without a contract it does not count as idempotent, so
-    /// no second node is asked while the first may still run it.
+    /// no second node is tried while the first may still be running it.
     pub(crate) fn stored(service: &str, name: &str, signature: StoredSignature) -> Self {
         let (id, signature) = (method_id(service, name), Some(signature));
         let (service, name) = (service.into(), name.into());
@@ -117,8 +117,8 @@ impl CalledMethod {
         }
     }
 
-    /// Changes the outcome if a node could not read the arguments of a call by name: then the
-    /// arguments are wrong, since their author does not know the types.
+    /// Adjusts the outcome if a node could not decode the arguments of a call by name. The
+    /// arguments are then at fault, since their author does not know the types.
     pub(crate) fn explain(&self, outcome: &mut Outcome) {
         if let (Self::Named(method), Outcome::Unreadable(why)) = (self, &mut *outcome)
             && method.signature.is_none()
@@ -145,8 +145,8 @@ impl CalledMethod {
         }
     }
 
-    /// The service of this node that has the method, whether or not it takes calls now, and the
-    /// index of the method.
+    /// The local service that has the method, whether or not it currently accepts calls, and the
+    /// method's index.
     #[inline(always)]
     pub(crate) fn find_in<'s>(&self, slot: &'s ServiceSlot) -> Option<(ServedServiceRef<'s>, u16)> {
         let served = slot.get()?;

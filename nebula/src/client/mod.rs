@@ -1,11 +1,11 @@
 //! Clients and their calls.
 //!
 //! A [`Call`](call::Call) is made through a [`Handle`](handle::Handle). Awaiting it merges its
-//! options and fixes its deadline ([`plan`]). Then the loop in [`driver`] makes attempts
-//! ([`attempt`]) on the candidates ([`candidates`]), one after the other or hedged; [`fanout`]
-//! makes one attempt on each of several nodes. The state machines in [`strategy`], which are plain
-//! values, decide on replies and failures. Only the outer layers know the types of a method: they
-//! encode arguments and decode replies.
+//! options and fixes its deadline ([`plan`]). The loop in [`driver`] then makes attempts
+//! ([`attempt`]) on the candidates ([`candidates`]), sequentially or hedged; [`fanout`] makes one
+//! attempt on each target of a multicast call. The pure state machines in [`strategy`] decide how
+//! to handle replies and failures. Only the outer layers, which encode arguments and decode
+//! replies, know a method's types.
 
 pub(crate) mod attempt;
 pub(crate) mod background;

@@ -1,4 +1,4 @@
-//! Observes a call on the side of the caller: its span and its interceptors.
+//! Client-side instrumentation of a call: its span and its interceptors.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -19,7 +19,7 @@ use crate::payload::values::CallPayload;
 const TARGET: &str = "nebula::client";
 const NAME: &str = "nebula.call";
 
-/// The span and the interceptors of one call, from its first poll to its end.
+/// The span and the interceptors of one call, from its first poll to its completion.
 pub(crate) struct CallObservers {
     span: Span,
     intercepted: Option<Box<InterceptedCall>>,
@@ -34,8 +34,8 @@ thread_local! {
 }
 
 impl CallObservers {
-    /// Runs the interceptors on a call of this `kind`, and creates its span, if there are any. The
-    /// call is below the span from then on.
+    /// Runs the interceptors, if any, on a call of this `kind`, and creates its span if needed. The
+    /// call runs under that span from then on.
     #[cold]
     #[inline(never)]
     pub(crate) fn new(
@@ -71,7 +71,7 @@ impl CallObservers {
         poll()
     }
 
-    /// Records the result of a call to one node.
+    /// Records the result of a unicast call.
     pub(crate) fn ends_call(
         &mut self,
         ended: &Result<(), CallError>,
@@ -107,7 +107,7 @@ pub(crate) fn is_observed() -> bool {
     wanted() || any_interceptor()
 }
 
-/// Creates the span of a call to several nodes, or one way, if it is observed.
+/// Creates the span of a multicast call or a cast, if the call is observed.
 pub(crate) fn span_of(
     call: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
@@ -116,7 +116,7 @@ pub(crate) fn span_of(
     if is_observed() { CallObservers::new(call, payload, kind) } else { None }
 }
 
-/// Polls `made` to its end, inside the span if there is one.
+/// Polls `made` to completion, inside the span if there is one.
 pub(crate) async fn within<T>(
     span: Option<&mut CallObservers>,
     made: impl Future<Output = T>,
@@ -144,17 +144,17 @@ fn record(node: &str) {
     }
 }
 
-/// Returns the outcome of a call to several nodes for its span.
+/// Returns the span outcome of a multicast call.
 pub(crate) fn success<T, E>(answer: &Result<T, E>) -> &'static str {
     if answer.is_ok() { "ok" } else { "failed" }
 }
 
-/// Returns the outcome of a call to one node for its span.
+/// Returns the span outcome of a unicast call.
 pub(crate) fn outcome<T, E>(answer: &Result<T, CallError<E>>) -> &'static str {
     answer.as_ref().map_or_else(outcome_of_error, |_| "ok")
 }
 
-/// The same for a call that has failed.
+/// Returns the span outcome of a failed call.
 pub(crate) fn outcome_of_error<E>(error: &CallError<E>) -> &'static str {
     match error {
         CallError::App(_) => "error",
@@ -171,9 +171,9 @@ pub(crate) fn outcome_of_error<E>(error: &CallError<E>) -> &'static str {
     }
 }
 
-/// Creates the span of a call, and names it in the options. It has the id from the header
-/// `traceparent`, unless that is of a client outside of the cluster, or else a new one below the
-/// current span.
+/// Creates the call's span, and records it in the options. The span takes its id from the
+/// `traceparent` header, unless that header comes from a client outside the cluster. Otherwise it
+/// gets a new id, as a child of the current span.
 fn begin_span(
     kind: &str,
     names: (&str, &str),

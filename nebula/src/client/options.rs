@@ -16,8 +16,8 @@ use crate::service::plugin::Refusal;
 
 /// The defaults of a client's calls: `users.with(|o| o.timeout(..).on(..))`.
 ///
-/// Options of a call take precedence over those of its client, then come the attributes of the
-/// method and the service, then the node.
+/// Precedence, from highest to lowest: the call's options, the client's options, the attributes of
+/// the method and the service, and the node's defaults.
 #[derive(Clone, Debug, Default)]
 #[must_use = "options do nothing until they are returned to the client"]
 pub struct Options {
@@ -35,7 +35,7 @@ struct RareOptions {
     stragglers: Option<Stragglers>,
     wait: Option<ProviderWaitLimit>,
     headers: CallHeaders,
-    /// The refusal of an interceptor.
+    /// An interceptor's rejection.
     refused: Option<Refusal>,
     metadata: Option<ReplyMetadataSlot>,
     idle: Option<Duration>,
@@ -45,45 +45,47 @@ struct RareOptions {
 }
 
 impl Options {
-    /// Sets the timeout of calls, measured from their first poll: 24 hours at most (more is cut to
-    /// that). With zero each call fails at once with `Deadline`, and nothing is sent.
+    /// Sets the call timeout, measured from the first poll and capped at 24 hours. With a zero
+    /// timeout, every call fails immediately with `Deadline`, and nothing is sent.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout.min(TIMEOUT_MAX));
         self
     }
 
-    /// Ends a stream with [`CallError::Deadline`](crate::CallError::Deadline) when no item has come
-    /// for this time. By default, a stream may be silent for as long as it likes: its timeout only
-    /// limits the time until the method begins to send.
+    /// Sets the idle timeout of streams: a stream fails with
+    /// [`CallError::Deadline`](crate::CallError::Deadline) if no item arrives for this long.
+    ///
+    /// By default a stream may stay idle indefinitely, because the call timeout only limits the
+    /// time until the method starts sending.
     pub fn idle(mut self, time: Duration) -> Self {
         self.extra().idle = Some(time);
         self
     }
 
-    /// Sets how often a handler may [extend](crate::Context::extend) its call: 0 is never, 1000 is
-    /// the most (more is cut to that). In all, a call takes at most its timeout times one more than
-    /// this.
+    /// Sets how many times a handler may [extend](crate::Context::extend) its call's deadline. 0
+    /// disables extensions, and values are capped at 1000. A call takes at most
+    /// `timeout * (extensions + 1)` in total.
     pub fn max_extensions(mut self, extensions: u32) -> Self {
         self.max_extensions = Some(extensions.min(MAX_EXTENSIONS));
         self
     }
 
-    /// Sets whether attempts that are under way when a `first` or a `quorum` is decided are
-    /// cancelled or finished.
+    /// Sets whether attempts that are still in flight when a `first` or `quorum` call is decided
+    /// are cancelled or run to completion.
     pub fn stragglers(mut self, stragglers: Stragglers) -> Self {
         self.extra().stragglers = Some(stragglers);
         self
     }
 
-    /// Lets calls wait until their deadline while no node is known to serve the method, and sends
-    /// them as soon as one does: for programs that may start long before the services they need.
+    /// Makes calls wait for a provider, up to their deadline, and sends them as soon as one is
+    /// known. Use it in programs that may start long before the services they need.
     ///
     /// Without this or [`no_wait`](Self::no_wait), a call waits only while a provider is likely to
     /// appear, within its deadline:
     ///
     /// - until two seconds after a node last joined, left or changed;
-    /// - in the first ten seconds of its node, until these are over, if the node has met no other
-    ///   one or a node is missing that the [topology](crate::Topology) declares.
+    /// - until ten seconds after the calling node started, if it has met no other node or a node
+    ///   that the [topology](crate::Topology) declares is missing.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -101,18 +103,19 @@ impl Options {
         self
     }
 
-    /// Lets calls fail at once while no node is known to serve the method, also while the node is
-    /// still joining its cluster.
+    /// Makes calls fail immediately if no provider is known, even while the node is still joining
+    /// its cluster.
     pub fn no_wait(mut self) -> Self {
         self.extra().wait = Some(ProviderWaitLimit::No);
         self
     }
 
-    /// Sends this header with each call, for plugins and handlers to read
-    /// ([`Context::header`](crate::Context::header)); another value for a key replaces the earlier
-    /// one. A key is a lower-case token of at most 64 bytes, a value any text of at most 8 KiB;
-    /// there are at most 32 headers and 16 KiB in all. With any other header a call fails before
-    /// anything is sent.
+    /// Adds a request header to each call, for plugins and handlers to read
+    /// ([`Context::header`](crate::Context::header)). Setting a key again replaces its value.
+    ///
+    /// A key is a lower-case token of at most 64 bytes, and a value is any string of at most 8 KiB.
+    /// A call has at most 32 headers, totalling at most 16 KiB. A header that breaks these rules
+    /// fails the call before anything is sent.
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.set_header(key.as_ref(), value.as_ref());
         self
@@ -131,17 +134,19 @@ impl Options {
         self
     }
 
-    /// Asks only services of such a version, as their nodes announce it; this applies to the
-    /// service on the own node too. A service without a version, or with one that does not have
-    /// three numbers, is not asked. The shape of the method must still be the caller's. A majority
-    /// also counts the nodes of other versions, as it counts those that are down.
+    /// Restricts calls to services whose announced version matches `requirement`, including the
+    /// service on the local node.
+    ///
+    /// A service without a version, or with a version that does not have three numbers, is
+    /// excluded. The method's signature must still match the caller's. A majority is still computed
+    /// over nodes of other versions, just as it includes nodes that are down.
     pub fn version(mut self, requirement: VersionRequirement) -> Self {
         self.extra().version = Some(requirement);
         self
     }
 
-    /// Sets which of those nodes a call to one node asks first. Calls to several nodes ask all of
-    /// them, and a call with a key asks the node of its key.
+    /// Sets the load-balancing policy, which decides the node that a unicast call tries first.
+    /// Multicast calls go to all targets, and a keyed call goes to its key's node.
     pub fn policy(mut self, policy: Policy) -> Self {
         let own = &mut self.extra().policy;
         *own = own.filter(|own| own.is_keyed()).or(Some(policy));
@@ -152,7 +157,7 @@ impl Options {
         self.extra.get_or_insert_default()
     }
 
-    /// Whether none of the options that few calls set is set.
+    /// Whether no rarely used option is set.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.extra.is_none()
@@ -221,12 +226,12 @@ impl Options {
         self.extra.as_ref()?.refused.as_ref()
     }
 
-    /// Sets the span of the call. It is sent in the headers unless they name another one.
+    /// Sets the call's span. It is sent in the headers unless they already name another span.
     pub(crate) fn set_span(&mut self, span: TraceContext) {
         self.extra().headers.span = Some(span);
     }
 
-    /// Lets the call have a span below the one in its header `traceparent`.
+    /// Makes the call's span a child of the span in its `traceparent` header.
     pub(crate) fn continue_trace(&mut self) {
         self.extra().continues_trace = true;
     }
@@ -235,13 +240,13 @@ impl Options {
         self.extra.as_ref().is_some_and(|extra| extra.continues_trace)
     }
 
-    /// The place for the reply headers, if they were requested.
+    /// The slot for the reply headers, if they were requested.
     #[inline]
     pub(crate) fn metadata(&self) -> Option<&ReplyMetadataSlot> {
         self.extra.as_ref()?.metadata.as_ref()
     }
 
-    /// Requests the reply headers, and returns the place where they will be.
+    /// Requests the reply headers, and returns the slot that will hold them.
     pub(crate) fn ask_metadata(&mut self) -> ReplyMetadataSlot {
         self.extra().metadata.get_or_insert_default().clone()
     }

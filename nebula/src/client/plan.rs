@@ -30,29 +30,30 @@ use crate::service::served::ServedService;
 /// [`CallValues`](crate::payload::values::CallValues).
 pub(crate) struct CallPlan {
     pub(crate) method: CalledMethod,
-    /// The key that the method must have; `None` asks each node with the node's own key.
+    /// The signature key that the method must have. With `None`, each node is called with its own
+    /// key.
     pub(crate) key: Option<[u8; 8]>,
     /// Whether several nodes may run the method.
     pub(crate) idempotent: bool,
     pub(crate) targets: TargetFilter,
-    /// The policy by which one of them is chosen.
+    /// The load-balancing policy.
     pub(crate) policy: Policy,
     /// The version that the service must have.
     pub(crate) version: Option<VersionRequirement>,
     pub(crate) started: Instant,
     /// The deadline of the call, and how far its handler may extend it.
     pub(crate) term: DeadlineBudget,
-    /// Ends the call as soon as it is cancelled: the caller of the handler on whose behalf a task
-    /// makes the call is gone.
+    /// Cancels the call when the caller of the handler on whose behalf a task makes the call is
+    /// gone.
     pub(crate) cancellation: Option<CancellationToken>,
-    /// The time that it waits while no node is known to serve the method.
+    /// How long the call waits while no provider is known.
     pub(crate) wait: ProviderWaitLimit,
-    /// Whether a second node may be asked while the first is slow.
+    /// Whether a second node may be tried while the first is slow.
     pub(crate) hedge: bool,
     /// The service of this node, if it serves the method.
     pub(crate) local: Option<Arc<ServedService>>,
-    /// The topology against which the selector is checked and by which a majority counts. It stays
-    /// the same during the call.
+    /// The topology used to check the selector and to compute a majority. Fixed for the duration of
+    /// the call.
     pub(crate) topology: Option<Arc<DeclaredTopology>>,
     /// The data of earlier calls of the method.
     pub(crate) history: Option<Arc<MethodHistory>>,
@@ -60,7 +61,7 @@ pub(crate) struct CallPlan {
     pub(crate) types: TypesKey,
     /// The headers that are sent with the arguments.
     pub(crate) headers: Headers,
-    /// The place for the reply headers, if they were requested.
+    /// The slot for the reply headers, if they were requested.
     pub(crate) metadata: Option<ReplyMetadataSlot>,
     /// Set if the method takes or returns a stream.
     pub(crate) streams: Option<StreamOptions>,
@@ -73,10 +74,10 @@ pub(crate) struct CallPlan {
 /// The options of a call with streams.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamOptions {
-    /// The longest time without an item. Until the method replies or opens its stream, it holds for the
-    /// items of the input.
+    /// The idle timeout between items. It applies to input items until the method replies or opens
+    /// its stream.
     pub(crate) idle: Option<Duration>,
-    /// The time for the reply of a method that has read its whole input.
+    /// The reply timeout once the method has read its whole input.
     pub(crate) reply_timeout: Duration,
 }
 
@@ -108,7 +109,8 @@ impl CallPlan {
         let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
         let info = method.contract().map(|(_, info)| info);
         let policy = spec.policy();
-        // Another cluster would make a second object of the key, for example while the first one moves.
+        // Another cluster would activate a second actor for the key, for example while the first is
+        // moving.
         let has_near_object = policy.is_keyed() && !method.names().0.contains('@');
         Self {
             method: method.clone(),
@@ -147,18 +149,18 @@ impl CallPlan {
         }
     }
 
-    /// The wire id under which the present candidates have the method.
+    /// The method's wire id on the current candidates.
     #[inline]
     pub(crate) fn wire_id(&self) -> u64 {
         self.bridged_id.unwrap_or_else(|| self.method.wire_id())
     }
 
-    /// The service of this node, if it takes calls.
+    /// The local service, if it accepts calls.
     pub(crate) fn open_local(&self) -> Option<&Arc<ServedService>> {
         self.local.as_ref().filter(|served| !served.is_closed())
     }
 
-    /// Starts an explanation why no node can be asked.
+    /// Starts a report of why no node is eligible.
     pub(crate) fn why(&self) -> CandidateReport {
         let (service, method) = self.method.names();
         CandidateReport::new(service, method)
@@ -170,7 +172,7 @@ impl CallPlan {
         Attempt::unsent(Some(&NodeRef::own(own_node)), self.started.elapsed(), outcome).into()
     }
 
-    /// Whether a node that serves the method under this key can be asked.
+    /// Whether a node that serves the method under this key is eligible.
     pub(crate) fn takes(&self, key: [u8; 8]) -> bool {
         self.key.is_none_or(|own| own == key || self.shorter_keys().any(|shorter| shorter == key))
     }
@@ -182,7 +184,7 @@ impl CallPlan {
         info.into_iter().flat_map(MethodInfo::shorter_keys).chain(stored)
     }
 
-    /// Counts the last arguments that are missing in the signature with this key.
+    /// Counts the trailing arguments that are missing from the signature with this key.
     pub(crate) fn missing_args(&self, key: [u8; 8]) -> usize {
         match self.key {
             Some(own) if own != key => {
@@ -201,8 +203,8 @@ impl CallPlan {
         }
     }
 
-    /// Returns the own key if this node serves the method under it, else the first accepted key of
-    /// the node.
+    /// Returns the caller's key if `node` serves the method under it, otherwise the node's first
+    /// acceptable key.
     fn find_key(&self, own_node: &CallingNode, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
         let view = own_node.mesh.view();
         let providers = view.providers(self.wire_id()).iter();
@@ -212,8 +214,8 @@ impl CallPlan {
         served.or(own).or_else(|| self.method.key()).unwrap_or_default()
     }
 
-    /// Decides whether a method that is called by name may run on several of these nodes: they must
-    /// all serve the method as it is known here. Then only that shape is requested.
+    /// Decides whether a call by name may run on more than one of these nodes, which requires that
+    /// all serve the locally known signature. If so, only that signature is requested.
     pub(crate) fn settle_key(&mut self, own_node: &CallingNode, nodes: &[NodeRef]) {
         if self.key.is_none() {
             let known = self.method.key().filter(|_| self.idempotent);
@@ -223,7 +225,8 @@ impl CallPlan {
         }
     }
 
-    /// Whether the call waits until a node takes it. One with a key does, since all refuse it while its object moves.
+    /// Whether the call waits until a node accepts it. A keyed call does, because all nodes reject
+    /// it while its actor is moving.
     pub(crate) fn waits(&self) -> bool {
         self.wait == ProviderWaitLimit::ToDeadline || self.policy.is_keyed()
     }
@@ -243,7 +246,7 @@ pub(crate) struct CallStart {
 
 impl CallStart {
     /// Creates the start of a call that begins now. Also returns an error if the call must not
-    /// begin: its deadline has passed, it is cancelled, an interceptor has refused it, or its
+    /// begin: its deadline has passed, it is cancelled, an interceptor has rejected it, or its
     /// headers cannot be sent.
     ///
     /// The clock is read only here for most calls that stay in this process.

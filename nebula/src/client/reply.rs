@@ -1,4 +1,4 @@
-//! The replies of nodes: of one, of all, and of a quorum.
+//! Reply types of unicast, `all` and quorum calls.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -58,8 +58,8 @@ pub struct FullReply<T> {
     pub value: T,
     /// The time from the start of the whole call to this reply.
     pub elapsed: Duration,
-    /// The headers that the node [sent back](crate::Context::reply_header). The node sets them, so
-    /// they are only as reliable as the node, and bounded as [`Headers`] are.
+    /// The node's [reply headers](crate::Context::reply_header). They are only as trustworthy as
+    /// that node, and are subject to the limits of [`Headers`].
     pub headers: Headers,
 }
 
@@ -93,8 +93,8 @@ impl<T, E> From<Reply<T>> for Entry<T, E> {
 
 /// Exactly one entry for each node, in the order of the targets.
 ///
-/// A node that had not replied by the deadline has the entry [`CallError::Deadline`]; one that was
-/// no longer waited for, because the result was decided, has [`CallError::Cancelled`].
+/// A node that had not replied by the deadline has the entry [`CallError::Deadline`]. A node that
+/// was still outstanding when the result was decided has [`CallError::Cancelled`].
 #[derive(Clone, Debug)]
 #[must_use = "each node's failure is in here"]
 pub struct Replies<T, E = Infallible> {
@@ -103,7 +103,7 @@ pub struct Replies<T, E = Infallible> {
     pub(crate) reply_headers: ReplyHeadersByNode,
 }
 
-/// The required number of successes, and the actual one.
+/// The required and the actual number of successes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QuorumTally {
     pub(crate) required: usize,
@@ -115,12 +115,12 @@ impl<T, E> Replies<T, E> {
         Self { entries, tally, reply_headers: ReplyHeadersByNode::default() }
     }
 
-    /// The number of nodes that were asked.
+    /// The number of nodes that were called.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether no node was asked.
+    /// Whether no node was called.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -140,9 +140,10 @@ impl<T, E> Replies<T, E> {
         self.iter().filter_map(|entry| Some((&entry.node, entry.result.as_ref().err()?)))
     }
 
-    /// The headers that this node [sent back](crate::Context::reply_header), also with the method's
-    /// own error ([`CallError::App`]); `None` if it sent none. The node sets them, so they are only
-    /// as reliable as the node, and bounded as [`Headers`] are.
+    /// The [reply headers](crate::Context::reply_header) of `node`, or `None` if it sent none.
+    ///
+    /// Headers are also available with the method's own error ([`CallError::App`]). They are only
+    /// as trustworthy as the node, and are subject to the limits of [`Headers`].
     pub fn headers(&self, node: NodeId) -> Option<&Headers> {
         self.reply_headers.get(node)
     }
@@ -152,8 +153,8 @@ impl<T, E> Replies<T, E> {
         self.iter().all(|entry| entry.result.is_ok())
     }
 
-    /// The entry of a node by its name: the full name (`db@h1`), else the part before the `@` if
-    /// only one node has it.
+    /// Looks up a node's entry by its full name (`db@h1`), or else by the part before the `@` if
+    /// that is unique.
     pub fn get(&self, name: &str) -> Option<&Entry<T, E>> {
         if let Some(entry) = self.iter().find(|entry| &*entry.node.name == name) {
             return Some(entry);
@@ -185,8 +186,8 @@ impl<'a, T, E> IntoIterator for &'a Replies<T, E> {
     }
 }
 
-/// The result of a quorum that was reached: the successes, at least as many as required, each from
-/// another node, and all other results that had arrived by then.
+/// The result of a quorum that was reached: at least the required number of successes, each from a
+/// different node, and all other results that had arrived by then.
 ///
 /// It does not contain nodes that had not replied when the quorum was reached. Iterating by value
 /// returns the successes first, then the rest.
@@ -210,9 +211,8 @@ impl<T, E> Votes<T, E> {
         &self.failures
     }
 
-    /// The headers that this node [sent back](crate::Context::reply_header); `None` if it sent
-    /// none. The node sets them, so they are only as reliable as the node, and bounded as
-    /// [`Headers`] are.
+    /// The [reply headers](crate::Context::reply_header) of `node`, or `None` if it sent none. They
+    /// are only as trustworthy as the node, and are subject to the limits of [`Headers`].
     pub fn headers(&self, node: NodeId) -> Option<&Headers> {
         self.reply_headers.get(node)
     }
@@ -244,8 +244,8 @@ impl<T, E> IntoIterator for Votes<T, E> {
     }
 }
 
-/// The place where a call to one node stores the node that replied and the reply headers. Only
-/// calls for which they were requested have one. All clones belong to one call.
+/// The slot in which a unicast call stores the replying node and its reply headers. Only calls that
+/// requested them have a slot. All clones belong to one call.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplyMetadataSlot(Arc<OnceLock<(NodeRef, Headers)>>);
 

@@ -1,4 +1,4 @@
-//! What all calls of a client share: its node or service, and the merged options of each method.
+//! State shared by all calls of a client: its node or service, and each method's merged options.
 
 use std::sync::{Arc, OnceLock};
 
@@ -113,13 +113,13 @@ pub(crate) struct MethodDefaults {
     /// The policy by which a node is chosen.
     pub(crate) policy: Policy,
     pub(crate) selector: Option<Selector>,
-    /// The time that a call waits while no node is known to serve the method.
+    /// How long a call waits while no provider is known.
     pub(crate) wait: ProviderWaitLimit,
-    /// Whether the service of this node is asked first, whatever its version, name and tags.
+    /// Whether the local service is tried first, regardless of its version, name and tags.
     pub(crate) prefers_local: bool,
     /// None without a node, and for a method whose contract this node does not know.
     pub(crate) history: Option<Arc<MethodHistory>>,
-    /// Whether its types have a key; found when the first call leaves this process.
+    /// The method's types key, if it has one. Computed when the first call leaves this process.
     pub(crate) types: OnceLock<TypesKey>,
 }
 

@@ -1,7 +1,8 @@
-//! Calls that are kept outside of the process, and made later, perhaps by another release.
+//! Serializable calls that are persisted outside the process and made later, possibly by another
+//! release.
 //!
-//! A stored call has the arguments with their names and the key of the signature. So it is treated
-//! like the call of a node that still runs the release which stored it.
+//! A stored call holds the named arguments and the signature key, so it is treated like a call from
+//! a node that still runs the release that stored it.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -44,13 +45,14 @@ use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, CallValues, TypedPayload};
 use crate::status::Status;
 
-/// A call as a value that can be stored, and made later by any node. The crate `nebula-jobs` keeps
-/// such calls in Postgres.
+/// A serializable call that can be stored, and made later by any node. The `nebula-jobs` crate
+/// keeps such calls in Postgres.
 ///
-/// It is created from a call of an `idempotent` method without streams, and keeps its arguments,
-/// headers, trace, selector, timeout and number of extensions. Other releases can make it under the
-/// rules for changing a contract. Encode it with names, such as [`Format::Cbor`], since later
-/// releases may add fields. Interceptors run when it is made, not when it is created.
+/// It is created from a call of an `idempotent` method without streams, and keeps the call's
+/// arguments, headers, trace, selector, timeout and number of extensions. Other releases can make
+/// it, subject to the rules for changing a contract. Encode it in a format with field names, such
+/// as [`Format::Cbor`], because later releases may add fields. Interceptors run when the call is
+/// made, not when it is created.
 ///
 /// ```
 /// use nebula::call::StoredCall;
@@ -166,8 +168,8 @@ impl StoredCall {
         &self.method
     }
 
-    /// The timeout that the call had, in whole milliseconds: its own, or that of its client, its
-    /// contract or its node. The deadline of a handler that created it does not count.
+    /// The call's timeout, in whole milliseconds: its own, or that of its client, contract or node.
+    /// The deadline of the handler that created the call is ignored.
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }
@@ -177,7 +179,7 @@ impl StoredCall {
         self.headers.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
-    /// The arguments as text for people, cut to 1 KiB: `{"to": "ada"}`.
+    /// The arguments as a human-readable string, truncated to 1 KiB: `{"to": "ada"}`.
     pub fn describe_args(&self) -> String {
         text_of(&self.args)
     }
@@ -239,7 +241,7 @@ impl StoredSignature {
         self.0.iter().skip(1).map(|key| key.to_be_bytes())
     }
 
-    /// Whether the signatures differ at most in optional arguments at their end.
+    /// Whether the signatures differ at most in trailing optional arguments.
     pub(crate) fn fits(&self, method: &MethodInfo) -> bool {
         self.0.contains(&u64::from_be_bytes(method.key()))
             || method.shorter_keys().any(|key| key == self.key())
@@ -248,7 +250,7 @@ impl StoredSignature {
     /// Adds or leaves out optional arguments for a method of this process.
     pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
         match self.shorter_keys().position(|key| key == method.key()) {
-            // If one has a value, decoding fails with its name.
+            // If such an argument has a value, decoding fails with its name.
             Some(at) => Ok(leave_out(at + 1, &args).unwrap_or(args)),
             None => complete_args(method, self.key(), CallCodec::Cbor, args)
                 .map_err(|error| error.to_string()),
@@ -256,7 +258,7 @@ impl StoredSignature {
     }
 }
 
-/// The encoded arguments, and of the reply only whether it is an error.
+/// The encoded arguments. Of the reply, only whether it is an error is kept.
 struct StoredPayload {
     args: Bytes,
     fallible: bool,

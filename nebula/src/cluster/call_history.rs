@@ -14,12 +14,13 @@ use crate::contract::is_internal_service;
 /// The interval in which the counts of all methods are stored.
 const STORE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The counts of all methods at earlier times, the oldest first: at most two, so that the oldest is 30 to 60 s old.
+/// Earlier counts of all methods, oldest first. At most two are kept, so the oldest is 30 to 60 s
+/// old.
 #[derive(Debug, Default)]
 pub(crate) struct ServedCallHistory(Mutex<VecDeque<(time::Instant, Vec<MethodCalls>)>>);
 
 impl ServedCallHistory {
-    /// Returns the calls of the last 30 to 60 s by method, and how long that is.
+    /// Returns the calls of the last 30 to 60 s by method, and the length of that window.
     pub(crate) fn recent(&self, mesh: &Mesh) -> (Duration, Vec<MethodCalls>) {
         let mut calls = mesh.served_calls();
         let stored = self.0.lock();
@@ -49,7 +50,7 @@ impl ServedCallHistory {
     }
 }
 
-/// Computes the figures about calls in the samples of this node.
+/// Computes the call metrics in this node's samples.
 #[derive(Debug)]
 pub(super) struct CallFigureSampler {
     before: CallCounts,
@@ -61,7 +62,7 @@ impl CallFigureSampler {
         Self { before: CallCounts::default(), at: time::Instant::now() }
     }
 
-    /// Adds the figures of the calls since the last sample.
+    /// Adds the metrics of the calls since the last sample.
     pub(super) fn add_to(
         &mut self,
         sample: &mut Runtime,

@@ -55,7 +55,7 @@ impl CallerDirectory {
     }
 }
 
-/// Makes a caller of the record of a node.
+/// Creates a caller from a node's record.
 pub(crate) fn caller(record: &NodeRecord) -> Arc<Caller> {
     Arc::new(Caller {
         id: record.node,

@@ -1,6 +1,6 @@
 //! The random numbers and round-robin counters for the calls of a node.
 //!
-//! Promise: with the same seed, the same calls in the same order get the same random numbers and
+//! Guarantee: with the same seed, the same calls in the same order get the same random numbers and
 //! counter values. Only the counters need a lock.
 //!
 //! Limits: 4096 counters, and one more for each method beyond those.
@@ -29,8 +29,8 @@ pub(crate) struct CallRandomSource {
     turns: Mutex<BTreeMap<RoundRobinKey, u64>>,
 }
 
-/// Identifies a round-robin counter, which the calls of a method with the same selector share. With
-/// calls for other nodes on the same counter, some nodes might never be first.
+/// Identifies a round-robin counter, shared by the calls of a method that have the same selector.
+/// If calls with other targets shared the counter, some nodes might never be tried first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct RoundRobinKey {
     /// The wire id of the method.
@@ -86,7 +86,7 @@ impl CallRandomSource {
     }
 
     /// Counters start at a random value, so that the nodes of a cluster do not choose the same
-    /// targets in step.
+    /// targets in lockstep.
     fn turn(&self, mut of: RoundRobinKey) -> u64 {
         let mut turns = self.turns.lock();
         if turns.len() >= MAX_COUNTERS && !turns.contains_key(&of) {

@@ -1,7 +1,7 @@
 //! Measures how much of its CPU quota a container uses.
 //!
-//! The system reports all processors of the machine to a container. Its CPU quota is in the files
-//! of its control group, in one of two layouts (`cgroups(7)`).
+//! The system reports all of the machine's processors to a container. The container's CPU quota is
+//! in its cgroup files, in one of two layouts (`cgroups(7)`).
 
 use std::fs;
 use std::path::{Path, PathBuf};

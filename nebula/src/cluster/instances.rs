@@ -1,11 +1,11 @@
-//! The known instances of services: their node, version and start time.
+//! Service discovery: the known instances of services, with their node, version and start time.
 //!
-//! Promise: reading sends nothing and does not wait. It lists the instances that can be called now:
-//! those that other nodes announce, and those on this node that accept calls. A watcher is woken by
-//! changes only.
+//! Guarantee: reading sends nothing and never waits. It lists the instances that can be called now:
+//! those that other nodes announce, and the local instances that accept calls. A watcher wakes only
+//! on changes.
 //!
-//! Limits: the announcements of another node usually arrive within milliseconds. Those of a node
-//! that has crashed stay until its failure is detected.
+//! Limits: another node's announcements usually arrive within milliseconds. A crashed node's
+//! announcements remain until its failure is detected.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -37,19 +37,19 @@ pub struct ServiceInstance {
     pub node: NodeId,
     /// The name of that node.
     pub node_name: String,
-    /// Its version; empty if it has none.
+    /// The service's version; empty if it has none.
     pub version: String,
     /// The class of the service; empty if it has none.
     pub class: String,
-    /// Its methods, in the order of the contract.
+    /// The service's methods, in contract order.
     pub methods: Vec<InstanceMethod>,
-    /// When it was started, by the clock of its node, in whole milliseconds.
+    /// When the instance started, by its node's clock, in whole milliseconds.
     pub started: SystemTime,
-    /// Custom metadata of the operator.
+    /// Custom metadata set by the operator.
     pub metadata: BTreeMap<String, String>,
-    /// Whether it is on the local node.
+    /// Whether the instance is on the local node.
     pub local: bool,
-    /// Its status, if it is on this node and has a [lifecycle](crate::Service). Of other nodes,
+    /// The instance's status, if it is local and has a [lifecycle](crate::Service). On other nodes,
     /// only running instances are known.
     pub status: Option<Arc<ServiceStatus>>,
 }
@@ -58,29 +58,29 @@ pub struct ServiceInstance {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct InstanceMethod {
-    /// Its wire name.
+    /// The method's wire name.
     pub name: String,
-    /// The hash of its types on that node. Callers with other types are incompatible.
+    /// The hash of the method's types on that node. Callers with other types are incompatible.
     pub key: SignatureKey,
 }
 
 impl ServiceInstance {
-    /// Whether it runs: always [`ServiceState`](ServiceState::Running) on another node.
+    /// The instance's state. Always [`Running`](ServiceState::Running) for a remote instance.
     pub fn running(&self) -> ServiceState {
         self.status.as_ref().map_or(ServiceState::Running, |status| status.running)
     }
 
-    /// Whether its version satisfies the requirement.
+    /// Whether the instance's version satisfies the requirement.
     pub fn meets(&self, requirement: &VersionRequirement) -> bool {
         requirement.takes(&self.version)
     }
 
-    /// The method of this wire name.
+    /// The method with this wire name.
     pub fn method(&self, name: &str) -> Option<&InstanceMethod> {
         self.methods.iter().find(|method| method.name == name)
     }
 
-    /// Makes an instance of the record of a service.
+    /// Creates an instance from a service record.
     pub(crate) fn of(record: &NodeRecord, service: &ServiceRecord, local: bool) -> Self {
         let method = |name: &String, key| InstanceMethod {
             name: name.clone(),
@@ -105,7 +105,7 @@ impl ServiceInstance {
         }
     }
 
-    /// Makes an instance on this node of a contract, without version, class, metadata and status.
+    /// Creates a local instance from a contract, without version, class, metadata or status.
     /// `started` is in milliseconds since the Unix epoch.
     pub(crate) fn bare(info: &ServiceInfo, node: NodeId, node_name: &str, started: u64) -> Self {
         let methods = info.methods().iter().map(|method| InstanceMethod {
@@ -163,8 +163,10 @@ impl<T: PartialEq> DiscoveryWatch<T> {
         (self.read)().0
     }
 
-    /// Returns the current value at the first call, and later waits until it differs from the last
-    /// one returned. Intermediate values may be skipped. `None` when the node has stopped. It is
+    /// Returns the current value on the first call. Later calls wait until the value differs from
+    /// the last one returned.
+    ///
+    /// Intermediate values may be skipped. Returns `None` once the node has stopped. This method is
     /// cancel safe.
     pub async fn changed(&mut self) -> Option<T>
     where
@@ -211,11 +213,11 @@ impl<T> fmt::Debug for DiscoveryWatch<T> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct MissingServices {
-    /// Their names, sorted and without duplicates.
+    /// The service names, sorted and deduplicated.
     pub missing: Vec<String>,
     /// The time that the call has waited.
     pub waited: Duration,
-    /// Whether this node was shut down, which ends the wait.
+    /// Whether the wait was cut short because this node shut down.
     pub stopped: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Keeps the known state of the cluster ready to read: the snapshot of nodes, the callers, and the
-//! nodes over which a majority is counted.
+//! Maintains a read-optimized view of the cluster: the node snapshot, the callers, and the nodes
+//! over which a majority is computed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use crate::contract::by_name::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The pause after a refresh, for each node of the cluster, or for each service of a node if those
-/// are more: more than ten times the duration of the refresh.
+/// The delay after a refresh, per node in the cluster, or per service of a node if there are more
+/// of those. It is more than ten times the duration of the refresh.
 const PAUSE_PER_NODE: Duration = Duration::from_micros(20);
 /// The maximum number of remembered nodes.
 const REMEMBERED: usize = 16_384;
@@ -52,7 +52,7 @@ pub(crate) struct LiveCluster {
     contract_conflicts: Mutex<ContractConflicts>,
 }
 
-/// The latest node of a name, which has served methods and has not left gracefully.
+/// The latest node with a given name that has served methods and has not left gracefully.
 #[derive(Clone, Debug)]
 struct SeenProvider {
     record: Arc<NodeRecord>,
@@ -91,7 +91,7 @@ impl LiveCluster {
         Nodes::clone(&self.nodes.load())
     }
 
-    /// The calls that this node has served lately.
+    /// The calls that this node has served recently.
     pub(crate) fn served_calls(&self) -> &ServedCallHistory {
         &self.served_calls
     }
@@ -204,8 +204,8 @@ impl LiveCluster {
         }
     }
 
-    /// Returns the names for which other nodes serve another contract than this node has, and logs
-    /// those that are new.
+    /// Returns the service names for which other nodes serve a different contract, and logs new
+    /// conflicts.
     pub(crate) fn check_contracts(
         &self,
         mesh: &Mesh,
@@ -311,8 +311,7 @@ pub(crate) async fn follow(
         live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
         observer.refreshed(&mesh, live.nodes());
-        // A refresh takes a while in a large cluster, so changes in quick succession are handled
-        // together.
+        // A refresh takes a while in a large cluster, so bursts of changes are coalesced.
         let pause = pause_after_refresh(&mesh.view());
         if pause >= Duration::from_millis(1) {
             tokio::time::sleep(pause.min(PERIOD)).await;

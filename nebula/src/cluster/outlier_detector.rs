@@ -35,11 +35,11 @@ pub(crate) enum AttemptVerdict {
     Answered,
     /// The node was unreachable, did not respond, was lost, or exceeded the deadline.
     Failed,
-    /// No conclusion: the node refused the call, or the call was cancelled.
+    /// Inconclusive: the node rejected the call, or the call was cancelled.
     Neither,
 }
 
-/// An attempt that has ended.
+/// A finished attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EndedAttempt {
     pub(crate) node: NodeId,
@@ -103,8 +103,8 @@ impl OutlierDetector {
         }
     }
 
-    /// Records that an attempt was dropped before its end. This counts as a failure only if its
-    /// deadline has passed: a call with several attempts drops all of them at the deadline.
+    /// Records that an attempt was dropped before it finished. This counts as a failure only if its
+    /// deadline has passed, because a call with several attempts drops all of them at the deadline.
     pub(crate) fn dropped(&self, choices: &CallRandomSource, name: &str, attempt: EndedAttempt) {
         let is_late = Instant::now() >= attempt.deadline;
         let verdict = if is_late { AttemptVerdict::Failed } else { AttemptVerdict::Neither };

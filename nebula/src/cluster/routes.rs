@@ -1,6 +1,6 @@
 //! The routing map, which shows which node serves which method.
 //!
-//! Promise: a map is made of local state and does not change. It contains each configured and each
+//! Guarantee: a map is an immutable snapshot of local state. It contains each configured and each
 //! known node once, by full name, and each method that this process knows or that a node announces.
 //!
 //! Limits: 1024 nodes and 4096 methods; the map counts those left out.
@@ -81,8 +81,8 @@ pub struct Route {
     pub service: String,
     /// The wire name of the method.
     pub method: String,
-    /// The selector of its attributes, in the short form; `None` if it has none, or if the
-    /// attributes are unknown on this node.
+    /// The selector from the method's attributes, in short form. `None` if there is no selector, or
+    /// if this node does not know the attributes.
     pub selector: Option<String>,
     /// The state on each of [`Routes::nodes`], in that order.
     pub cells: Vec<RouteCell>,
@@ -94,22 +94,22 @@ pub struct Route {
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum RouteCell {
-    /// The node does not serve it and is not expected to.
+    /// The node does not serve the method and is not expected to.
     NotServed,
     /// Unknown: this node has not joined its cluster, or the record of the other node has not
     /// arrived.
     Unknown,
-    /// The node is declared for it or has served it, and is down.
+    /// The node is declared for the method or has served it, and is down.
     Down,
-    /// The node is declared for it and is live, but does not serve it, or not any more.
+    /// The node is declared for the method and is live, but does not serve it, or no longer does.
     WorkerDown,
-    /// The node serves it with other types, so that this process cannot call it.
+    /// The node serves the method with different types, so this process cannot call it.
     Incompatible,
-    /// The node is declared for it. Whether it is live was not checked.
+    /// The node is declared for the method. Its liveness was not checked.
     Expected,
-    /// The node serves it.
+    /// The node serves the method.
     Available,
-    /// This node serves it.
+    /// The local node serves the method.
     Local,
 }
 
@@ -205,7 +205,7 @@ impl Routes {
         self.joined
     }
 
-    /// Whether the node that made the map is missing in its topology.
+    /// Whether the node that made the map is missing from its own topology.
     pub fn is_off_topology(&self) -> bool {
         self.off_topology
     }
@@ -277,36 +277,36 @@ impl Serialize for RoutesSource {
 pub struct RouteNode {
     /// The full name, or the start of the id while the name is unknown.
     pub name: String,
-    /// Its tags, from its own record if that is known, and otherwise from the topology.
+    /// The node's tags, from its own record if that is known, and otherwise from the topology.
     pub tags: BTreeSet<String>,
-    /// Its state.
+    /// The node's state.
     pub state: NodeState,
-    /// Whether it is in the topology; `None` without a topology.
+    /// Whether the node is in the topology; `None` without a topology.
     pub declared: Option<bool>,
     /// The ids of the live nodes with this name. They serialize as strings.
     #[serde(serialize_with = "as_strings")]
     pub ids: BTreeSet<NodeId>,
 }
 
-/// The state of a node in the map. Of several nodes with one name, it is the best state.
+/// The state of a node in the map. If several nodes share a name, this is the best of their states.
 ///
 /// Serializes as the name of the variant in lower case.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// It is declared. Whether it is live was not checked.
+    /// The node is declared. Its liveness was not checked.
     Declared,
     /// Unknown: this node has not joined its cluster.
     Unknown,
-    /// It is declared and not live.
+    /// The node is declared but not live.
     Down,
-    /// It is shutting down and refuses new calls.
+    /// The node is shutting down and rejects new calls.
     Draining,
-    /// It is a member but does not respond, so calls try it last.
+    /// The node is a member but unresponsive, so calls try it last.
     Silent,
-    /// It is live.
+    /// The node is live.
     Up,
-    /// It is the node that made the map.
+    /// The node that made the map.
     Itself,
 }
 
@@ -353,8 +353,8 @@ impl RoutesWatch {
         Self(maps.boxed())
     }
 
-    /// The next map. The first call returns at once, later ones when the map has changed. `None`
-    /// when the node has stopped. It is cancel safe.
+    /// Returns the next map: immediately on the first call, and afterwards when the map has
+    /// changed. Returns `None` once the node has stopped. This method is cancel safe.
     pub async fn next(&mut self) -> Option<Routes> {
         self.0.next().await
     }

@@ -1,11 +1,11 @@
 //! Samples the resource usage of this machine, process and runtime.
 //!
-//! Promise: sampling never fails. Unavailable figures are 0, and `memory_total` is 0 only if the
+//! Guarantee: sampling never fails. Unavailable metrics are 0, and `memory_total` is 0 only if the
 //! machine could not be measured at all.
 //!
-//! Limits: it reads a few small files of `/proc` and `/sys` on Linux, or makes as many system calls
-//! elsewhere, so it can be called in an async task. It never reads the list of processes. CPU usage
-//! is measured over at least 200 ms: calls in shorter intervals return the previous figure.
+//! Limits: sampling reads a few small files in `/proc` and `/sys` on Linux, or makes as many system
+//! calls elsewhere, so it can run in an async task. It never reads the process list. CPU usage is
+//! measured over at least 200 ms: more frequent calls return the previous value.
 
 use std::num::NonZero;
 use std::time::{Duration, Instant};
@@ -42,8 +42,9 @@ impl UsageSampler {
                 "the machine cannot be measured, its figures will be 0"
             );
         }
-        // Without the performance counters of Windows, sysinfo reloads their registry for each figure, which is slow and
-        // ends the process under Wine. Its first figure is 0 then. With them it is 100, as it has no idle time yet.
+        // Without the Windows performance counters, sysinfo reloads their registry for each
+        // reading, which is slow and crashes the process under Wine. Its first reading is then 0.
+        // With the counters it is 100, as there is no idle time yet.
         let lacks_counters = |system: &System| cfg!(windows) && system.global_cpu_usage() == 0.0;
         let measures_cpu = !system.as_ref().is_ok_and(lacks_counters);
         if !measures_cpu {
@@ -66,8 +67,8 @@ impl UsageSampler {
         }
     }
 
-    /// Takes a sample, including the tokio runtime it is called in. Outside of one, the figures of
-    /// the runtime are 0. The first sample has no busy time yet.
+    /// Takes a sample, including the current tokio runtime. Outside a runtime, the runtime metrics
+    /// are 0. The first sample has no busy time yet.
     pub(crate) fn sample(&mut self, in_flight: u32, queued: u32) -> Runtime {
         let now = Instant::now();
         let mut sample = Runtime {

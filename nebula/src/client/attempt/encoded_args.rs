@@ -9,21 +9,21 @@ use crate::payload::values::CallPayload;
 
 #[derive(Clone, Default)]
 pub(crate) struct EncodedArgs {
-    /// A copy for later attempts, also for one in this process if an earlier handler has taken the
-    /// arguments of the payload.
+    /// A copy for later attempts, including a local attempt after an earlier handler has consumed
+    /// the payload's arguments.
     pub(crate) kept: Option<(CallCodec, Bytes)>,
-    /// The reason why they cannot be encoded.
+    /// Why the arguments cannot be encoded.
     fault: Option<String>,
 }
 
 impl EncodedArgs {
-    /// Encodes the arguments with this codec, or in CBOR if this codec cannot carry them. Keeps
-    /// them if they are needed again, since a handler in this process may take those of the
-    /// payload.
+    /// Encodes the arguments with `codec`, falling back to CBOR if `codec` cannot represent them.
+    /// Keeps a copy if they are needed again, since a local handler may consume the payload's
+    /// arguments.
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the arguments cannot be sent.
+    /// Returns an error message if the arguments cannot be sent.
     pub(crate) fn encode(
         &mut self,
         payload: &mut dyn CallPayload,
@@ -55,7 +55,7 @@ impl EncodedArgs {
         if let Some((kept, body)) = &self.kept
             && let Some(values) = payload.values()
         {
-            // The arguments of the payload may be gone.
+            // The payload's arguments may have been consumed.
             let mut values = values.empty();
             kept.read_args(body, &mut *values)?;
             return codec.write_args(&*values);
@@ -69,7 +69,7 @@ pub(crate) fn has_args(payload: &mut dyn CallPayload) -> bool {
     payload.values().is_none_or(|values| values.args().is_some())
 }
 
-/// Whether a node has begun to read the stream that is the input of the call.
+/// Whether a node has started reading the call's input stream.
 pub(crate) fn is_input_taken(payload: &dyn CallPayload) -> bool {
     payload.input().is_some_and(|input| input.is_taken())
 }

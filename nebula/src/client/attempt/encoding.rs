@@ -1,11 +1,11 @@
-//! Negotiates the encoding in which a node takes the calls of a method.
+//! Per-node negotiation of a method's wire encoding.
 //!
-//! Most nodes have the same types as the caller. So the first request carries the key of the
-//! caller's types, and its arguments are encoded by position. A node with other types refuses it
-//! before anything runs, and returns its own key. The caller then requests samples of the node's
-//! replies. If it can read them, it sends the call again with field names, and does so for each
-//! later call. A wrong guess does no harm: for a call by position the node compares the key of the
-//! types, so that a node which was replaced by another release refuses the call.
+//! Most nodes have the same types as the caller, so the first request uses positional encoding and
+//! carries the caller's types key. A node with different types rejects the request before anything
+//! runs, and returns its own types key. The caller then requests sample replies from the node. If
+//! it can decode them, it resends the call with field names, and uses field names for all later
+//! calls. A wrong guess is harmless: the node checks the types key of every positional call, so a
+//! node that was replaced by another release rejects the call.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -22,21 +22,21 @@ use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
 use crate::payload::values::CallPayload;
 
-/// The encoding and the key with which a node takes calls of a method.
+/// The encoding and wire key with which a node accepts calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum NegotiatedEncoding {
-    /// By position, under the key of the types, which are the same on that node.
+    /// Positional encoding under the types key, because the node has the same types.
     SameTypes([u8; 8]),
-    /// The call itself is not sent yet: the types of the node have another key, so the caller
-    /// requests samples of its replies. Also remembered for a node whose replies were unreadable,
-    /// so that the next call requests samples first.
+    /// The node's types key differs, so the caller requests sample replies before sending the call.
+    /// Also cached for a node whose replies could not be decoded, so that the next call requests
+    /// samples first.
     Samples(Option<[u8; 8]>),
-    /// With field names, since the types of the node have another key, as far as it is known.
+    /// Encoding with field names, because the node's types key differs, as far as is known.
     Names(Option<[u8; 8]>),
-    /// By position, under the key of the method: the node runs a release that knows no other key.
-    /// The key of the types is sent too, in case the node has been replaced by a later release.
+    /// Positional encoding under the method key, for a release that knows no other key. The types
+    /// key is sent too, in case the node has since been upgraded.
     OldRelease([u8; 8]),
-    /// As JSON, whatever the types of the node.
+    /// JSON, regardless of the node's types.
     #[cfg(feature = "json")]
     Json,
 }
@@ -52,13 +52,12 @@ impl NegotiatedEncoding {
         }
     }
 
-    /// Returns the body of a request and its encoding: arguments that cannot be written by position
-    /// are written with names. `missing` is the number of trailing arguments that the node does not
-    /// know.
+    /// Returns the request body and its encoding. Arguments that cannot be encoded positionally are
+    /// encoded with field names. `missing` is the number of trailing arguments unknown to the node.
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the arguments cannot be sent.
+    /// Returns an error message if the arguments cannot be sent.
     #[inline]
     pub(super) fn encode(
         self,
@@ -78,8 +77,8 @@ impl NegotiatedEncoding {
         }
     }
 
-    /// Like `encode`, but without the last arguments if they are `None`. Otherwise the node gets
-    /// all of them with their names, and names the unknown one in its error.
+    /// Like `encode`, but omits the trailing arguments if they are `None`. Otherwise sends all
+    /// arguments with field names, so that the node's error names the unknown argument.
     #[cold]
     fn encode_without(
         self,
@@ -117,7 +116,7 @@ impl NegotiatedEncoding {
         }
     }
 
-    /// Returns the key to send, where the method has this key.
+    /// Returns the key to send, given the method key.
     pub(crate) fn key(self, method: [u8; 8]) -> [u8; 8] {
         match self {
             Self::SameTypes(types) => types,
@@ -125,8 +124,8 @@ impl NegotiatedEncoding {
         }
     }
 
-    /// Returns the headers of a call with those that describe its body. Fails if there is no room
-    /// for them.
+    /// Returns the call's headers plus the headers that describe its body. Fails if they would
+    /// exceed the header limits.
     #[inline]
     pub(crate) fn describe(self, headers: &Headers) -> Result<Headers, String> {
         let (key, value) = match self {
@@ -140,8 +139,8 @@ impl NegotiatedEncoding {
         Ok(headers)
     }
 
-    /// Returns the encoding for the next request to a node that has refused this one before
-    /// anything ran. `None` if another encoding would change nothing.
+    /// Returns the encoding to try next after the node rejected this encoding before anything ran.
+    /// `None` if no other encoding would help.
     pub(crate) fn after(
         self,
         failure: &RpcError,
@@ -160,8 +159,7 @@ impl NegotiatedEncoding {
             }
             // The node runs a release without samples.
             (Self::Samples(theirs), RpcError::Malformed(_)) => Some(Self::Names(theirs)),
-            // The types have no key, so nothing indicates that the node would read other values by
-            // position.
+            // Without a types key, nothing indicates that the node would misread positional values.
             (Self::Names(None), RpcError::Malformed(why))
                 if types == TypesKey::Unknown && why.starts_with(UNREAD) =>
             {
@@ -172,25 +170,23 @@ impl NegotiatedEncoding {
     }
 }
 
-/// The start of the error text of a node that does not know the encoding, as 0.1.0-alpha
-/// writes it.
+/// Prefix of the error message with which a 0.1.0-alpha node rejects an unknown encoding.
 const UNREAD: &str = "they are in the form `cbor`";
 
-/// Checks that this node can read the replies of a method on another node, before the method runs.
-/// Reads the samples into the types of the caller.
+/// Checks, before the method runs, that this node can decode a remote node's replies, by decoding
+/// samples into the caller's types.
 ///
-/// A node with other types is asked once for samples of its replies, and the `Deserialize` of this
-/// node decides. Differences that depend on the value, such as a new variant, show only in the
-/// reply itself.
+/// Sample replies are requested once from a node with different types, and the local `Deserialize`
+/// decides. Value-dependent differences, such as a new variant, show up only in the real reply.
 ///
 /// # Errors
 ///
-/// Returns the reason why the replies of that node cannot be read here.
+/// Returns why the remote node's replies cannot be decoded locally.
 pub(super) fn check_replies(samples: &Bytes, payload: &mut dyn CallPayload) -> Result<(), String> {
     let Some(values) = payload.values() else { return Ok(()) };
     let mut reads = |sample: &[u8]| {
         let mut values = values.empty();
-        // The code of the application may panic at a value that its own nodes never send.
+        // Application code may panic on a value that its own nodes never send.
         let read = catch_panic(|| Ok::<_, Infallible>(values.read_reply(CallCodec::Cbor, sample)));
         match read {
             Ok(Err(error)) if error.is_other_type() => Err(error.to_string()),

@@ -1,5 +1,5 @@
-//! What follows from the failure of an attempt: what the log shows, whether the call goes on, and
-//! what its caller gets. [`consequences`] has a row for each cause.
+//! Classifies a failed attempt: its log entry, whether the call is retried, and the error that the
+//! caller sees. [`consequences`] has one row per cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
 
-/// An attempt that ended without a reply of the method.
+/// An attempt that finished without a reply from the method.
 pub(crate) struct FailedAttempt {
     pub(crate) attempt: Attempt,
-    /// The time that is left to the call for another attempt.
+    /// The call's remaining time budget for another attempt.
     pub(crate) term: DeadlineBudget,
-    /// What the retry rule needs to know. `None` if the call ends even if other nodes are left.
+    /// Input to the retry rule. `None` if the call fails even when other candidates remain.
     pub(crate) retry: Option<RetryFacts>,
     error: MakeCallError,
 }
@@ -31,7 +31,7 @@ pub(crate) struct FailedAttempt {
 /// Creates the error of a call from the log of all its attempts.
 type MakeCallError = Box<dyn FnOnce(AttemptLog, &CalledMethod) -> CallError + Send>;
 
-/// The circumstances of an attempt that has failed.
+/// The context of a failed attempt.
 pub(crate) struct FailureContext {
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
@@ -39,9 +39,9 @@ pub(crate) struct FailureContext {
     pub(crate) term: DeadlineBudget,
     /// The key of the method that was requested.
     pub(crate) key: [u8; 8],
-    /// The call waits until a node takes it.
+    /// Whether the call waits until a node accepts it.
     pub(crate) waits: bool,
-    /// Whether the method ran, if that is known whatever the failure is.
+    /// Whether the method ran, if that is known regardless of the failure.
     pub(crate) executed: Option<Executed>,
 }
 
@@ -60,7 +60,7 @@ impl FailedAttempt {
         Box::new(Self { attempt, term: asked.term, retry, error })
     }
 
-    /// Returns the error of a call that ends with this attempt, after the attempts in `log`.
+    /// Returns the call's error when this is its last attempt. `log` holds the earlier attempts.
     pub(crate) fn into_call_error(self, method: &CalledMethod, mut log: AttemptLog) -> CallError {
         log.push(self.attempt);
         (self.error)(log, method)
@@ -76,11 +76,11 @@ fn consequences(
     use Failure::Rpc;
 
     let waits = asked.waits;
-    // If the method may run again, the call goes on: with another node, or also with this one.
+    // If the method may run again, the call is retried: on another node only, or on any node.
     let other_node =
         RetryFacts { executed, again: false, busy: None, refused: false, waits, lost: false };
     let any_node = RetryFacts { again: true, ..other_node };
-    // What the service of this process has decided holds for the call.
+    // A decision by the local service is final for the call.
     let unless_here = |retry| (asked.path != Path::Local).then_some(retry);
     let (if_remote, refused) =
         (unless_here(other_node), unless_here(RetryFacts { refused: true, ..other_node }));
@@ -108,8 +108,8 @@ fn consequences(
             let retry = RetryFacts { lost: executed != Executed::No, ..any_node };
             (Outcome::LostBeyond(why.into()), Some(retry), with(Disconnected))
         }
-        // Like a call whose node died. The node does nothing for it any more, so a call that waits
-        // for a provider goes on waiting.
+        // Treated like a node crash. The node no longer works on the call, so a call that waits for
+        // a provider keeps waiting.
         Rpc(RpcError::Aborted) => {
             let retry = RetryFacts { executed: Executed::Unknown, refused: waits, ..any_node };
             (Outcome::Stopped, Some(retry), with(Disconnected))
@@ -144,7 +144,7 @@ fn consequences(
         }
 
         Rpc(RpcError::Deadline { .. }) => (Outcome::TimedOut, Some(other_node), with(Deadline)),
-        // As after a run, no attempt follows, and a hedged one may still reply.
+        // As when the method ran, there is no retry, and a hedged attempt may still reply.
         Failure::Late(..) => (
             Outcome::TimedOut,
             Some(RetryFacts { executed: Executed::Yes, ..other_node }),
@@ -182,7 +182,7 @@ fn consequences(
         Rpc(RpcError::ReplyUnwritable(why)) => {
             (Outcome::ReplyUnwritable(why.into()), if_remote, with(Protocol))
         }
-        // The method finished, and its reply is lost like that of a node which died.
+        // The method finished, but its reply is lost, as in a node crash.
         Failure::Undecodable(why) => {
             let retry = RetryFacts { executed: Executed::Unknown, ..other_node };
             (Outcome::Malformed(why.into()), unless_here(retry), with(Protocol))
@@ -195,7 +195,8 @@ fn with(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeCal
     Box::new(|log, _| error(log))
 }
 
-/// The error for a node that does not take the call. It hides no earlier attempt that may have run.
+/// The error for a node that does not accept the call. Never hides an earlier attempt that may have
+/// run.
 fn no_provider(node: Arc<str>, reason: String) -> MakeCallError {
     Box::new(move |log, method| match log.executed() {
         Executed::No => {
@@ -236,7 +237,7 @@ pub(crate) mod tests {
     use crate::client::reply::tests::node;
     use crate::contract::{MethodInfo, ServiceInfo};
 
-    /// An attempt on this node that has failed so.
+    /// An attempt on `node` that failed with `failure`.
     pub(crate) fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {
         let asked = FailureContext {
             node,

@@ -1,9 +1,10 @@
-//! An attempt on a service of this process. It passes the same gates as calls from other nodes, and
-//! needs no task unless the method asks for one. Most end in their first poll: [`run_in_place`].
+//! An attempt on an in-process service. It passes the same admission gates as remote calls, and
+//! spawns no task unless the method requires one. Most attempts complete in their first poll: see
+//! [`run_in_place`].
 //!
-//! Any other takes the values of the call, and gives them back with the reply, or with a refusal
-//! after which another node may be asked. At the deadline the handler is dropped at once, unless it
-//! has extended the call by then.
+//! Any other attempt takes ownership of the call's values, and returns them with the reply or with
+//! a rejection that allows failover. At the deadline the handler is dropped immediately, unless it
+//! has extended the call.
 
 use std::future::{pending, ready};
 use std::hint::cold_path;
@@ -40,9 +41,10 @@ use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
 
-/// The point from which an attempt goes on.
+/// The state from which an attempt resumes.
 pub(crate) enum LocalStart {
-    /// Nothing has run. It has the encoded arguments if an earlier attempt may have taken them.
+    /// Nothing has run. Holds the encoded arguments if an earlier attempt may have consumed the
+    /// originals.
     New(Option<(CallCodec, Bytes)>),
     /// The handler was polled once.
     Running(Box<RunningCall>, Permit),
@@ -98,7 +100,7 @@ impl LocalAttempt {
         Self { own_node, served, began, control, run }
     }
 
-    /// The node that runs it.
+    /// The node that runs the attempt.
     pub(super) fn node(&self) -> NodeRef {
         NodeRef::own(self.own_node.as_deref())
     }
@@ -132,7 +134,7 @@ impl LocalAttempt {
         Poll::Ready(ended.map_err(|failure| self.failed(*failure, plan)))
     }
 
-    /// Moves the reply into the payload: as it is, or encoded for a caller without its type.
+    /// Moves the reply into the payload, encoding it if the caller does not have its type.
     fn store_reply(
         &self,
         mut values: Box<dyn TypedPayload>,
@@ -187,13 +189,14 @@ impl LocalAttempt {
     }
 }
 
-/// Whether the method has run if its call is pending: it may wait in a plugin that wraps it, or for its object.
+/// Whether the method of a pending call has run. The call may still be waiting in a wrapping
+/// plugin, or for its actor.
 fn executed_while_pending(served: &ServedService) -> Executed {
     let may_wait = served.chain().has_around_hooks() || served.info().is_keyed();
     if may_wait { Executed::Unknown } else { Executed::Yes }
 }
 
-/// A call that has not passed the gate of its method.
+/// A call that has not passed its method's admission gate.
 struct UnadmittedCall {
     own_node: Option<Arc<CallingNode>>,
     served: Arc<ServedService>,
@@ -222,7 +225,7 @@ impl UnadmittedCall {
         Self { own_node, served, method, position, term, headers, codec, streams }
     }
 
-    /// Returns the arguments in the types of the method: those of the payload, or else decoded ones.
+    /// Returns the arguments in the method's types: taken from the payload, or else decoded.
     fn take_values(
         &self,
         encoded: Option<(CallCodec, Bytes)>,
@@ -270,7 +273,7 @@ impl UnadmittedCall {
             LocalStreams::new(options, (&served, position), &mut cx, values.input(), errors)
         });
         let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
-        // A spawned handler may wait for a thread, and get it at any moment.
+        // A spawned handler may be waiting for a thread, and may start at any moment.
         let (is_waiting, executed) =
             (Arc::new(AtomicBool::new(is_spawned)), executed_while_pending(&served));
         let call = Box::new(RunningCall::new(served, position, cx, true));
@@ -286,7 +289,7 @@ impl UnadmittedCall {
         deadline.watch(handler, executed).await
     }
 
-    /// Resolves when the node shuts down, so that the call would be refused at its turn.
+    /// Resolves when the node shuts down, after which the queued call would be rejected anyway.
     async fn until_shutdown(&self) {
         self.served.closed().await;
         if !self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining()) {
@@ -294,13 +297,13 @@ impl UnadmittedCall {
         }
     }
 
-    /// Waits for a place among the running calls of the method.
+    /// Waits for a permit to run the method.
     async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
         let left = || self.term.deadline().saturating_duration_since(Instant::now());
         let permit = match self.served.gate(self.position).enter_for(left) {
             Entry::Admitted(permit) => permit,
             Entry::Queued(turn) => tokio::select! {
-                // A permit that arrives together with the end of the call is too late.
+                // A permit that arrives just as the call expires or is cancelled is too late.
                 biased;
                 failure = deadline.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
@@ -326,12 +329,12 @@ impl UnadmittedCall {
     }
 }
 
-/// Runs a handler of this process at once. Most calls need nothing else: nothing is merged, cloned,
-/// boxed or timed in case it is needed later.
+/// Fast path: runs a local handler inline. Most calls need nothing else, so nothing is merged,
+/// cloned, boxed or timed in advance.
 ///
 /// # Errors
 ///
-/// Returns the point from which the call goes on, or its error.
+/// Returns the state from which the call resumes, or its error.
 #[inline(always)]
 pub(crate) fn run_in_place(
     (served, position): (&Arc<ServedService>, u16),

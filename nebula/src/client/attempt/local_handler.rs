@@ -1,4 +1,4 @@
-//! Runs a handler of this process, with its streams, until it ends or its call does.
+//! Runs a local handler and its streams until the handler or its call finishes.
 
 use std::future::{self, poll_fn};
 use std::pin::{Pin, pin};
@@ -32,19 +32,21 @@ use crate::service::running::RunningCall;
 use crate::service::served::ServedService;
 use crate::service::stream_stop::{IdleTimer, StopRule};
 
-/// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
+/// Calls shorter than this do not watch for node shutdown, because they would all contend for one
+/// lock.
 const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// How an attempt ends.
+/// The result of a local attempt.
 pub(super) enum LocalEnd {
     Replied(Box<dyn TypedPayload>, Headers),
-    /// The handler has begun to send items, and goes on while they are read.
+    /// The handler has started streaming, and keeps running while the items are read.
     Opened(Box<OpenedItems>, Headers),
     /// The values are gone if the handler was dropped.
     Failed(Option<Box<dyn TypedPayload>>, Box<Failure>),
 }
 
-/// Watches the deadline of a call, its caller and its node, which may end it before its handler.
+/// Watches a call's deadline, caller and node, any of which can abort the call before its handler
+/// returns.
 pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
     /// Cancelled when the caller of the handler that makes this call is gone.
@@ -76,15 +78,15 @@ impl DeadlineWatch {
         }
     }
 
-    /// Runs a handler until the call is over. A reply that comes at that moment counts.
+    /// Runs a handler until the call expires or is aborted. A simultaneous reply wins.
     pub(super) async fn watch(
         self,
         handler: impl Future<Output = LocalEnd>,
         executed: impl Fn() -> Executed + Send,
     ) -> LocalEnd {
-        // A handler that uses up the budget of the task at every poll cannot hide the end. And it is
-        // polled whatever is left of that budget, unlike in `select!`: a handler that was polled in
-        // place skips its next poll, which must be this one.
+        // A handler that exhausts the task's coop budget on every poll must not starve the
+        // deadline. Unlike in `select!`, the handler is polled regardless of the remaining budget:
+        // a handler that was polled inline skips its next poll, which must be this one.
         let (mut handler, mut over) = (pin!(handler), pin!(unconstrained(self.over())));
         poll_fn(move |task| match handler.as_mut().poll(task) {
             Poll::Pending => {
@@ -97,7 +99,7 @@ impl DeadlineWatch {
     }
 }
 
-/// A handler with its values. It is dropped before its permit.
+/// A handler with its values. The handler is dropped before its permit.
 pub(super) struct AdmittedHandler {
     pub(super) call: Box<RunningCall>,
     pub(super) values: Box<dyn TypedPayload>,
@@ -112,8 +114,8 @@ impl AdmittedHandler {
         }
     }
 
-    /// Runs in a task of its own: it may block its thread, and its caller must not wait for that
-    /// beyond the deadline. The permit is held until the handler has ended.
+    /// Runs the handler in its own task, because it may block its thread and the caller must not
+    /// wait past the deadline. The permit is held until the handler exits.
     pub(super) async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalEnd {
         let run = async move {
             is_waiting.store(false, Relaxed);
@@ -122,12 +124,12 @@ impl AdmittedHandler {
         let mut spawned =
             HandlerTaskGuard { task: tokio::spawn(run_blocking(run).boxed()), control };
         let ended = (&mut spawned.task).await;
-        // It fails only if the runtime shuts down.
+        // Joining fails only if the runtime shuts down.
         ended.unwrap_or_else(|_| LocalEnd::Failed(None, RpcError::Aborted.into()))
     }
 }
 
-/// Stops the task of a handler when it is dropped.
+/// Aborts a handler's task on drop.
 struct HandlerTaskGuard {
     task: JoinHandle<LocalEnd>,
     control: CallControl,
@@ -136,7 +138,7 @@ struct HandlerTaskGuard {
 impl Drop for HandlerTaskGuard {
     fn drop(&mut self) {
         if !self.task.is_finished() {
-            // A thread that blocks learns only from its context that the caller has gone.
+            // A blocked thread can observe cancellation only through its context.
             self.control.cancel();
             self.task.abort();
         }
@@ -147,13 +149,13 @@ impl Drop for HandlerTaskGuard {
 pub(super) struct LocalStreams {
     /// Resolves when the handler begins to send items.
     opened: oneshot::Receiver<Box<dyn EncodeItems>>,
-    /// The number of items that it has sent.
+    /// The number of items that the handler has sent.
     sent: Arc<AtomicU64>,
     stop: StopRule,
     upload: Option<UploadLimits>,
 }
 
-/// The limits of a caller that sends a stream, until the method replies or opens its own.
+/// Timeouts for a client-streaming call, until the method replies or opens its reply stream.
 struct UploadLimits {
     input: Arc<dyn InputSlot>,
     idle: IdleTimer,
@@ -175,7 +177,7 @@ impl UploadLimits {
 }
 
 impl LocalStreams {
-    /// Adds the place for the items of the handler to its context.
+    /// Adds the sink for the handler's items to its context.
     pub(super) fn new(
         options: StreamOptions,
         (served, position): (&Arc<ServedService>, u16),
@@ -191,14 +193,14 @@ impl LocalStreams {
         Self { opened, sent, stop, upload: input.map(limits) }
     }
 
-    /// Runs the handler until it ends or begins to send items.
+    /// Runs the handler until it returns or starts streaming.
     pub(super) async fn run(
         self,
         mut handler: BoxFuture<'static, LocalEnd>,
         control: CallControl,
     ) -> LocalEnd {
         let Self { opened, sent, mut stop, mut upload } = self;
-        // The handler may send its items and end with the last of the task's budget.
+        // The handler may send its items and return with the last of the task's coop budget.
         let mut opened = unconstrained(opened).fuse();
         let begun = poll_fn(|task| {
             let ended = poll_handler(&mut handler, &stop, task);

@@ -1,6 +1,6 @@
 //! One attempt of a call on one node: [`remote`] on another node, [`local`] in this process.
 //!
-//! Attempts do not know the types of the call. The payload that each poll receives has them.
+//! Attempts are type-erased. The call's types are in the payload that is passed to each poll.
 
 pub(crate) mod encoded_args;
 pub(crate) mod encoding;
@@ -28,7 +28,7 @@ use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::payload::values::CallPayload;
 
-/// An attempt that is under way. Dropping it cancels it.
+/// An in-flight attempt. Dropping it cancels the attempt.
 #[expect(
     clippy::large_enum_variant,
     reason = "nearly all are remote, and in a box with their call"
@@ -42,12 +42,12 @@ pub(crate) enum RunningAttempt {
 pub(crate) type AttemptResult = Result<Headers, Box<FailedAttempt>>;
 
 impl RunningAttempt {
-    /// Starts an attempt on a node: in this process if it is the own node, otherwise over the mesh.
-    /// Without a node there is only the service of this process.
+    /// Starts an attempt: in process if `node` is the local node, otherwise over the mesh. A client
+    /// without a node has only the in-process service.
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the arguments cannot be sent.
+    /// Returns an error message if the arguments cannot be sent.
     pub(crate) fn start(
         own_node: Option<&Arc<CallingNode>>,
         plan: &CallPlan,
@@ -73,7 +73,7 @@ impl RunningAttempt {
         Ok(Self::Remote(attempt))
     }
 
-    /// The node that is asked.
+    /// The target node.
     pub(crate) fn node(&self) -> NodeRef {
         match self {
             Self::Local(attempt) => attempt.node(),

@@ -1,4 +1,4 @@
-//! An attempt on another node.
+//! An attempt on a remote node.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,17 +35,16 @@ use crate::service::failure::Failure;
 pub(crate) struct RemoteAttempt {
     pub(super) request: RemoteRequest,
     pub(super) began: Instant,
-    /// The number of times that the request was sent again in another encoding.
+    /// How many times the request was resent in another encoding.
     repeats: u8,
-    /// The arguments, if those of the payload may be gone.
+    /// The encoded arguments, if the payload's arguments may have been consumed.
     args: Option<Box<EncodedArgs>>,
     /// The history of the method, if one is kept.
     history: Option<Arc<MethodHistory>>,
     /// The attempt probes whether an ejected node has recovered.
     is_probe: bool,
     calling: ResponseFuture,
-    /// Whether the task that polls is registered to be woken, so that its next poll has nothing to
-    /// do.
+    /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
     is_registered: bool,
     cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     is_over: bool,
@@ -57,23 +56,24 @@ const MAX_REPEATS: u8 = 4;
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) began: Instant,
-    /// The arguments are needed again, since there may be other attempts beside this one.
+    /// The arguments are needed again, because other attempts may run alongside this attempt.
     pub(crate) keeps_args: bool,
-    /// Other candidates are left: the call does not wait for a silent node, if the method may run
-    /// twice.
+    /// Whether other candidates remain. If so, and the method may run twice, the call does not wait
+    /// for an unresponsive node.
     pub(crate) can_fail_over: bool,
-    /// Shares with other tasks by how much the deadline has moved.
+    /// Shares the deadline extension with other tasks.
     pub(crate) moved: Option<DeadlineExtension>,
-    /// The task that sends the request now. Without one it is sent at the first poll.
+    /// The task that sends the request immediately. If `None`, the request is sent on the first
+    /// poll.
     pub(crate) task: Option<&'t Context<'w>>,
 }
 
 impl RemoteAttempt {
-    /// Creates the request of a call, and sends it at once if that is possible.
+    /// Creates the call's request, and sends it immediately if possible.
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the arguments cannot be sent.
+    /// Returns an error message if the arguments cannot be sent.
     #[inline]
     pub(crate) fn new(
         own_node: &Arc<CallingNode>,
@@ -145,7 +145,7 @@ impl RemoteAttempt {
         Poll::Ready(Err(self.failed(failure, plan)))
     }
 
-    /// Whether the node has stopped answering. Mostly this is one atomic load.
+    /// Whether the node is unresponsive. Usually a single atomic load.
     pub(crate) fn is_node_silent(&self) -> bool {
         !self.calling.is_node_answering() && {
             let peer = self.request.own_node.mesh.peer(&self.request.target.id);
@@ -153,7 +153,7 @@ impl RemoteAttempt {
         }
     }
 
-    /// Gives up the attempt on a silent node, unless no time would be left for another one.
+    /// Abandons the attempt on an unresponsive node, unless no time would be left for a retry.
     #[cold]
     pub(crate) fn leave(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
         let mut term = self.request.term;
@@ -170,8 +170,8 @@ impl RemoteAttempt {
         Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
     }
 
-    /// Returns the encoding for sending the request again, if the node has refused the current one
-    /// or has sent samples of its replies.
+    /// Returns the encoding in which to resend the request, if the node rejected the current
+    /// encoding or sent sample replies.
     ///
     /// # Errors
     ///
@@ -202,7 +202,7 @@ impl RemoteAttempt {
         }
     }
 
-    /// Sends the call again, in another encoding. Nothing has run on the node yet.
+    /// Resends the call in another encoding. Nothing has run on the node yet.
     #[cold]
     fn resend(
         &mut self,
@@ -251,7 +251,7 @@ impl RemoteAttempt {
             },
             Err(error) => {
                 self.measure(false);
-                // Only the replies of the node have its load.
+                // Only an actual reply from the node carries its load.
                 self.failure(error, load.is_some())
             }
         };
@@ -266,13 +266,14 @@ impl RemoteAttempt {
                 Failure::TooManyStreams { retry_after }
             }
             (RpcError::Malformed(why), _) if !has_replied => Failure::Unwritable(why),
-            // A node gives up a queued call with at most half of its time left.
+            // A node drops a queued call when at most half of the call's time is left.
             (RpcError::Deadline { phase: Phase::Queue }, _)
                 if self.began + 2 * self.began.elapsed() >= self.request.term.deadline() =>
             {
                 Failure::Late(Phase::Queue, rpc::Executed::No)
             }
-            // A bridge gives up at the same deadline, and its reply may come before the timer here fires.
+            // A bridge times out at the same deadline, and its reply may arrive before the local
+            // timer fires.
             (RpcError::OutcomeUnknown(_), _) if Instant::now() >= self.request.term.deadline() => {
                 Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
             }
@@ -320,7 +321,7 @@ impl RemoteAttempt {
         codec.read_reply(body, payload)
     }
 
-    /// The way of the present connection to the node.
+    /// The path of the current connection to the node.
     pub(crate) fn path(&self) -> Path {
         path_to(&self.request.own_node.mesh, &self.request.target.id)
     }
@@ -343,7 +344,7 @@ impl RemoteAttempt {
         failed
     }
 
-    /// Reports the end of the attempt to the outlier detection.
+    /// Reports the attempt's outcome to outlier detection.
     fn report_verdict(&mut self, verdict: AttemptVerdict) {
         self.is_over = true;
         let RemoteRequest { own_node, target, .. } = &self.request;

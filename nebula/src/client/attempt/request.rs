@@ -1,4 +1,4 @@
-//! Sends the requests of an attempt on another node: the first one, and again if the types differ.
+//! Sends the requests of a remote attempt: the first request, and resends if the types differ.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -20,7 +20,7 @@ use crate::contract::bridges::{CallHints, HINTS_HEADER};
 use crate::payload::codec::RUN_TIME_HEADER;
 use crate::payload::values::CallPayload;
 
-/// What a node is asked, besides the arguments and the options of the call.
+/// The parts of a request other than the call's arguments and options.
 pub(super) struct RemoteRequest {
     pub(super) own_node: Arc<CallingNode>,
     pub(super) target: NodeRef,
@@ -29,21 +29,21 @@ pub(super) struct RemoteRequest {
     pub(super) key: [u8; 8],
     pub(super) encoding: NegotiatedEncoding,
     pub(super) leaves_if_silent: bool,
-    /// The reply is to have the time that the method ran, if it did not wait.
+    /// Asks the node to report the method's run time in the reply, if the method did not wait.
     pub(super) asks_for_run_time: bool,
-    /// Shares with other tasks by how much the deadline has moved.
+    /// Shares the deadline extension with other tasks.
     pub(super) moved: Option<DeadlineExtension>,
     /// For a call that can be cancelled.
     pub(super) sent: Option<SentFlag>,
 }
 
 impl RemoteRequest {
-    /// Sends the request: at once if `now` has the time and the task, else at the first poll. All
-    /// requests are created here.
+    /// Sends the request: immediately if `now` supplies the time and the task, otherwise on the
+    /// first poll. All requests are created here.
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the arguments cannot be sent.
+    /// Returns an error message if the arguments cannot be sent.
     #[inline]
     pub(super) fn send(
         &mut self,
@@ -73,7 +73,7 @@ impl RemoteRequest {
             };
             request.headers.insert_optional(HINTS_HEADER, hints.text());
         }
-        // A call whose headers are full does not ask.
+        // The run time is not requested if the call's headers are full.
         self.asks_for_run_time =
             self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");
         let (mesh, node) = (&self.own_node.mesh, self.target.id);
@@ -104,7 +104,7 @@ pub(crate) fn verdict(result: &Result<Bytes, RpcError>) -> AttemptVerdict {
             | RpcError::ReplyTooLarge { .. }
             | RpcError::ReplyUnwritable(_),
         ) => AttemptVerdict::Answered,
-        // The node answers, and is only busy.
+        // The node is responsive, just busy.
         Err(RpcError::Deadline { phase: Phase::Queue }) => AttemptVerdict::Neither,
         Err(
             RpcError::Unreachable(_)

@@ -1,10 +1,10 @@
-//! Encodes and decodes the values of local calls as if they went to another node, if the node is
-//! configured so, as in builds with debug assertions.
+//! Round-trips the values of local calls through serialization, as for a remote call. Applies if
+//! the node is configured for it, as in builds with debug assertions.
 //!
-//! A handler in the same process receives its arguments unchanged, including fields that an
-//! attribute such as `#[serde(skip)]` keeps from being sent. With the round trip the first test of
-//! a service shows that, not the first call between two nodes. Services that only their own node
-//! can call are left out.
+//! A local handler otherwise receives its arguments unchanged, including fields that an attribute
+//! such as `#[serde(skip)]` would not send. The round trip exposes that in a service's first test,
+//! rather than in the first call between two nodes. Services that can only be called locally are
+//! exempt.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -26,7 +26,7 @@ pub(super) fn is_encoded(own_node: Option<&CallingNode>, served: &ServedService)
 ///
 /// # Errors
 ///
-/// Fails if they cannot be written or read.
+/// Fails if the arguments cannot be encoded or decoded.
 #[cold]
 #[inline(never)]
 pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
@@ -44,7 +44,7 @@ pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<F
 ///
 /// # Errors
 ///
-/// Fails if it cannot be written or read.
+/// Fails if the reply cannot be encoded or decoded.
 #[cold]
 #[inline(never)]
 pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {

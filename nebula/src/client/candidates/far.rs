@@ -1,7 +1,7 @@
-//! Finds the bridges through which a call may go to another cluster, when no node of its own is left.
+//! Finds bridges that can forward a call to another cluster when no node in this cluster is left.
 //!
-//! Such a candidate has the id of the bridge, and a name such as `bridge-1 → hq`. So replies, errors and logs name
-//! the cluster.
+//! A bridge candidate has the bridge's id and a name such as `bridge-1 → hq`, so replies, errors
+//! and logs name the cluster.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -25,7 +25,7 @@ pub(crate) fn has_bridges(view: &View) -> bool {
     view.provider_list(BRIDGE_METHOD_ID).is_some()
 }
 
-/// The service with this method, and the clusters that it is passed on to, if it is.
+/// The service with this method and the clusters it is forwarded to, if it is bridged.
 fn bridged_service(record: &NodeRecord, method: u64) -> Option<(&ServiceRecord, &str)> {
     record.services.iter().find_map(|service| {
         let clusters = service.metadata.get(CLUSTERS_METADATA)?;
@@ -33,14 +33,14 @@ fn bridged_service(record: &NodeRecord, method: u64) -> Option<(&ServiceRecord, 
     })
 }
 
-/// Whether the provider only passes calls of the method on.
+/// Whether the provider only forwards calls of the method.
 pub(super) fn is_bridged(view: &View, provider: &Provider, method: u64) -> bool {
     let record = || view.node(&provider.node)?.record.as_deref();
     has_bridges(view) && record().is_some_and(|record| bridged_service(record, method).is_some())
 }
 
 impl Candidates {
-    /// Finds the bridges that take the call. `None` if there is none.
+    /// Finds the bridges that accept the call. `None` if there are none.
     pub(crate) fn far(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Option<Self> {
         if !has_bridges(view) || plan.is_near_only {
             return None;
@@ -58,7 +58,8 @@ impl Candidates {
         (!nodes.is_empty()).then_some(Self { nodes, itself: None, complete: false, bridged_id })
     }
 
-    /// Returns bridges in place of these nodes if all of them are silent, and a bridge is not.
+    /// Returns bridges instead of these nodes if all the nodes are unresponsive and a bridge is
+    /// responsive.
     #[inline]
     pub(super) fn or_far_if_silent(
         self,
@@ -78,7 +79,7 @@ impl Candidates {
 }
 
 impl ProviderQuery<'_> {
-    /// The bridges that take the call under this wire id, sorted by name.
+    /// The bridges that accept the call under this wire id, sorted by name.
     fn find_bridges(&self, view: &View, id: u64) -> Arc<[NodeRef]> {
         let bridge = |provider: &Provider| {
             let record = view.node(&provider.node)?.record.as_deref()?;
@@ -91,7 +92,7 @@ impl ProviderQuery<'_> {
         nodes.into()
     }
 
-    /// The name of a bridge that offers the method, and the reason why it is not asked first, if there is one.
+    /// The name of a bridge that offers the method, and why it is not tried first, if applicable.
     pub(super) fn bridge_with_obstacle(
         &self,
         view: &View,
@@ -106,12 +107,13 @@ impl ProviderQuery<'_> {
         Some((name, obstacle.or_else(near)))
     }
 
-    /// The name of a bridge that offers the method, and the reason why it cannot be asked, if there is one.
+    /// The name of a bridge that offers the method, and why it is ineligible, if applicable.
     fn bridge(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
         let Self { own_node, plan } = self;
         let (name, method) = plan.method.names();
         let id = bridged_method_id(name, method);
-        // Another cluster names the methods of an offer, and could give one the id of another service.
+        // The remote cluster names an offer's methods, and could give a method the id of another
+        // service.
         let (service, clusters) =
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');

@@ -1,8 +1,8 @@
 //! Finds the nodes to which a call may be sent.
 //!
-//! [`query`] finds them in one view of the cluster and explains why there is none, [`waiting`] waits
-//! while there is no candidate, and [`order`] sorts the candidates. [`far`] finds bridges to other
-//! clusters.
+//! [`query`] finds candidates in one view of the cluster, or explains why there are none.
+//! [`waiting`] waits for a candidate to appear, [`order`] ranks the candidates, and [`far`] finds
+//! bridges to other clusters.
 
 pub(crate) mod far;
 pub(crate) mod order;
@@ -43,7 +43,7 @@ pub(crate) struct Candidates {
     pub(crate) nodes: Arc<[NodeRef]>,
     /// The index of this node among them.
     pub(crate) itself: Option<usize>,
-    /// Whether this node had joined its cluster, and knew the services of each living node.
+    /// Whether this node had joined its cluster and knew the services of every live node.
     pub(crate) complete: bool,
     /// The wire id of the method on the nodes, if they are bridges.
     pub(crate) bridged_id: Option<u64>,
@@ -54,7 +54,7 @@ pub(crate) struct Candidates {
 pub(crate) enum WaitUntil {
     /// At least one candidate is known.
     AnyCandidate,
-    /// All nodes that may be candidates are known, for two seconds at most; then at least one.
+    /// All possible candidates are known. After two seconds, at least one is enough.
     AllCandidates,
 }
 
@@ -66,13 +66,13 @@ pub(crate) enum NoCandidates {
     Final(CandidateReport),
     /// The call was cancelled while it waited.
     Cancelled,
-    /// All nodes that serve the method serve another shape of it. This is one of them, with its
-    /// shape.
+    /// All providers serve a different signature of the method. Holds one such node and its
+    /// signature key.
     Incompatible(NodeRef, SignatureKey),
 }
 
 impl NoCandidates {
-    /// Returns the explanation. An incompatible node is one reason among others in it.
+    /// Returns the candidate report, in which an incompatible node is one reason among others.
     pub(crate) fn into_why(self, plan: &CallPlan) -> CandidateReport {
         match self {
             Self::Why(why) | Self::Final(why) => why,
@@ -84,7 +84,7 @@ impl NoCandidates {
         }
     }
 
-    /// Returns the error of a call that ends here, after the attempts in `log`.
+    /// Returns the call's final error. `log` holds the earlier attempts.
     pub(crate) fn into_call_error(self, plan: &CallPlan, mut log: AttemptLog) -> CallError {
         let gone = |attempt: &Attempt| {
             matches!(attempt.outcome, Outcome::Draining | Outcome::NotServed | Outcome::Overloaded)
@@ -119,8 +119,8 @@ impl Candidates {
         }
     }
 
-    /// Finds the nodes if there is nothing to wait for: all nodes are known, and if none was found,
-    /// none is likely to appear.
+    /// Finds the candidates if there is nothing to wait for: all nodes are known, and either a
+    /// candidate was found or none is likely to appear.
     pub(crate) fn known(
         own_node: &CallingNode,
         plan: &CallPlan,
@@ -145,7 +145,7 @@ impl Candidates {
         })
     }
 
-    /// Finds the nodes among those that are known now, even if others may still appear.
+    /// Finds the candidates among the currently known nodes, even if others may still appear.
     pub(crate) fn now(own_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
         let known = Self::known(own_node, plan);
         known.unwrap_or_else(|| Self::search(own_node, plan, &own_node.mesh.view()))
@@ -195,8 +195,8 @@ impl Candidates {
         Self { nodes: nodes.into(), itself, complete: false, bridged_id: None }
     }
 
-    /// Runs the closure of a call, if it has one, on the nodes that were found. It runs only once:
-    /// a retry uses the nodes that it picked, and no others.
+    /// Runs the call's pick closure, if any, on the candidates. The closure runs only once, so a
+    /// retry uses only the nodes that it picked.
     #[inline]
     pub(crate) fn pick(
         found: Result<Self, NoCandidates>,
@@ -240,10 +240,10 @@ impl Candidates {
         Ok(Self { complete: self.complete, ..Self::from_nodes(own_node, chosen) })
     }
 
-    /// Keeps only the voters of a quorum. It removes nodes that the topology, if there is one, does
-    /// not declare with the requested tags. Of several living nodes with one name it keeps one, so
-    /// that each name is counted once: the latest to have started of those that respond, since the
-    /// others are mostly earlier runs of it whose end is not known yet.
+    /// Keeps only the voters of a quorum. Removes nodes that the topology, if any, does not declare
+    /// with the requested tags. Of several live nodes with the same name, keeps the most recently
+    /// started responsive node, so that each name counts once. The others are usually earlier
+    /// incarnations whose exit has not been detected yet.
     pub(crate) fn keep_voters(
         &mut self,
         own_node: &CallingNode,
@@ -275,8 +275,8 @@ impl Candidates {
         *self = Self { complete: self.complete, ..Self::from_nodes(own_node, kept) };
     }
 
-    /// Draws the turn and the random numbers for choosing one of the candidates. Without a choice
-    /// it takes no turn from the calls that have one.
+    /// Draws the round-robin turn and the random numbers for choosing a candidate. A call that has
+    /// no choice does not consume a turn.
     pub(crate) fn draw(&self, own_node: &CallingNode, plan: &CallPlan) -> CallRandom {
         let method = plan.method.wire_id();
         let turns = match &plan.targets {
@@ -288,8 +288,8 @@ impl Candidates {
         own_node.choices.draw(turns)
     }
 
-    /// Sorts the candidates by the policy of the call. Unresponsive nodes, and those that failed
-    /// calls lately, come last.
+    /// Sorts the candidates by the call's policy. Unresponsive nodes and nodes with recent failures
+    /// come last.
     pub(crate) fn order(
         &self,
         own_node: &Arc<CallingNode>,
@@ -308,7 +308,7 @@ impl Candidates {
             itself: self.itself,
             local: &plan.local,
         };
-        // A call that starts over chooses by itself.
+        // A call that restarts chooses a node independently instead of joining a batch.
         let batcher = self.batcher(plan).filter(|_| draw.is_none());
         let draw = draw.get_or_insert_with(|| self.draw(own_node, plan));
         let joined = batcher.and_then(|batcher| batcher.join(plan.started));
@@ -328,8 +328,8 @@ impl Candidates {
         order
     }
 
-    /// Returns the batcher of the method if the call may share a batch: its policy leaves open which
-    /// node it goes to, and the method is quick.
+    /// Returns the method's batcher if the call may join a batch: its policy does not dictate a
+    /// node, and the method is fast.
     fn batcher<'p>(&self, plan: &'p CallPlan) -> Option<&'p CallBatcher> {
         let history = plan.history.as_ref().filter(|history| history.batcher.is_quick())?;
         let is_open = matches!(plan.policy, Policy::LocalFirst | Policy::LeastLoaded)
@@ -338,7 +338,7 @@ impl Candidates {
     }
 }
 
-/// Whether more calls may follow those that are under way to this node. Without any, a call would
+/// Whether a call may join the calls in flight to this node. With none in flight, the call would
 /// share no packets.
 fn can_join(own_node: &CallingNode, node: &NodeId) -> bool {
     let peer = own_node.mesh.peer(node);
@@ -359,8 +359,8 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
     }
 }
 
-/// Adds the addresses that this node tried in order to join or to find more nodes. Also adds that
-/// it has met no other node, if other nodes may serve the service.
+/// Adds to the report the addresses that this node tried in order to join or to discover more
+/// nodes. Also notes that it has met no other node, if other nodes may serve the service.
 pub(crate) fn add_join_attempts(
     own_node: &CallingNode,
     plan: &CallPlan,

@@ -1,8 +1,8 @@
-//! Chooses the order in which candidates are asked.
+//! Chooses the order in which candidates are tried.
 //!
-//! Of many nodes only a few, taken at random, are compared: which of two is less loaded is no
-//! better known after comparing a thousand. The others are compared once all of the few have
-//! failed.
+//! In a large cluster only a small random sample is compared, because comparing a thousand nodes
+//! reveals no more about which of two is less loaded. The remaining nodes are compared once the
+//! whole sample has failed.
 
 use std::cmp::Reverse;
 use std::iter::FusedIterator;
@@ -25,14 +25,15 @@ use crate::service::served::ServedService;
 
 /// Up to this many nodes, all are compared.
 const SAMPLE_ABOVE: usize = 16;
-/// What the way through a relay adds to a round trip, so that all nodes with a direct way are closer.
+/// Added to the round-trip time of a relayed path, so that every directly connected node ranks
+/// closer.
 const RELAYED_PENALTY: Duration = Duration::from_secs(10);
 /// The number of nodes that are compared if there are more.
 const SAMPLE_SIZE: usize = 8;
-/// The number of responding nodes that a call with a key asks before it starts over.
+/// The number of responsive nodes that a keyed call tries before it restarts.
 const KEY_CANDIDATES: usize = 3;
 
-/// The indices of the candidates in the order in which they are asked, each once.
+/// Candidate indices in the order in which they are tried, each once.
 pub(crate) struct CandidateOrder {
     /// The index of a single candidate, which needs no list.
     only: Option<usize>,
@@ -41,7 +42,7 @@ pub(crate) struct CandidateOrder {
     left: usize,
 }
 
-/// The candidates that were not compared, or that are not to be asked yet.
+/// The candidates that were not compared, or that are not to be tried yet.
 struct DeferredCandidates {
     own_node: Arc<CallingNode>,
     nodes: Arc<[NodeRef]>,
@@ -99,8 +100,9 @@ impl CandidateOrder {
         Self { only: Some(first), rest, left: context.nodes.len(), ..Self::none() }
     }
 
-    /// Creates the order of a call with a key: the first nodes for the key that respond, and then those before them that do
-    /// not. Failed calls move no node back, since only one has the object.
+    /// Creates the order for a keyed call: the key's top-ranked responsive nodes, then the
+    /// unresponsive nodes that rank above them. Failed calls do not demote a node, because only one
+    /// node hosts the actor.
     pub(crate) fn for_key(
         own_node: &CallingNode,
         nodes: &[NodeRef],
@@ -145,14 +147,14 @@ impl CandidateOrder {
         Self { only: Some(at), left: 1, ..Self::none() }
     }
 
-    /// Puts these indices first. This order has returned them before.
+    /// Moves these previously returned indices to the front.
     pub(crate) fn put_back(&mut self, mut places: Vec<usize>) {
         self.left += places.len();
         places.extend(self.next.by_ref());
         self.next = places.into_iter();
     }
 
-    /// Puts these indices last. This order has returned them before.
+    /// Moves these previously returned indices to the back.
     pub(crate) fn append(&mut self, places: Vec<usize>) {
         if places.is_empty() {
             return;
@@ -200,7 +202,7 @@ impl DeferredCandidates {
 }
 
 impl CandidateRanking<'_> {
-    /// Keeps all candidates but those that are asked first.
+    /// Defers all candidates except those that are tried first.
     fn defer(
         &self,
         asked: Vec<usize>,

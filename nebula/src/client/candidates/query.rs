@@ -1,5 +1,4 @@
-//! Finds the nodes that can be asked for a method at one moment, and the reason against each other
-//! node.
+//! Finds the nodes that are currently eligible for a method, and why each other node is excluded.
 //!
 //! Calls and the functions that only inspect a call share this code, so that they agree.
 
@@ -32,9 +31,9 @@ pub(crate) struct ProviderQuery<'a> {
 /// The result of a query.
 #[derive(Debug)]
 pub(crate) struct FoundProviders {
-    /// The nodes that can be asked, sorted by name.
+    /// The eligible nodes, sorted by name.
     pub(crate) nodes: Vec<NodeRef>,
-    /// A matching node that serves another shape of the method, with that shape.
+    /// A matching node that serves a different signature of the method, with its signature key.
     pub(crate) other_shape: Option<(NodeRef, SignatureKey)>,
 }
 
@@ -51,7 +50,7 @@ impl TargetFilter {
 
     fn matches(&self, record: &NodeRecord) -> bool {
         match self {
-            // Returns the same result as `rejects`, without building its text.
+            // Same result as `rejects`, without building the message.
             Self::Selector(selector) => selector.matches(&record.name, &record.tags),
             _ => self.rejects(record).is_none(),
         }
@@ -68,7 +67,7 @@ impl TargetFilter {
 }
 
 impl ProviderQuery<'_> {
-    /// Returns the nodes that can be asked.
+    /// Returns the eligible nodes.
     pub(crate) fn find(&self, view: &View) -> FoundProviders {
         let found = self.find_among(&self.plan.targets, view);
         if cfg!(mutant = "empty_selector_widens") && found.nodes.is_empty() {
@@ -110,8 +109,8 @@ impl ProviderQuery<'_> {
         FoundProviders { nodes: named.into_iter().map(node).collect(), other_shape }
     }
 
-    /// Lists each known node with the reason why it cannot be asked, or that it can. Nodes that can
-    /// be asked come first; both groups are sorted by name.
+    /// Lists each known node as eligible, or with the reason for its exclusion. Eligible nodes come
+    /// first, and both groups are sorted by name.
     pub(crate) fn why(&self, view: &View) -> CandidateReport {
         let (service, _) = self.plan.method.names();
         let others =
@@ -181,7 +180,7 @@ impl ProviderQuery<'_> {
         self.plan.version.as_ref().is_none_or(takes)
     }
 
-    /// Returns the reason if it does not.
+    /// Returns why the call does not accept the node's version, if it does not.
     fn other_version(&self, record: &NodeRecord) -> Option<String> {
         self.plan.version.as_ref()?.refusal(self.version_of(record))
     }
@@ -198,7 +197,7 @@ impl ProviderQuery<'_> {
     }
 }
 
-/// Returns the reason why a node that serves a method in these shapes cannot be asked.
+/// Returns why a node that serves a method with these signatures is ineligible.
 pub(super) fn wrong_shape(
     takes: impl Fn([u8; 8]) -> bool,
     served: impl Iterator<Item = [u8; 8]>,
@@ -218,8 +217,8 @@ const NAMED: usize = 4;
 
 /// The services of a contract that have other names than the requested one.
 pub(crate) struct SameContractServices<'a> {
-    /// `None` if they would not help: the caller has no contract, as for a call by name, or some
-    /// node has the requested service, so that its name is right.
+    /// `None` if listing them would not help: the caller has no contract, as in a call by name, or
+    /// some node has the requested service, so the name is correct.
     contract: Option<&'static ServiceInfo>,
     own_node: &'a CallingNode,
 }
@@ -265,8 +264,8 @@ impl<'a> SameContractServices<'a> {
         describe(same.map(|other| &*other.name))
     }
 
-    /// Whether a service has all methods of the contract. `has` returns whether it has one of them,
-    /// in this shape.
+    /// Whether a service has all methods of the contract. `has` returns whether the service has a
+    /// given method with a given signature key.
     fn fits(&self, has: impl Fn(&str, [u8; 8]) -> bool) -> bool {
         self.contract.is_some_and(|contract| {
             contract.methods().iter().all(|method| has(method.method_name(), method.key()))

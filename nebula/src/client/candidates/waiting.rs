@@ -14,19 +14,17 @@ use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::contract::ProviderWaitLimit;
 
-/// The time that a call waits for the records of living nodes, once this node has joined the
-/// cluster: such a node may turn out to be dead. Also the time that it waits for a provider after
-/// the cluster has changed: a record arrives within milliseconds, and a service restarts within
-/// about a second.
+/// How long a call waits for the records of live nodes once this node has joined the cluster, since
+/// such a node may turn out to be dead. Also how long it waits for a provider after a cluster
+/// change: a record arrives within milliseconds, and a service restarts within about a second.
 const SETTLE: Duration = Duration::from_secs(2);
-/// The time after the start of a node in which its calls wait for a provider while nodes are
-/// missing: nodes that are started together are mostly up by then.
+/// How long after startup a node's calls wait for a provider while nodes are missing. Nodes that
+/// are started together are usually up by then.
 const STARTUP: Duration = Duration::from_secs(10);
 /// The number of missing nodes that an error names.
 const MAX_NAMED: usize = 3;
 
-/// Returns the time at which a call that has searched since `began` gives up, if all living nodes
-/// are known.
+/// Returns when a call that has searched since `began` stops waiting, if all live nodes are known.
 fn gives_up_at(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
     match plan.wait {
         ProviderWaitLimit::No => began,
@@ -50,7 +48,7 @@ fn gives_up_at(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Inst
     }
 }
 
-/// Whether nodes are missing: all others, or one that the topology declares.
+/// Whether nodes are missing: all other nodes, or a node that the topology declares.
 fn lacks_nodes(own_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
     !own_node.mesh.joining().borrow().met || !missing(own_node, plan, view).is_empty()
 }
@@ -69,7 +67,7 @@ fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> 
 }
 
 impl NoCandidates {
-    /// Whether the call waits for this to change, if all living nodes are known.
+    /// Whether the call waits for this condition to clear, if all live nodes are known.
     pub(crate) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
         match self {
             Self::Why(_) => wait != ProviderWaitLimit::No,
@@ -107,7 +105,7 @@ impl NoCandidates {
 }
 
 impl Candidates {
-    /// Whether a call without a candidate waits for one, though all living nodes are known.
+    /// Whether a call without a candidate waits for one even though all live nodes are known.
     pub(crate) fn may_come(
         own_node: &CallingNode,
         plan: &CallPlan,
@@ -148,7 +146,7 @@ impl Candidates {
                 none = match Self::search(own_node, plan, &view) {
                     Ok(found) => return Ok(Self { complete, ..found }),
                     Err(none) if none.may_change(plan.wait) => Some(none),
-                    // The node that serves another shape may not be the only provider.
+                    // The node with a different signature may not be the only provider.
                     Err(none @ NoCandidates::Incompatible(..))
                         if !complete && plan.wait != ProviderWaitLimit::No =>
                     {

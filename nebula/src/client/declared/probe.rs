@@ -44,7 +44,7 @@ impl IsItemCode for Code<VALUE> {}
 pub trait SendsError<E> {
     /// The type on the wire.
     type Sent;
-    /// What the caller and the gateway make of it.
+    /// How the caller and the gateway interpret the error.
     type Codec: ErrorCodec<Self::Sent>;
 
     /// Converts the error.
@@ -105,13 +105,13 @@ pub trait Rebuilt: From<RemoteError> + Send {}
 
 impl<E: From<RemoteError> + Send> Rebuilt for E {}
 
-/// An error such as `&'static str`. Method resolution ignores lifetimes, and would take it for
-/// deserializable.
+/// An error such as `&'static str`. Method resolution ignores lifetimes, and would mistake it for a
+/// deserializable type.
 pub trait Literal: Display {}
 
 impl<T: Display + ?Sized> Literal for &T {}
 
-/// An error type without values.
+/// An uninhabited error type.
 pub trait Never {
     /// Cannot be called.
     fn never(self) -> NoError;

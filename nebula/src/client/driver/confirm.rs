@@ -9,16 +9,16 @@ use crate::client::calling_node::in_runtime;
 use crate::client::candidates::cancelled;
 use crate::client::error::CallError;
 
-/// The number of candidates that are pinged first after a node was lost, and the number that are
-/// pinged at once if none of those responds.
+/// How many candidates are pinged first after a node was lost, and how many are pinged concurrently
+/// if none of those responds.
 const PINGED: (usize, usize) = (3, 32);
 /// The timeout of these pings.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl CallDriver {
-    /// Continues with the next candidate that answers a ping. The cause that ended one node may
-    /// have ended others. Attempts on them would cost time, and each would count as lost while it
-    /// ran the call, which it never received.
+    /// Continues with the next candidate that answers a ping. Whatever killed one node may have
+    /// killed others. Attempts on those nodes would waste time, and each would count as lost while
+    /// running a call that it never received.
     pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         let node = self.own_node.clone();
         let confirm = async move {
@@ -48,7 +48,7 @@ impl CallDriver {
                     silent.extend(next);
                 }
                 are_all_silent = order.len() == 0;
-                // They may be slow, and are asked if no other candidate is left.
+                // These nodes may just be slow, so they are tried if no other candidate is left.
                 order.append(silent);
             }
             if are_all_silent && let Some(bridges) = self.go_far() {

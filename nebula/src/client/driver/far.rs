@@ -6,9 +6,10 @@ use crate::client::candidates::far::has_bridges;
 use crate::client::strategy::retry::RetryFacts;
 
 impl CallDriver {
-    /// Takes bridges as the next candidates if the node of this attempt is gone, full or does not take the call,
-    /// and the others are silent or were asked. A denial is an answer of the service, so it stays in the cluster.
-    /// The rule for retries decides afterwards whether the call goes on at all.
+    /// Fails over to bridges if this attempt's node is gone, overloaded or rejects the call, and
+    /// the other nodes are unresponsive or were tried. A denial is the service's answer, so a
+    /// denied call stays in the cluster. The retry rule then decides whether the call continues at
+    /// all.
     pub(super) fn go_far_after(&mut self, failed: RetryFacts) {
         if (failed.again || failed.refused || failed.busy.is_some())
             && self.is_no_near_node_left()
@@ -19,7 +20,8 @@ impl CallDriver {
         }
     }
 
-    /// Whether the cluster has bridges, and each node that was not asked is silent. If only some are, they are put last.
+    /// Whether the cluster has bridges and every untried node is unresponsive. If only some are
+    /// unresponsive, moves those to the back.
     fn is_no_near_node_left(&mut self) -> bool {
         let Self { own_node: Some(own_node), order: Some(order), candidates, .. } = self else {
             return false;

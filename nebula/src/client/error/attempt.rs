@@ -1,7 +1,7 @@
 //! One attempt of a call on one node: the node, the phase it reached, and whether the method may
 //! have run.
 //!
-//! The attempts of a failed call.
+//! Also the attempt log of a failed call.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use crate::status::Status;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Attempt {
-    /// The node that was asked, or `None` when no node was involved (a service called in process
-    /// without a node, or a name that was not resolved).
+    /// The target node, or `None` if no node was involved (an in-process service without a node, or
+    /// an unresolved name).
     pub node: Option<NodeId>,
     /// The node's name, for display.
     pub name: Arc<str>,
@@ -40,7 +40,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    /// Creates an attempt on `node` that has ended.
+    /// Creates a finished attempt on `node`.
     pub(crate) fn ended(
         node: &NodeRef,
         path: Path,
@@ -51,8 +51,7 @@ impl Attempt {
         Self { node, name, path, phase, elapsed, outcome, executed }
     }
 
-    /// Creates an attempt of which nothing was sent. `by` is the node that was to send it, if there
-    /// is one.
+    /// Creates an attempt that sent nothing. `by` is the calling node, if any.
     pub(crate) fn unsent(by: Option<&NodeRef>, elapsed: Duration, outcome: Outcome) -> Self {
         Self {
             node: by.and_then(NodeRef::node),
@@ -65,7 +64,7 @@ impl Attempt {
         }
     }
 
-    /// Whether its time was over while it waited on the node.
+    /// Whether the attempt timed out while queued on the node.
     pub(crate) fn was_queued(&self) -> bool {
         (self.phase, &self.outcome, self.executed)
             == (Phase::Queue, &Outcome::TimedOut, Executed::No)
@@ -80,7 +79,7 @@ impl fmt::Display for Attempt {
     }
 }
 
-/// The phase that an attempt reached, in the order of a call.
+/// The phase that an attempt reached, in chronological order.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Phase {
@@ -88,11 +87,11 @@ pub enum Phase {
     Resolve,
     /// Connecting, and authenticating in the realm.
     Dial,
-    /// Waiting in a send queue here or for admission there.
+    /// Waiting in a local send queue, or for admission on the target node.
     Queue,
     /// The method was admitted and may be running.
     Run,
-    /// A reply was on its way.
+    /// A reply was in transit.
     Reply,
 }
 
@@ -112,19 +111,19 @@ impl fmt::Display for Phase {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// No connection could be opened; the text is the reason.
+    /// No connection could be opened. Holds the reason.
     Unreachable(Box<str>),
-    /// The node had no room for one more call.
+    /// The node had no capacity for another call.
     Overloaded,
-    /// This node has as many calls with streams to that one as it may, so nothing was sent.
+    /// This node has reached its limit of streaming calls to the target node, so nothing was sent.
     TooManyStreams,
-    /// The service there takes no calls now: it is paused or drained, or its node is shutting down.
+    /// The service is not accepting calls: it is paused or drained, or its node is shutting down.
     Draining,
     /// The node does not serve the method (any more).
     NotServed,
-    /// The node serves another shape of the method.
+    /// The node serves a different signature of the method.
     Incompatible,
-    /// The node refuses this caller, with its reason if it sent one.
+    /// The node rejected this caller. Holds the reason, if the node sent one.
     Denied(Option<Status>),
     /// The arguments are over the limit.
     RequestTooLarge,
@@ -132,36 +131,36 @@ pub enum Outcome {
     ReplyTooLarge,
     /// The method panicked.
     Panicked,
-    /// The connection ended while the call was under way; the text is the reason.
+    /// The connection closed while the call was in flight. Holds the reason.
     Reset(Box<str>),
-    /// The node is a bridge that passed the call on and got no reply; the text is the reason.
+    /// The node is a bridge that forwarded the call and got no reply. Holds the reason.
     LostBeyond(Box<str>),
     /// The deadline passed.
     TimedOut,
     /// The method exceeded the time limit of its service, and was stopped.
     Overran,
-    /// The method began, and was stopped before it returned: its service ended there, or moved to
+    /// The method started but was aborted, because its service stopped on that node or moved to
     /// another node.
     Stopped,
-    /// Nothing has moved on a stream for longer than its `idle` limit.
+    /// A stream made no progress for longer than its `idle` timeout.
     Idle,
-    /// The caller no longer waited for the reply.
+    /// The caller stopped waiting for the reply.
     Cancelled,
-    /// The reply could not be decoded; the text is the reason.
+    /// The reply could not be decoded. Holds the reason.
     Malformed(Box<str>),
-    /// The arguments, or a header, could not be encoded here, so nothing was sent; the text is the
+    /// The arguments or a header could not be encoded locally, so nothing was sent. Holds the
     /// reason.
     Unwritable(Box<str>),
-    /// The stream that the method takes has failed; the text is the reason.
+    /// The method's input stream failed. Holds the reason.
     InputFailed(Box<str>),
-    /// The node could not decode the arguments; the text is the reason.
+    /// The node could not decode the arguments. Holds the reason.
     Unreadable(Box<str>),
-    /// This node cannot decode the replies of the method on that node, so it was not run; the text
-    /// is the reason.
+    /// This node cannot decode the target node's replies, so the method was not run. Holds the
+    /// reason.
     UnreadableReply(Box<str>),
-    /// The arguments, in JSON, do not fit the method; the text is the reason.
+    /// The JSON arguments do not match the method. Holds the reason.
     Untaken(Box<str>),
-    /// The method ran, but the node could not encode its reply; the text is the reason.
+    /// The method ran, but the node could not encode its reply. Holds the reason.
     ReplyUnwritable(Box<str>),
 }
 
@@ -204,12 +203,12 @@ impl fmt::Display for Outcome {
 /// `Display` writes `did not run`, `ran` or `may have run`.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 pub enum Executed {
-    /// It did not run and will not: nothing was sent, or the node refused it.
+    /// The method did not run and will not: nothing was sent, or the node rejected the call.
     #[default]
     No,
-    /// It ran, at least in part.
+    /// The method ran, at least in part.
     Yes,
-    /// It was sent, and no reply shows whether it ran.
+    /// The call was sent, and no reply shows whether the method ran.
     Unknown,
 }
 
@@ -254,7 +253,7 @@ struct KeptAttempts {
     /// Attempts over the bound.
     left_out: usize,
     executed: Executed,
-    /// No other attempt followed, because the node had no retry left in its budget.
+    /// No retry followed, because the node's retry budget was exhausted.
     lacks_budget: bool,
     /// The service and method that were called: `Users.find`.
     method: Option<Box<str>>,
@@ -281,8 +280,8 @@ impl AttemptLog {
         self.0.as_ref().map_or(&[], |kept| &kept.attempts)
     }
 
-    /// Whether the method ran in any attempt: `Yes` if it did in one, else `Unknown` if it may
-    /// have in one, else `No`, as for an empty log.
+    /// Whether the method ran: `Yes` if it ran in any attempt, otherwise `Unknown` if it may have
+    /// run, otherwise `No`. An empty log returns `No`.
     pub fn executed(&self) -> Executed {
         self.0.as_ref().map_or(Executed::No, |kept| kept.executed)
     }
@@ -308,7 +307,7 @@ impl AttemptLog {
         }
     }
 
-    /// Records that no other attempt follows, because the node has no retry left in its budget.
+    /// Records that no retry follows, because the node's retry budget is exhausted.
     pub(crate) fn set_lacks_budget(&mut self) {
         self.0.get_or_insert_default().lacks_budget = true;
     }
@@ -349,7 +348,7 @@ impl AttemptLog {
         self.attempts().last().is_some_and(|attempt| attempt.outcome == *outcome)
     }
 
-    /// The name of the node asked last.
+    /// The name of the last node tried.
     pub(crate) fn last_name(&self) -> Option<&str> {
         self.attempts().last().map(|attempt| &*attempt.name)
     }

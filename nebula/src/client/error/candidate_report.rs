@@ -1,4 +1,4 @@
-//! Explains why no node could be asked.
+//! Explains why no node was eligible for a call.
 
 use std::fmt;
 
@@ -7,23 +7,23 @@ use macula::text::Safe;
 use crate::client::error::attempt::AttemptLog;
 use crate::error::Error;
 
-/// The text for a node that can be asked.
+/// The label of an eligible node.
 const CAN_BE_ASKED: &str = "can be asked";
 
-/// The text for a node that has never met another one.
+/// The message for a node that has never met another node.
 const ALONE: &str = "this node has met no other node of its realm";
 
 /// The number of nodes or addresses that a [`CandidateReport`] lists; the rest are counted.
 const MAX_LISTED: usize = 256;
-/// The number of them that its sentence names.
+/// How many of them the one-line message names.
 const MAX_NAMED: usize = 3;
 
-/// Explains why no node could be asked: it contains the requested method, and for each known node
-/// the reason that excluded it.
+/// Explains why no node was eligible for a call: names the requested method, and why each known
+/// node was excluded.
 ///
-/// For a call that is not made yet ([`Call::why`](crate::call::Call::why)) it may also list nodes
-/// that can be asked. `Display` is one sentence that names up to three nodes; `{:#}` adds one line
-/// for each node, up to 256 lines. One pointer wide.
+/// For an unsent call ([`Call::why`](crate::call::Call::why)), the report may also list eligible
+/// nodes. `Display` is one sentence that names up to three nodes; `{:#}` adds one line per node, up
+/// to 256 lines. One pointer wide.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CandidateReport(Box<CandidateReportInner>);
 
@@ -33,17 +33,17 @@ struct CandidateReportInner {
     method: Box<str>,
     /// The known method with a similar name.
     suggestion: Option<Box<str>>,
-    /// The one reason that prevents the call, whatever nodes are there.
+    /// A reason that prevents the call regardless of which nodes exist.
     fault: Option<Box<str>>,
     nodes: ExcludedNodes,
-    /// The number of nodes that can be asked.
+    /// The number of eligible nodes.
     available: usize,
     joining: ExcludedNodes,
     /// This node has joined although some addresses failed.
     joined: bool,
-    /// This node has never met another one, which might have been asked.
+    /// This node has never met another node, which might have been a candidate.
     alone: bool,
-    /// The time that the call waited, and the missing nodes, as text.
+    /// A message that says how long the call waited and which nodes are missing.
     waited: Option<Box<str>>,
     /// The message of a report that was deserialized, and so has lost its other fields.
     summary: Option<Box<str>>,
@@ -77,7 +77,7 @@ impl CandidateReport {
         self
     }
 
-    /// Adds a known node that can be asked.
+    /// Adds an eligible node.
     pub(crate) fn available(mut self, name: &str) -> Self {
         self.0.available += 1;
         self.node(name, CAN_BE_ASKED)
@@ -138,7 +138,7 @@ impl CandidateReport {
         self.joining(address, reason)
     }
 
-    /// Records that this node has joined, and has never met another one that might be asked.
+    /// Records that this node has joined, but has never met another node that might be a candidate.
     pub(crate) fn alone(mut self) -> Self {
         self.0.alone = true;
         self
@@ -160,19 +160,19 @@ impl CandidateReport {
         &self.0.method
     }
 
-    /// Known nodes (at most 256): first those that can be asked, with `can be asked`, then the
-    /// others, each with the reason that excluded it; both sorted by name.
+    /// Known nodes (at most 256): first the eligible nodes, labelled `can be asked`, then the
+    /// others, each with the reason for its exclusion. Both groups are sorted by name.
     pub fn nodes(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         self.0.nodes.iter()
     }
 
-    /// The number of known nodes that can be asked: zero where it explains a failure.
+    /// The number of known eligible nodes. Zero if the report explains a failure.
     pub fn askable(&self) -> usize {
         if self.0.fault.is_some() { 0 } else { self.0.available }
     }
 
-    /// Addresses (at most 256) that this node tried without success to join the cluster or to find
-    /// more of it, each with the reason.
+    /// Addresses (at most 256) that this node tried without success while joining the cluster or
+    /// discovering more nodes, each with the reason.
     pub fn tried(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         self.0.joining.iter()
     }
@@ -263,8 +263,8 @@ impl ExcludedNodes {
         }
     }
 
-    /// Inserts a node in the order of the names, so that the first by name are listed. Nodes that
-    /// can be asked come before all others.
+    /// Inserts a node in name order, so that the first names are the ones listed. Eligible nodes
+    /// come before all others.
     fn add_by_name(&mut self, name: &str, reason: &str) {
         let place = (reason != CAN_BE_ASKED, name);
         let before =
@@ -308,7 +308,7 @@ impl ExcludedNodes {
     }
 }
 
-/// A call to several nodes had no target: nothing was sent. It contains the reason.
+/// A multicast call had no target, so nothing was sent. Contains the reason.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NoTarget(pub CandidateReport);
 

@@ -36,7 +36,7 @@ impl CallError {
     /// any context around it.
     ///
     /// Returns `None` for the method's own error, which means that the method ran. That includes
-    /// the failure of a call that the handler made, because only its message is sent on.
+    /// the failure of a nested call made by the handler, because only its message is forwarded.
     ///
     /// Your own error type must return the `CallError` as its `source()`, which thiserror's
     /// `#[error(transparent)]` does not do.

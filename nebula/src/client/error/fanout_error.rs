@@ -1,9 +1,10 @@
-//! The errors of a call to several nodes.
+//! Errors of multicast calls.
 //!
-//! `Display` is one sentence that names up to three nodes; `{:#}` adds one line for each node and
-//! one for each attempt. `Debug` does not require it of the values, so that `unwrap` works for all.
+//! `Display` is one sentence that names up to three nodes; `{:#}` adds one line per node and one
+//! per attempt. `Debug` does not require the values to implement `Debug`, so `unwrap` works for all
+//! types.
 //!
-//! Detects voters that count by different topologies: two such majorities need not share a node.
+//! Also detects voters that use different topologies, because two such majorities need not overlap.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -28,7 +29,7 @@ const MAX_NAMED: usize = 3;
 /// The reason why a quorum was not reached.
 #[derive(Clone)]
 pub enum QuorumError<T, E = Infallible> {
-    /// Fewer nodes are live than the quorum needs, or it needs none (`at_least(0)`): refused
+    /// Fewer nodes are live than the quorum needs, or the quorum is zero (`at_least(0)`). Rejected
     /// before any call, so nothing ran.
     Unreachable {
         /// The number of targeted nodes that are live.
@@ -37,26 +38,26 @@ pub enum QuorumError<T, E = Infallible> {
         required: usize,
     },
     /// No node can ever match, for example because the selector names a tag that the topology does
-    /// not declare. Refused before any call, so nothing ran.
+    /// not declare. Rejected before any call, so nothing ran.
     NoTarget(CandidateReport),
-    /// A [`majority`](crate::call::majority) among nodes that count by different topologies:
-    /// refused before any call, so nothing ran. Two such majorities need not share a node.
+    /// A [`majority`](crate::call::majority) was requested among nodes with different topologies.
+    /// Rejected before any call, so nothing ran, because two such majorities need not overlap.
     /// `Display` names the hashes.
     ///
-    /// While a new topology is being loaded node by node, quorums fail with this error until all
-    /// voters have the same one.
+    /// During a rolling topology change, quorums fail with this error until all voters have the
+    /// same topology.
     TopologyMismatch {
-        /// The topology by which this node counts, if it has one.
+        /// This node's topology, if it has one.
         ours: Option<TopologyHash>,
         /// The targets with another topology, by name; if this node has none, all targets that have
         /// one.
         theirs: Vec<(NodeRef, TopologyHash)>,
     },
-    /// So many nodes failed that the rest could not make up a quorum. Some may have run the method:
-    /// see their entries.
+    /// Too many nodes failed for the rest to form a quorum. Some may have run the method: see their
+    /// entries.
     NotReached(Replies<T, E>),
-    /// The deadline passed first: with the nodes that had not replied by then, a quorum was still
-    /// possible. Some may have run the method: see their entries.
+    /// The deadline passed while the outstanding nodes could still have formed a quorum. Some nodes
+    /// may have run the method: see their entries.
     Deadline(Replies<T, E>),
 }
 
@@ -131,10 +132,10 @@ impl<T, E: fmt::Display> From<QuorumError<T, E>> for Error {
     }
 }
 
-/// The reason why there is no first success.
+/// The reason why a `first` call had no success.
 #[derive(Clone)]
 pub enum FirstError<T, E = Infallible> {
-    /// No node could be asked, so nothing ran.
+    /// No node was eligible, so nothing ran.
     NoTarget(CandidateReport),
     /// No node returned a success: all failed, or had not replied by the deadline. Some may have
     /// run the method: see their entries.
@@ -172,8 +173,8 @@ impl<T, E: fmt::Display> From<FirstError<T, E>> for Error {
     }
 }
 
-/// Writes why a majority was refused: one sentence with a node for each topology, and with `{:#}` a
-/// line for each node.
+/// Writes why a majority was rejected: one sentence naming a node per topology, and with `{:#}` one
+/// line per node.
 pub(crate) fn write_mismatch(
     ours: Option<TopologyHash>,
     theirs: &[(NodeRef, TopologyHash)],
@@ -281,7 +282,7 @@ fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
     })
 }
 
-/// The different topologies by which the voters count.
+/// The voters' differing topologies.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct TopologyMismatch {
     ours: Option<TopologyHash>,
@@ -289,8 +290,8 @@ pub(crate) struct TopologyMismatch {
 }
 
 impl TopologyMismatch {
-    /// Compares the topologies of a vote that the node `itself` holds by the topology `ours`.
-    /// `None` if it and all targets that have a topology have the same one.
+    /// Compares the topologies in a vote that the node `itself` holds under the topology `ours`.
+    /// `None` if that node and all targets that have a topology agree.
     pub(crate) fn among(
         ours: Option<TopologyHash>,
         targets: &[NodeRef],

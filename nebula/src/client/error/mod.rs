@@ -1,7 +1,7 @@
-//! The errors of a call to one node.
+//! Errors of unicast calls.
 //!
-//! Promise: every error contains whether the method ran (`No`, `Yes`, or `Unknown`, never a guess)
-//! and the attempts. `Display` is one sentence that a person can act on; `{:#}` adds the attempts.
+//! Guarantee: every error records whether the method ran (`No`, `Yes`, or `Unknown`, never a guess)
+//! and the attempts. `Display` is one actionable sentence; `{:#}` adds the attempts.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -29,16 +29,16 @@ use crate::status::Status;
 /// At most 32 bytes while `E` is small. An `E` with `Debug + Display` makes it a
 /// [`std::error::Error`] without a source; [`flatten`](Self::flatten) keeps the causes of `E`.
 ///
-/// A plain `CallError` implements serde's traits, so a method's error can have a variant for it.
-/// A deserialized one keeps its variant, fields, message and [`executed`](Self::executed), but not
-/// its attempts. It describes the call that its message names, which may be one that the handler
-/// made.
+/// A plain `CallError` implements serde's traits, so a method's error can have a variant for it. A
+/// deserialized `CallError` keeps its variant, fields, message and [`executed`](Self::executed),
+/// but not its attempts. It describes the call that its message names, which may be a nested call
+/// made by the handler.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum CallError<E = Infallible> {
     /// The method ran and returned `Err(E)`. `Display` is that of `E`.
     App(E),
-    /// No node could be asked. The method did not run.
+    /// No node was eligible. The method did not run.
     NoProvider(CandidateReport),
     /// The deadline passed, or the method exceeded the time limit of its service. The log shows
     /// whether it ran.
@@ -48,23 +48,23 @@ pub enum CallError<E = Infallible> {
     /// The connection was lost or could not be opened, or the node stopped the method because its
     /// service ended or moved. The log shows whether the method ran.
     Disconnected(AttemptLog),
-    /// The node had no capacity for the call, or none soon enough, and it did not run there.
+    /// The node had no capacity for the call, or none in time. The method did not run on that node.
     Overloaded {
-        /// The time after which the call may be tried again.
+        /// How long to wait before retrying.
         retry_after: Duration,
         /// The attempts.
         log: AttemptLog,
     },
-    /// The node serves another shape of the method, which did not run there.
+    /// The node serves a different signature of the method. The method did not run on that node.
     Incompatible {
-        /// The caller's key of the method.
+        /// The caller's signature key for the method.
         ours: SignatureKey,
-        /// The key of the node that serves it.
+        /// The provider's signature key.
         theirs: SignatureKey,
         /// The attempts.
         log: AttemptLog,
     },
-    /// The node refuses this caller; the method did not run there.
+    /// The node rejected this caller. The method did not run on that node.
     Denied(AttemptLog),
     /// The arguments (the method did not run) or the reply (it ran) exceed the limit: the log shows
     /// which.
@@ -81,24 +81,23 @@ pub enum CallError<E = Infallible> {
         /// The attempts.
         log: AttemptLog,
     },
-    /// The arguments (or a header) could not be encoded here or decoded there, or the reply could
-    /// not be encoded there or decoded here: the outcome of the last attempt shows which. The log
-    /// shows whether the method ran.
+    /// The arguments, a header or the reply could not be encoded or decoded, on either side. The
+    /// outcome of the last attempt shows which, and the log shows whether the method ran.
     Protocol(AttemptLog),
 }
 
 impl<E> CallError<E> {
-    /// Whether the method ran on any node. `No` is proven: the call may be made again.
+    /// Whether the method ran on any node. `No` is proven, so the call is safe to retry.
     pub fn executed(&self) -> Executed {
         match self {
             Self::App(_) | Self::Panicked { .. } => Executed::Yes,
-            // A refusal proves `No` for its own node only: an earlier attempt may have run.
+            // A rejection proves `No` only for that node: an earlier attempt may have run.
             _ => self.log().map_or(Executed::No, AttemptLog::executed),
         }
     }
 
-    /// The attempts, oldest first; empty for [`App`](Self::App), [`NoProvider`](Self::NoProvider)
-    /// and calls that were over or cancelled before anything was sent.
+    /// The attempts, oldest first. Empty for [`App`](Self::App), [`NoProvider`](Self::NoProvider)
+    /// and calls that timed out or were cancelled before anything was sent.
     pub fn attempts(&self) -> &[Attempt] {
         self.log().map_or(&[], AttemptLog::attempts)
     }
@@ -144,8 +143,7 @@ impl<E> CallError<E> {
         self.app_or().map_or_else(|error| error, |error| CallError::App(map(error)))
     }
 
-    /// For [`Denied`](Self::Denied): the status with which a plugin refused the call, if it gave
-    /// one.
+    /// For [`Denied`](Self::Denied): the status with which a plugin rejected the call, if any.
     pub fn denial(&self) -> Option<&Status> {
         let Self::Denied(log) = self else { return None };
         log.attempts().iter().rev().find_map(|attempt| match &attempt.outcome {
@@ -181,8 +179,8 @@ impl<E> CallError<E> {
 }
 
 impl CallError {
-    /// Returns the error of a call that was refused before anything was sent. `log` creates the log
-    /// with an outcome, and `no_provider` the explanation why no node could be asked.
+    /// Returns the error of a call that was rejected before anything was sent. `log` creates the
+    /// log from an outcome, and `no_provider` creates the report of why no node was eligible.
     pub(crate) fn refused(
         refusal: Refusal,
         log: impl FnOnce(Outcome) -> AttemptLog,

@@ -1,4 +1,4 @@
-//! The sentence of a failed call, with its advice.
+//! The error message of a failed call, including advice.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
 }
 
 impl<E> CallError<E> {
-    /// Writes the sentence of a call's failure; nothing for the method's own error.
+    /// Formats the message of a call failure. Writes nothing for the method's own error.
     pub(crate) fn sentence(&self) -> impl fmt::Display {
         fmt::from_fn(|f| self.write(f, |_, _| Ok(())))
     }
@@ -221,7 +221,7 @@ fn type_advice(why: &str) -> &'static str {
     known.map_or("", |(_, advice)| advice)
 }
 
-/// Returns advice on repeating the call.
+/// Returns advice on retrying the call.
 fn advice(ran: Executed) -> &'static str {
     match ran {
         Executed::No => "; calling again is safe",

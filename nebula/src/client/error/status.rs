@@ -1,8 +1,9 @@
 //! Converts the errors of calls into statuses.
 //!
-//! The sentence of a failed call names nodes, tags and services, which must not be visible outside.
-//! So external callers get the default sentence of the code instead. `executed` in the data (`no`,
-//! `yes` or `unknown`) shows both kinds of callers whether the method ran.
+//! The message of a failed call names nodes, tags and services, which must not leak outside the
+//! cluster, so external callers get the status code's default message instead. The `executed` field
+//! in the data (`no`, `yes` or `unknown`) tells both internal and external callers whether the
+//! method ran.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -14,15 +15,16 @@ use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::Replies;
 use crate::status::{IntoStatus, Status};
 
-/// The method's own status, else one for the failure: no candidate or no connection is
-/// `service_not_available`, a passed deadline `timeout`, a refusal `too_many_requests` (with
-/// `retry_after` in whole seconds), `forbidden` or `too_large`. Incompatible types, protocol errors
-/// and panics are internal.
+/// The method's own status, or else a status for the failure.
+///
+/// No candidate or no connection maps to `service_not_available`, and an expired deadline to
+/// `timeout`. A rejection maps to `too_many_requests` (with `retry_after` in whole seconds),
+/// `forbidden` or `too_large`. Incompatible types, protocol errors and panics are internal.
 impl<E: IntoStatus> IntoStatus for CallError<E> {
     fn status(&self) -> Status {
         match self {
             Self::App(error) => error.status(),
-            // The status of the plugin that refused the call is more precise.
+            // The status of the plugin that rejected the call is more precise.
             other if other.denial().is_some() => of_call(other),
             other => of_call(other).saying(other.sentence()),
         }
@@ -47,8 +49,8 @@ impl IntoStatus for NoTarget {
     }
 }
 
-/// The status of the methods' own errors if all nodes that were asked, and waited for, returned one
-/// of the same code; else `service_not_available`.
+/// The status of the method's own error if every node that was called and awaited returned an error
+/// with the same code; otherwise `service_not_available`.
 impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_first(self) {
@@ -65,8 +67,8 @@ impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     }
 }
 
-/// The status of the methods' own errors if all nodes that were asked, and waited for, returned one
-/// of the same code; else `timeout` or `service_not_available`. A quorum of 0 is internal.
+/// The status of the method's own error if every node that was called and awaited returned an error
+/// with the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is internal.
 impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_quorum(self) {
@@ -83,7 +85,7 @@ impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     }
 }
 
-/// Lets `?` convert the error in a function that returns a [`Status`]. Nothing is withheld yet.
+/// Lets `?` convert the error in a function that returns a [`Status`]. Nothing is redacted yet.
 impl<E: IntoStatus> From<CallError<E>> for Status {
     fn from(error: CallError<E>) -> Self {
         error.status()
@@ -108,7 +110,7 @@ impl From<NoTarget> for Status {
     }
 }
 
-/// Returns the status of an error with the default sentence.
+/// Returns the status of an error with the default message.
 fn of_call<E>(error: &CallError<E>) -> Status {
     let internal = |code: &'static str| Status::new(code, 500, "").internal();
     let status = match error {

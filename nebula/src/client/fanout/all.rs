@@ -15,7 +15,7 @@ use crate::client::strategy::fanout::FanoutMachine;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::values::CallValues;
 
-/// A call to every target, which has not been made yet.
+/// An unsent multicast call that waits for every target.
 ///
 /// Awaiting it returns one entry per node, in a stable order; nodes that had not replied by their
 /// deadline are `Deadline`. [`stream`](Self::stream) returns the entries as they arrive.
@@ -23,8 +23,9 @@ use crate::payload::values::CallValues;
 pub struct All<'a, M: Method>(pub(crate) UnsentCall<'a, M>);
 
 impl<'a, M: Method> All<'a, M> {
-    /// Returns the entries in the order of their arrival, and at their deadline those of the silent
-    /// nodes. Nothing is sent before the first poll; without any target the stream ends at once.
+    /// Returns the entries in arrival order. Entries for unresponsive nodes are yielded at their
+    /// deadline. Nothing is sent before the first poll; without any target the stream ends
+    /// immediately.
     pub fn stream(
         self,
     ) -> impl Stream<Item = Entry<Value<M>, Error<M>>> + Send + Unpin + use<'a, M> {
@@ -116,7 +117,7 @@ struct StreamedAll<M: Method> {
     tally: OutcomeTally,
 }
 
-/// Waits for the next results. Returns the entries that are known then, and the call if it goes on.
+/// Waits for the next results. Returns the new entries, and the call if it is not finished.
 async fn step<M: Method>(
     all: Option<StreamedAll<M>>,
 ) -> Option<(Vec<Entry<Value<M>, Error<M>>>, Option<StreamedAll<M>>)> {

@@ -1,11 +1,11 @@
-//! Calls to several nodes: the code that `all`, `first` and `quorum` share.
+//! Multicast calls: the code that `all`, `first` and `quorum` share.
 //!
-//! Targets are fixed before anything is sent ([`targets`]), so that an impossible quorum is refused
+//! Targets are fixed before anything is sent ([`targets`]), so an impossible quorum is rejected
 //! without a call. Each attempt has its own deadline, which its handler may extend, and the call
-//! waits until the last of them. One clock decides for all: attempts whose deadlines have passed at
-//! the same moment end together, before anything is decided. Attempts that are under way when the
-//! result is decided are cancelled, or finish in the background, depending on `Stragglers`.
-//! Dropping the future before that cancels them all.
+//! waits until the latest deadline. All attempts share one clock: attempts whose deadlines have
+//! passed at the same instant expire together, before anything is decided. Attempts still in flight
+//! when the result is decided are cancelled or finish in the background, depending on `Stragglers`.
+//! Dropping the future before then cancels all attempts.
 
 pub(crate) mod all;
 pub(crate) mod quorum;
@@ -49,9 +49,9 @@ type FanoutAttemptEnd = (usize, Result<(Box<dyn TypedPayload>, Headers), CallErr
 /// The state machine of a call of the method `M`.
 type MachineOf<M> = FanoutMachine<Value<M>, Error<M>>;
 
-/// The attempts of one call to several nodes, independent of its types.
+/// The type-erased attempts of one multicast call.
 pub(crate) struct FanoutCall {
-    /// The nodes that are asked, each once. Results carry the index in this list.
+    /// The target nodes, each listed once. Results carry an index into this list.
     targets: Vec<NodeRef>,
     /// The number of targets if every configured node were live.
     configured: usize,
@@ -64,7 +64,7 @@ pub(crate) struct FanoutCall {
     started: Instant,
     /// The deadline of each open attempt.
     deadlines: OpenDeadlines,
-    /// The time at which all of them must have ended, with all extensions.
+    /// The latest possible deadline of any attempt, including all extensions.
     latest: Instant,
     /// Whether open attempts are cancelled or finished once the result is decided.
     stragglers: Stragglers,
@@ -75,8 +75,9 @@ pub(crate) struct FanoutCall {
     results: BoxStream<'static, FanoutAttemptEnd>,
 }
 
-/// Makes a call of this `kind` inside its span: finds the targets, and lets `run` ask them.
-// Callers box it. Under a bound like `T: 'a`, the compiler would prove again and again that a node is `Send`.
+/// Makes a call of this `kind` inside its span: finds the targets, and lets `run` call them.
+// Callers box the future. Under a bound like `T: 'a`, the compiler would repeatedly prove that a
+// node is `Send`.
 fn fan_out<M: Method, T, F: Future<Output = T>>(
     UnsentCall { mut spec, args, input }: UnsentCall<'_, M>,
     kind: &'static str,
@@ -98,7 +99,7 @@ fn fan_out<M: Method, T, F: Future<Output = T>>(
 }
 
 impl FanoutCall {
-    /// Passes the next results to the machine. Returns whether the call goes on.
+    /// Passes the next results to the machine. Returns whether the call continues.
     // The predicate need not be `Sync`, so it is borrowed mutably over the await.
     async fn step<M: Method>(
         &mut self,
@@ -112,7 +113,7 @@ impl FanoutCall {
         machine.on_replies(votes::<M>(arrived, success.as_ref())).is_none()
     }
 
-    /// Runs the call to its end, and returns what `result` makes of the machine.
+    /// Runs the call to completion, and converts the final machine with `result`.
     async fn run<M: Method, T>(
         mut self,
         mut machine: MachineOf<M>,
@@ -126,9 +127,8 @@ impl FanoutCall {
         result
     }
 
-    /// Waits for the next moment at which results arrive, and returns them: one reply, or at a
-    /// deadline the results of all attempts that it ends, since the decision must not depend on
-    /// their order. `None` when no more can arrive.
+    /// Waits for the next batch of results: one reply, or all attempts that expire at a deadline,
+    /// since the decision must not depend on their order. `None` when no more results can arrive.
     async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn TypedPayload>>>> {
         let mut arrived = Vec::new();
         while arrived.is_empty() {
@@ -153,7 +153,7 @@ impl FanoutCall {
         Some(arrived)
     }
 
-    /// Takes all results that have arrived by now, and ends the attempts whose deadlines have
+    /// Collects all results that have arrived, and expires the attempts whose deadlines have
     /// passed.
     async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn TypedPayload>>>) {
         let mut ready = async || {
@@ -205,7 +205,7 @@ impl FanoutCall {
         if dropped || self.deadlines.next().is_none() {
             return;
         }
-        // Each ends by its own deadline; the latest possible deadline is a safeguard.
+        // Each attempt expires at its own deadline; the latest possible deadline is a safeguard.
         let rest = timeout_at(self.latest, self.results.for_each(|_| std::future::ready(())));
         let rest = async move { rest.await.unwrap_or_default() };
         match &self.own_node {

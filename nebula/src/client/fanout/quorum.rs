@@ -1,4 +1,4 @@
-//! Calls to every target that end with enough successes: a quorum of them, or the first one.
+//! Multicast calls that return after enough successes: a quorum, or the first success.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::payload::method::{Error, Method, Value};
 
-/// A call to every target that needs enough successes, which has not been made yet.
+/// An unsent multicast call that needs a quorum of successes.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Quorum<'a, M: Method> {
     call: UnsentCall<'a, M>,
@@ -105,7 +105,7 @@ impl<M: Method> fmt::Debug for Quorum<'_, M> {
     }
 }
 
-/// A call to every target that returns the first success, which has not been made yet.
+/// An unsent multicast call that returns the first success.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct First<'a, M: Method> {
     call: UnsentCall<'a, M>,

@@ -1,4 +1,4 @@
-//! Finds the targets of a call to several nodes, and starts one attempt on each.
+//! Finds the targets of a multicast call, and starts one attempt on each.
 
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
@@ -27,8 +27,8 @@ use crate::contract::Stragglers;
 use crate::payload::values::{CallPayload, TypedPayload};
 
 impl FanoutCall {
-    /// Finds the targets of a call; for a `vote`, only those that count in it. Nothing is sent
-    /// before the results are polled.
+    /// Finds the call's targets; for a `vote`, only the nodes that count in the vote. Nothing is
+    /// sent until the results are polled.
     pub(crate) async fn begin(
         mut spec: CallSpec<'_>,
         payload: Box<dyn TypedPayload>,
@@ -36,7 +36,7 @@ impl FanoutCall {
     ) -> Self {
         let (start, mut may_begin) = CallStart::now(&spec);
         let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
-        // A bridge is no replica, and two of them may lead to the same node.
+        // A bridge is not a replica, and two bridges may lead to the same node.
         plan.is_near_only = true;
         let mut call = Self::new(&plan, spec.stragglers());
         match &spec.shared.place {
@@ -146,7 +146,7 @@ impl FanoutCall {
             FuturesUnordered::new();
         for (index, node) in self.targets.iter().enumerate() {
             let moved = DeadlineExtension::default();
-            // A silent node remains a target, so the call does not fail over.
+            // An unresponsive node remains a target, so the call does not fail over.
             let options = AttemptOptions {
                 began: Instant::now(),
                 keeps_args: true,
@@ -225,7 +225,7 @@ impl OpenDeadlines {
         self.0.iter().flatten().map(AttemptDeadline::at).min()
     }
 
-    /// Removes the deadline of an attempt that has ended.
+    /// Removes the deadline of a finished attempt.
     pub(crate) fn close(&mut self, index: usize) {
         if let Some(deadline) = self.0.get_mut(index) {
             *deadline = None;

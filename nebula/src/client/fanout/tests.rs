@@ -60,8 +60,8 @@ fn replied(index: usize) -> FanoutAttemptEnd {
     (index, Ok((Box::new(values), Headers::new())))
 }
 
-/// Runs one attempt that replies at once and one that replies after `slow`. Returns whether the
-/// slow one had finished ten seconds after the first reply decided the call.
+/// Runs one attempt that replies immediately and one that replies after `slow`. Returns whether the
+/// slow attempt had finished ten seconds after the first reply decided the call.
 async fn straggler_ends(stragglers: Stragglers, slow: Duration) -> bool {
     let ended = Arc::new(AtomicBool::new(false));
     let straggler = {
@@ -91,7 +91,7 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
     assert!(!straggler_ends(Stragglers::Finish, 6 * second).await);
 }
 
-/// Returns the indices of the attempts that ended by their deadline.
+/// Returns the indices of the attempts that timed out.
 fn late(came: &[TargetResult<Box<dyn TypedPayload>>]) -> Vec<usize> {
     let late = came.iter().filter(|came| matches!(came.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
@@ -107,8 +107,8 @@ async fn deadline_ends_only_its_own_attempts() {
     assert_eq!(start.elapsed(), 3 * second);
 }
 
-/// Attempts that one deadline ends are returned together, whether the timer of the attempt or that
-/// of the call fires first.
+/// Attempts that expire at the same deadline are returned together, whether the attempt's timer or
+/// the call's timer fires first.
 #[tokio::test(start_paused = true)]
 async fn attempts_with_one_deadline_end_together() {
     let deadline = Instant::now() + Duration::from_secs(2);

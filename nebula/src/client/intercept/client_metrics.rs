@@ -6,24 +6,23 @@ use metrics::{Histogram, Unit, describe_histogram, histogram};
 use crate::client::intercept::{FinishedCall, Interceptor};
 
 const NAME: &str = "nebula_client_call_duration_seconds";
-/// The number of methods that have their own series.
+/// The maximum number of methods that have their own series.
 const METHODS: usize = 1024;
 
-/// Records the duration of the calls of a node through the facade of the crate `metrics`, as their
-/// callers measure it: with the waits, the attempts on other nodes and the network. Needs the
-/// feature `metrics`.
+/// Records the client-side latency of a node's calls through the `metrics` facade, including waits,
+/// attempts on other nodes and network time. Requires the `metrics` feature.
 ///
 /// | name | kind | labels | is |
 /// |---|---|---|---|
 /// | `nebula_client_call_duration_seconds` | histogram | `service`, `method`, `kind`, `outcome` | how long calls took, in seconds |
 ///
-/// The labels are the values of [`FinishedCall`]. A call by name (`raw`) may contain any names: they become
-/// labels once such a call has ended with `ok` or `error`, or another client has called that
-/// method, and are empty until then. They are also empty for methods beyond the first 1024.
+/// The labels are the values of [`FinishedCall`]. A call by name (`raw`) may contain arbitrary
+/// names, so its service and method labels stay empty until such a call has finished with `ok` or
+/// `error`, or another client has called that method. They are also empty for methods beyond the
+/// first 1024.
 ///
-/// The other interceptors of the node may refuse a call. This one does not see the call if an
-/// interceptor that was added earlier refuses it. The histograms are registered with their first
-/// call, so install the recorder before that.
+/// This interceptor does not see calls that an interceptor added before it rejects. Each histogram
+/// is registered on its first call, so install the recorder before then.
 ///
 /// ```
 /// use nebula::intercept::ClientMetrics;
@@ -220,7 +219,7 @@ mod tests {
         assert!(all.iter().any(|(method, _)| *method == (METHODS - 1).to_string()));
     }
 
-    /// Calls without names of their own do not wait for each other.
+    /// Calls without their own series do not block each other.
     #[test]
     fn registered_series_need_no_write_lock() {
         let metrics = &ClientMetrics::new();

@@ -1,8 +1,8 @@
-//! Interceptors see the calls that a node makes, before they leave and when they have ended.
+//! Interceptors: client-side middleware that runs before and after each outgoing call of a node.
 //!
-//! For the other direction, calls that arrive at a service, there are [plugins](mod@crate::plugin).
-//! An interceptor handles what all calls of a node have in common: a header that each must carry, a
-//! call that must not be made, a count of the calls to others.
+//! For incoming calls, use [plugins](mod@crate::plugin). An interceptor handles concerns that all
+//! of a node's calls share, such as adding a required header, blocking a call, or counting outgoing
+//! calls.
 //!
 //! ```
 //! use nebula::intercept::{Interceptor, Made, Outgoing};
@@ -57,29 +57,29 @@ pub use client_metrics::ClientMetrics;
 #[deprecated(note = "write `FinishedCall`")]
 pub type Made<'c> = FinishedCall<'c>;
 
-/// Intercepts the calls that its node makes:
+/// Client-side middleware for a node's outgoing calls: see
 /// [`NodeBuilder::intercept`](crate::NodeBuilder::intercept).
 ///
-/// Each call of a client of the node passes once: to one node or to several, one-way, or by name,
-/// and also if the node runs it itself. Calls of a client without a node do not pass. Hooks run
-/// where the call is polled, so they must not block. If no node in the process has an interceptor,
-/// a call costs one atomic load.
+/// Every call by a client of the node is intercepted once, whether it is unicast, multicast, a cast
+/// or a call by name, and even if the node serves it locally. Calls by a client without a node are
+/// not intercepted. Hooks run wherever the call is polled, so they must not block. If no node in
+/// the process has an interceptor, the overhead per call is one atomic load.
 pub trait Interceptor: Send + Sync + 'static {
-    /// Runs before any node is asked, and may change the headers and arguments of the call. The
-    /// interceptors of a node run in the order in which they were added.
+    /// Runs before the call is sent to any node, and may change its headers and arguments. A node's
+    /// interceptors run in the order in which they were added.
     ///
     /// # Errors
     ///
-    /// With an error the call is not made. The caller gets the error of the refusal, marked as not
-    /// executed; a call to several nodes gets it for each of them. Later interceptors do not see
-    /// the call. A panic refuses the call too.
+    /// An error rejects the call. The caller gets the corresponding error, marked as not executed;
+    /// a multicast call gets it for each target. Later interceptors do not see the call. A panic
+    /// also rejects the call.
     fn before(&self, call: &mut Outgoing<'_>) -> Result<(), Refusal> {
         let _ = call;
         Ok(())
     }
 
-    /// Runs when a call has ended that this interceptor let through, also if the call was refused
-    /// later or dropped. A panic is logged.
+    /// Runs when a call that this interceptor allowed has finished, even if the call was later
+    /// rejected or dropped. A panic is logged.
     fn after(&self, call: &FinishedCall<'_>) {
         let _ = call;
     }
@@ -106,8 +106,8 @@ impl InterceptorChain {
         Self(self.0.iter().cloned().chain([more]).collect())
     }
 
-    /// Runs all interceptors on a call, if there are any. If one refuses it, the options of the
-    /// call contain the refusal from then on.
+    /// Runs all interceptors, if any, on a call. If an interceptor rejects the call, the rejection
+    /// is stored in the call's options.
     pub(crate) fn intercept(&self, mut call: Outgoing<'_>) -> Option<Box<InterceptedCall>> {
         if self.0.is_empty() {
             return None;
@@ -122,7 +122,8 @@ impl InterceptorChain {
         Some(Box::new(InterceptedCall { interceptors, passed, names, kind, began, metadata }))
     }
 
-    /// Returns the number of interceptors that let a call through, and the refusal of the next one.
+    /// Returns how many interceptors allowed the call, and the next interceptor's rejection, if
+    /// any.
     fn before(&self, call: &mut Outgoing<'_>) -> (usize, Option<Refusal>) {
         for (passed, interceptor) in self.0.iter().enumerate() {
             let seen = catch_unwind(AssertUnwindSafe(|| interceptor.before(call)));
@@ -145,20 +146,20 @@ impl fmt::Debug for InterceptorChain {
     }
 }
 
-/// A call that interceptors have seen, until it ends.
+/// An intercepted call that has not finished yet.
 pub(crate) struct InterceptedCall {
     interceptors: InterceptorChain,
-    /// The number of interceptors that let it through.
+    /// The number of interceptors that allowed the call.
     passed: usize,
     names: (Box<str>, Box<str>),
     kind: &'static str,
     began: Instant,
-    /// The node and headers of its reply, if it goes to one node.
+    /// The replying node and its reply headers, for a unicast call.
     metadata: ReplyMetadataSlot,
 }
 
 impl InterceptedCall {
-    /// Runs the interceptors that let the call through on its end, the last one first.
+    /// Runs the `after` hooks of the interceptors that allowed the call, in reverse order.
     pub(crate) fn ends(&self, outcome: &str) {
         let Self { names, kind, metadata, .. } = self;
         let (names, elapsed) = ((&*names.0, &*names.1), self.began.elapsed());
@@ -203,7 +204,7 @@ impl Outgoing<'_> {
         self.kind
     }
 
-    /// The header of this key on the call, or on its client. The trace that the call belongs to is
+    /// Returns the header with this key from the call, or else from its client. Trace headers are
     /// not included yet.
     pub fn header(&self, key: &str) -> Option<&str> {
         self.options.header_or(self.client_options, key)
@@ -215,8 +216,8 @@ impl Outgoing<'_> {
         self.options.set_header(key, value);
     }
 
-    /// The arguments, as a tuple of their types, also for one argument or none; `None` if `A` is
-    /// another type. A call by name has a `serde_json::Value`.
+    /// Returns the arguments as a tuple, even for one argument or none, or `None` if `A` is the
+    /// wrong type. The arguments of a call by name are a `serde_json::Value`.
     pub fn args<A: 'static>(&mut self) -> Option<&mut A> {
         self.args.as_mut()?.downcast_mut()
     }
@@ -233,7 +234,7 @@ impl fmt::Debug for Outgoing<'_> {
     }
 }
 
-/// A call that has ended, as its caller sees it.
+/// A finished call, as its caller sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct FinishedCall<'c> {
     pub(crate) names: (&'c str, &'c str),
@@ -259,24 +260,27 @@ impl FinishedCall<'_> {
         self.kind
     }
 
-    /// The outcome of the call, as its span has it: `ok`, `error` for an error of the method,
-    /// `deadline` and so on for those of [`CallError`](crate::CallError), `failed` if several nodes
-    /// were asked and too few succeeded, and `dropped` if the caller dropped the call. For `all` it
-    /// is `ok` if every node succeeded, `partial` if some did, and `failed` if none did.
+    /// The call's outcome, as recorded on its span.
+    ///
+    /// This is `ok`, `error` for the method's own error, `deadline` and so on for the variants of
+    /// [`CallError`](crate::CallError), `failed` if too few nodes of a multicast call succeeded, or
+    /// `dropped` if the caller dropped the call. For `all` it is `ok` if every node succeeded,
+    /// `partial` if some did, and `failed` if none did.
     pub fn outcome(&self) -> &str {
         self.outcome
     }
 
-    /// The reply header of this key, which is written in lower case. Replies with the method's own
-    /// error have headers too: see [`Context::reply_header`](crate::Context::reply_header). The
-    /// node that replied sets the value, so it is only as reliable as that node. It is available
-    /// for calls to one node, `one` or `raw`; calls to several nodes have headers for each node and
-    /// return `None` here, and a `cast` has none.
+    /// Returns the reply header with this lower-case key.
+    ///
+    /// Replies with the method's own error have headers too: see
+    /// [`Context::reply_header`](crate::Context::reply_header). The replying node sets the value,
+    /// so it is only as trustworthy as that node. Only unicast calls (`one` or `raw`) have a value
+    /// here: multicast calls have per-node headers and return `None`, and a `cast` has none.
     pub fn header(&self, key: &str) -> Option<&str> {
         self.metadata?.header(key)
     }
 
-    /// The time from its first poll to its end.
+    /// The time from the call's first poll to its completion.
     pub fn elapsed(&self) -> Duration {
         self.elapsed
     }

@@ -1,7 +1,7 @@
-//! Calls by name, with arguments and results in JSON: for tools, which do not know the types.
+//! Calls by name, with JSON arguments and results, for tools that do not know the types.
 //!
-//! They are made like those of a client. The node that is called decodes the arguments into the
-//! types of its method, whatever their shape there.
+//! These calls work like those of a generated client. The target node decodes the arguments into
+//! its own types for the method, whatever its signature is there.
 
 mod nearest;
 
@@ -68,15 +68,16 @@ impl<'a> RawCall<'a> {
         Self::with(own_node, (service, method), args, is_complete)
     }
 
-    /// The status that stands for an own error, if it was replaced: see [`public_errors`](Self::public_errors).
+    /// Returns the status that replaced a method's own error, if any: see
+    /// [`public_errors`](Self::public_errors).
     pub fn status_of(error: &Value) -> Option<Status> {
         let fields = error.as_object().filter(|fields| fields.len() == 1)?;
         Status::deserialize(fields.get(STATUS_KEY)?).ok()
     }
 
-    /// Asks a node that serves the method for the description of its service.
+    /// Fetches the service's description from a provider of the method.
     pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
-        // No method takes a text in place of its arguments, so none can run.
+        // No method accepts a string in place of its arguments, so no method can run.
         self.args = Value::from(DESCRIBE);
         let without = self.unsent("the node has replied without a description");
         let (mut payload, _) = self.make(RawRequest::Describe).await?;
@@ -107,14 +108,13 @@ impl<'a, V: Wire> RawCall<'a, V> {
         Self { own_node, method, args, is_complete, options: Options::default(), to: None }
     }
 
-    /// Sets the timeout of the call, measured from its first poll: 24 hours at most (more is cut to
-    /// that).
+    /// Sets the call's timeout, measured from its first poll and capped at 24 hours.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options = self.options.timeout(timeout);
         self
     }
 
-    /// Limits the silence of the stream that the method returns, like [`Options::idle`].
+    /// Sets the idle timeout of the stream that the method returns, like [`Options::idle`].
     pub fn idle(mut self, time: Duration) -> Self {
         self.options = self.options.idle(time);
         self
@@ -127,16 +127,18 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self
     }
 
-    /// For gateways, whose clients are outside of the cluster: an own error of the method that has a
-    /// [status](Status) is replaced by the [public](crate::IntoStatus::public) part of that, which
-    /// [`status_of`](Self::status_of) returns. Other errors are not changed. Nodes of older releases do not replace any.
+    /// Redacts the method's own errors, for gateways whose clients are outside the cluster.
+    ///
+    /// An error that has a [status](Status) is replaced by the [public](crate::IntoStatus::public)
+    /// part of that status, which [`status_of`](Self::status_of) returns. Other errors are
+    /// unchanged. Nodes of older releases replace no errors.
     pub fn public_errors(mut self) -> Self {
         self.options = self.options.header(ERRORS_HEADER, PUBLIC);
         self
     }
 
-    /// For gateways: a header `traceparent` of this call is that of a client outside of the cluster. If spans are shown,
-    /// the call gets one of its own below it.
+    /// For gateways: treats this call's `traceparent` header as coming from a client outside the
+    /// cluster. If spans are enabled, the call gets its own child span.
     pub fn continue_trace(mut self) -> Self {
         self.options.continue_trace();
         self
@@ -168,7 +170,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         Ok(metadata.reply(value, began.elapsed()))
     }
 
-    /// Makes the call of a method that returns a stream, and returns its items as they come:
+    /// Calls a method that returns a stream, and returns its items as they arrive:
     ///
     /// ```
     /// # async fn example(node: &nebula::Node) -> Result<(), Box<dyn std::error::Error>> {

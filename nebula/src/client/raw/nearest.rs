@@ -12,8 +12,8 @@ use crate::client::calling_node::CallingNode;
 /// The known methods, by the names of their services.
 type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns the known name that is at most two letters away: of the method, or of the service if
-/// that has no such method.
+/// Returns a known name that differs by at most two letters: a method name, or a service name if
+/// the service has no such method.
 pub(super) fn nearest(own_node: &CallingNode, service: &str, method: &str) -> Option<String> {
     let mut known = KnownMethodNames::new();
     for info in own_node.contracts.all() {

@@ -47,7 +47,7 @@ pub(super) struct Plan {
     pub(super) room: (Time, u32),
     /// The length of each extension that a handler requests.
     pub(super) step: Time,
-    /// The share of handlers, in thousandths, that never end and request no extension.
+    /// The share of handlers, in thousandths, that hang and request no extension.
     pub(super) hang: u32,
     /// The latency from one node to another.
     pub(super) trip: Time,
@@ -121,7 +121,7 @@ pub(super) enum Progress {
     Fanout(Option<FanoutStrategy>),
 }
 
-/// A call to one node.
+/// A unicast call.
 pub(super) struct Unicast {
     pub(super) draw: CallRandom,
     /// Servers that were not tried in this round, in reverse order.

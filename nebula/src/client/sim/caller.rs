@@ -38,7 +38,7 @@ pub(super) struct Caller {
     pub(super) known: Vec<KnownServer>,
     /// Calls started.
     pub(super) calls: u64,
-    /// Attempts of calls to one node.
+    /// Attempts of unicast calls.
     pub(super) attempts: u64,
 }
 
@@ -57,8 +57,8 @@ impl Caller {
         }
     }
 
-    /// The candidates of a call, where silent servers are suspects; and the same candidates after
-    /// outlier detection. `itself` is the server on the caller's own node.
+    /// The candidates of a call, with unresponsive servers marked as suspect, and the same
+    /// candidates after outlier detection. `itself` is the caller's local server.
     pub(super) fn candidates(
         &self,
         itself: Option<(usize, usize)>,

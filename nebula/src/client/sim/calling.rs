@@ -17,7 +17,7 @@ use crate::client::error::attempt::Executed;
 use crate::cluster::outlier_detector::{AttemptVerdict, EndedAttempt};
 use crate::contract::policy::Policy;
 
-/// The time without messages after which a server counts as silent.
+/// The time without messages after which a server counts as unresponsive.
 const SILENT_AFTER: Time = 500 * MS;
 
 impl Cluster {
@@ -148,7 +148,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks whether the server of an attempt is silent.
+    /// Checks whether the server of an attempt is unresponsive.
     pub(super) fn check_silence(&mut self, attempt: usize) -> Result<(), String> {
         let Attempt { call, server, began, open, .. } = self.attempts[attempt];
         let (caller, now) = (self.call_states[call].caller, self.world.now());

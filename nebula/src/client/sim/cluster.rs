@@ -9,7 +9,7 @@ use super::invariants;
 use super::server::{Health, Server};
 use super::world::{SECOND, Time, World};
 
-/// The interval at which a silent server is pinged.
+/// The interval at which an unresponsive server is pinged.
 pub(super) const PING_EVERY: Time = SECOND;
 
 #[derive(Debug)]
@@ -17,14 +17,14 @@ pub(super) enum Event {
     /// A caller starts its next call.
     Call(usize),
     Arrives(usize),
-    /// The handler of an attempt ends, in this incarnation of its server.
+    /// The handler of an attempt finishes, in this incarnation of its server.
     Ends(usize, u64),
     /// The response of a server to an attempt, with its load.
     Answer(usize, Response, Option<u16>),
     Cancel(usize),
     /// The handler of an attempt may need an extension, in this incarnation of its server.
     Renews(usize, u64),
-    /// The lease of an attempt ends, unless it was extended in the meantime.
+    /// The lease of an attempt expires, unless it was extended in the meantime.
     Expires(usize, u64),
     /// The caller receives an extension of the deadline by this duration.
     Extended(usize, Duration),
@@ -33,9 +33,9 @@ pub(super) enum Event {
     Second(usize),
     /// A call starts its next round.
     Again(usize),
-    /// A caller checks whether the server of an attempt is silent.
+    /// A caller checks whether the server of an attempt is unresponsive.
     Quiet(usize),
-    /// A caller pings a silent server.
+    /// A caller pings an unresponsive server.
     Ping(usize, usize),
     /// All callers receive all loads.
     Loads,
@@ -63,11 +63,11 @@ pub(super) struct Cluster {
     pub(super) ran: BTreeMap<usize, Vec<usize>>,
     /// The results of running handlers, by attempt.
     pub(super) done: BTreeMap<usize, Response>,
-    /// Events for silent servers, in order.
+    /// Events for unresponsive servers, in order.
     pub(super) stuck: Vec<Event>,
-    /// Attempts whose handlers ended in time, so that their callers must receive the response.
+    /// Attempts whose handlers finished in time, so their callers must receive the response.
     pub(super) expected_successes: Vec<usize>,
-    /// The number of extended deadlines, and of handlers that were stopped at theirs.
+    /// The number of extended deadlines, and of handlers that were aborted at their deadline.
     pub(super) extended: usize,
     pub(super) expired: usize,
     /// The highest number of running and queued calls at one server.
@@ -196,7 +196,7 @@ impl Cluster {
         &self.servers[self.attempts[attempt].server]
     }
 
-    /// The server on the caller's own node, if any.
+    /// The caller's local server, if any.
     pub(super) fn local_server(&self, caller: usize) -> Option<usize> {
         self.plan.callers_serve.then_some(caller)
     }

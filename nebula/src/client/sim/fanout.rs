@@ -1,4 +1,4 @@
-//! Calls to several nodes, as `client::driver` makes them, checked against an independent count.
+//! Multicast calls, as `client::driver` makes them, checked against an independent count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

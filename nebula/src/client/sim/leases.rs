@@ -15,9 +15,9 @@ pub(super) struct ServerLease {
     pub(super) lease: CallControl,
     /// When the handler ends, unless it is stopped.
     ends: Time,
-    /// Whether an extension was refused.
+    /// Whether an extension was rejected.
     refused: bool,
-    /// Whether an extension was granted so late that the caller has given up before it arrives.
+    /// Whether an extension was granted so late that the caller times out before it arrives.
     pub(super) late: bool,
 }
 
@@ -104,7 +104,7 @@ impl Cluster {
         self.release(attempt)
     }
 
-    /// A handler has ended in time, so its caller must receive the response.
+    /// A handler has finished in time, so its caller must receive the response.
     pub(super) fn ends_in_time(&mut self, attempt: usize) {
         let Some(leased) = &self.attempts[attempt].lease else { return };
         leased.lease.end();
@@ -114,7 +114,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the server of an attempt is up and was never silent since the attempt began.
+    /// Whether the server of an attempt is up and has been responsive since the attempt began.
     /// Responses of other servers may arrive too late.
     pub(super) fn stays_awake(&self, attempt: usize) -> bool {
         let (one, server) = (&self.attempts[attempt], self.server_of(attempt));

@@ -6,7 +6,7 @@ use test_support::{by_profile, env_number};
 /// selects, each with its own clock. Returns the measurements of each run.
 ///
 /// # Panics
-/// With the line that replays it, when a seed fails.
+/// Panics if a seed fails, with the command that replays it.
 pub(super) fn each<T>(
     name: &str,
     usual: u64,

@@ -16,11 +16,11 @@ pub(super) enum Health {
     Fine,
     /// Handlers take this many times as long.
     Slow(u64),
-    /// Handlers end at once with an application error.
+    /// Handlers fail immediately with an application error.
     Failing,
-    /// The process is stopped: it reads and sends nothing, and handlers do not continue.
+    /// The process is frozen: it reads and sends nothing, and handlers make no progress.
     Silent,
-    /// There is no process: connections are refused at once.
+    /// There is no process: connections are refused immediately.
     Down,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Server {
     pub(super) concurrency: usize,
     pub(super) queue_size: usize,
     pub(super) health: Health,
-    /// The end of the last time in which it was silent.
+    /// When the server last stopped being unresponsive.
     pub(super) awake_since: Time,
     /// The incarnation of the process: messages to an earlier one are lost.
     pub(super) life: u64,
@@ -80,7 +80,7 @@ impl Server {
         }
     }
 
-    /// Removes a request that has ended or was cancelled. Returns those that start instead, in
+    /// Removes a finished or cancelled request. Returns the requests that start in its place, in
     /// order.
     pub(super) fn release(&mut self, attempt: usize) -> Vec<usize> {
         self.running.remove(&attempt);
@@ -99,7 +99,7 @@ impl Server {
         begun
     }
 
-    /// Ends the process.
+    /// Kills the process.
     pub(super) fn crash(&mut self) {
         self.waiting.clear();
         self.running.clear();

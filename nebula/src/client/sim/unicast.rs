@@ -1,4 +1,4 @@
-//! Calls to one node, as `client::driver` makes them.
+//! Unicast calls, as `client::driver` makes them.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl Cluster {
         }
     }
 
-    /// Takes the progress out of a call to one node while `what` changes it.
+    /// Takes the progress out of a unicast call while `what` changes it.
     fn with<T>(&mut self, call: usize, what: impl FnOnce(&mut Self, &mut Unicast) -> T) -> T {
         let progress =
             std::mem::replace(&mut self.call_states[call].progress, Progress::Fanout(None));

@@ -52,7 +52,7 @@ impl<E> World<E> {
         self.origin + Duration::from_micros(self.now)
     }
 
-    /// Plans an event and returns its number.
+    /// Schedules an event and returns its number.
     pub(super) fn plan(&mut self, after: Time, event: E) -> u64 {
         let number = self.planned;
         self.planned += 1;

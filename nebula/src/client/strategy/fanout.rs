@@ -1,11 +1,11 @@
-//! Decides when a call to several nodes is over, and with which result.
+//! Decides when a multicast call completes, and with which result.
 //!
-//! Promise: a node counts once, however often it is a target and however many results arrive for
-//! it; a failed call never counts as a success; each target has an entry in the end.
+//! Guarantee: a node counts once, however often it is a target and however many results arrive for
+//! it; a failed call never counts as a success; every target ends up with an entry.
 //!
-//! A driver sends one call to each target, passes each result with the target's index, those of one
-//! moment together, and stops at the first [`FanoutDecision`]. An attempt whose deadline has passed
-//! is a result like any other, and only the clock of the driver decides when that is.
+//! A driver sends one call to each target, feeds in each result with the target's index, batching
+//! simultaneous results, and stops at the first [`FanoutDecision`]. An expired attempt is a result
+//! like any other, and only the driver's clock decides when an attempt expires.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub(crate) struct TargetResult<T, E = Infallible> {
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct FanoutMachine<T, E> {
     targets: Vec<NodeRef>,
-    /// The number of successes that end the call. `None` waits for all targets.
+    /// The number of successes that complete the call. `None` waits for all targets.
     required: Option<usize>,
     answered: Vec<bool>,
     open: usize,
@@ -106,9 +106,9 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
-    /// Takes the results of one moment, each with whether the caller accepts its value. Enough
-    /// successes decide at once, failures together. Later results of the same target, and all after
-    /// the decision or the deadline, are ignored.
+    /// Takes a batch of simultaneous results, each with whether the caller accepts its value.
+    /// Enough successes decide immediately; failures are evaluated as a batch. Later results from
+    /// the same target are ignored, as are all results after the decision or the deadline.
     pub(crate) fn on_replies(
         &mut self,
         results: impl IntoIterator<Item = (TargetResult<T, E>, bool)>,
@@ -148,7 +148,7 @@ impl<T, E> FanoutMachine<T, E> {
         self.open -= 1;
     }
 
-    /// The deadline of the whole call has passed. A decision stays.
+    /// The deadline of the whole call has passed. An existing decision stands.
     pub(crate) fn on_deadline(&mut self) {
         self.is_late = true;
     }
@@ -158,9 +158,9 @@ impl<T, E> FanoutMachine<T, E> {
         self.others.drain(..).map(|(_, entry)| entry)
     }
 
-    /// Returns one entry for each target that was not drained, in the order of the targets. A silent
-    /// one is `Deadline`, or `Cancelled` if the decision came first, with its attempts from `log`.
-    /// `elapsed` is the time of the whole call.
+    /// Returns one entry for each target that was not drained, in target order. A target that has
+    /// not replied gets `Deadline`, or `Cancelled` if the decision came first, with its attempts
+    /// from `log`. `elapsed` is the duration of the whole call.
     pub(crate) fn into_replies(
         self,
         elapsed: Duration,

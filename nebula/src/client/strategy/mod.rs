@@ -1,5 +1,5 @@
-//! State machines that decide on replies and failures of a call. They are plain values without
-//! clocks.
+//! State machines that decide how a call handles replies and failures. They are plain values
+//! without clocks.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,19 +1,21 @@
-//! Decides whether a call that failed on one node is tried on the next.
+//! Retry and failover rules: decides whether a call that failed on one node is tried on the next.
 //!
-//! Promise: a method that is not idempotent is never tried again once it ran or may have run, so it
-//! runs at most once. The rule: *not executed* → the next candidate; *unknown* → the next candidate
-//! for idempotent methods only; *executed* → never, where a handler that began and was stopped
-//! before it returned counts as *unknown*. Limits: the retries of all calls are a share of the
-//! traffic, those of one call are at most [`MAX_ATTEMPTS`], and none starts after the deadline.
+//! Guarantee: a non-idempotent method is never retried once it ran or may have run, so it runs at
+//! most once. The rule: *not executed* → the next candidate; *unknown* → the next candidate, for
+//! idempotent methods only; *executed* → never. A handler that was aborted before it returned
+//! counts as *unknown*.
 //!
-//! A call whose node is lost while it may have run is sent to one other node, and to no third one:
-//! the call itself may be the cause.
+//! Limits: a retry budget caps the retries of all calls at a share of the traffic, one call makes
+//! at most [`MAX_ATTEMPTS`] attempts, and no attempt starts after the deadline.
 //!
-//! Attempts on different nodes follow one another at once. Starting over with the same nodes waits
-//! for a random time up to 10 ms, 20 ms and so on up to 500 ms ("full jitter"), plus the time that
-//! an overloaded node among them requested. A call with too little time left for that ends with its
-//! last error, and so does one that every node refused as overloaded: its caller should know that
-//! at once.
+//! If a node is lost while it may have been running a call, the call is sent to one other node but
+//! never to a third, because the call itself may be the cause.
+//!
+//! Failover to another node is immediate. A new round over the same nodes uses exponential backoff
+//! with full jitter (up to 10 ms, 20 ms and so on, capped at 500 ms), plus the delay that an
+//! overloaded node among them requested. A call with too little time left for that fails with its
+//! last error. So does a call that every node rejected as overloaded, because its caller should
+//! learn that immediately.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -28,27 +30,27 @@ pub(crate) const MAX_ATTEMPTS: u32 = 32;
 /// The number of nodes that may be lost while they run one call.
 const MAX_LOST: u32 = 2;
 
-/// The maximum wait before starting over the first time; it doubles each time …
+/// The maximum backoff before the first new round. It doubles with each round.
 const BACKOFF_BASE: Duration = Duration::from_millis(10);
-/// … up to this.
+/// The cap on the backoff.
 const BACKOFF_CAP: Duration = Duration::from_millis(500);
 
-/// The properties of a failed attempt that decide on another one.
+/// The properties of a failed attempt that decide whether the call is retried.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct RetryFacts {
     /// Whether the method ran in this attempt.
     pub(crate) executed: Executed,
-    /// Whether the same node is worth another attempt. That is false for a node that denies the
-    /// caller, serves another shape, has a limit that the arguments exceed, or is overloaded.
+    /// Whether the same node is worth another attempt. False if the node denies the caller, serves
+    /// a different signature, has a limit that the arguments exceed, or is overloaded.
     pub(crate) again: bool,
-    /// The time that an overloaded node requested before the next attempt. If the call starts over
-    /// because of another node, it waits for this time too.
+    /// The delay that an overloaded node requested before the next attempt. It also applies if the
+    /// call starts a new round because of another node.
     pub(crate) busy: Option<Duration>,
-    /// The node does not take such calls, and refused at once. Asking the next node is then no more
-    /// load than asking it first, and takes nothing from the budget.
+    /// The node does not accept such calls, and rejected this call immediately. Trying the next
+    /// node then adds no more load than trying it first, so it is not charged to the retry budget.
     pub(crate) refused: bool,
-    /// The call waits until a node takes it. So to start over after a refusal is no retry, and takes
-    /// nothing from the budget either.
+    /// The call waits until a node accepts it, so a new round after a rejection is not a retry and
+    /// is not charged to the budget either.
     pub(crate) waits: bool,
     /// The node was lost while the method may have run there. The call may be the cause.
     pub(crate) lost: bool,
@@ -59,12 +61,12 @@ pub(crate) struct RetryFacts {
 pub(crate) enum RetryDecision {
     /// Try the next candidate now.
     TryNext,
-    /// All candidates were tried: wait, then start with the first one again.
+    /// All candidates were tried: back off, then start a new round with the first candidate.
     StartOver {
-        /// The time to wait; it ends before the deadline.
+        /// The backoff, which elapses before the deadline.
         after: Duration,
     },
-    /// The call ends with the last failure.
+    /// The call fails with its last error.
     GiveUp,
 }
 
@@ -79,9 +81,9 @@ pub(crate) struct FailoverMachine {
     round: u32,
     /// Whether a node of this round is worth another attempt.
     again: bool,
-    /// The shortest time that an overloaded node of this round requested.
+    /// The shortest delay that an overloaded node requested in this round.
     busy: Option<Duration>,
-    /// The call gave up because there was no retry left in the budget.
+    /// The call failed because the retry budget was exhausted.
     lacks_budget: bool,
     /// The number of nodes that were lost while they may have run the call.
     lost: u32,
@@ -110,23 +112,23 @@ impl FailoverMachine {
         self.left = candidates.saturating_sub(1);
     }
 
-    /// Whether the call gave up only because there was no retry left in the budget.
+    /// Whether the call failed only because the retry budget was exhausted.
     pub(crate) fn lacks_budget(&self) -> bool {
         self.lacks_budget
     }
 
-    /// Whether the call gives up because it may be the cause that ends the nodes that run it.
+    /// Whether the call stops retrying because it may be crashing the nodes that run it.
     pub(crate) fn has_lost_too_many(&self) -> bool {
         self.lost >= MAX_LOST && !cfg!(mutant = "call_ends_all_nodes")
     }
 
-    /// Whether the call would go on if the node of its attempt were lost now.
+    /// Whether the call would continue if the node of its current attempt were lost now.
     pub(crate) fn may_lose_another(&self, budget: &RetryBudget) -> bool {
         let has_retry = budget.tokens.load(Ordering::Relaxed) >= TOKEN;
         !self.is_on_last_node() && self.attempts < MAX_ATTEMPTS && has_retry
     }
 
-    /// Whether the call has lost so many nodes that it ends with the next one.
+    /// Whether losing one more node would fail the call.
     pub(crate) fn is_on_last_node(&self) -> bool {
         self.lost + 1 >= MAX_LOST
     }
@@ -136,7 +138,7 @@ impl FailoverMachine {
         self.left > 0
     }
 
-    /// Takes the next candidate, and a retry from the budget, while another attempt goes on.
+    /// Takes the next candidate, and a retry from the budget, while another attempt is in flight.
     /// Returns false if no candidate is left, or a limit is reached.
     pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
         let granted = || budget.withdraw() || cfg!(mutant = "hedge_is_free");
@@ -159,9 +161,9 @@ impl FailoverMachine {
         };
     }
 
-    /// Handles the failure of one of the attempts under way, with `remaining` left until the
-    /// deadline. Returns `None` if the call `is_waiting` for another attempt, which may still bring
-    /// the reply.
+    /// Handles the failure of one of the attempts in flight, with `remaining` left until the
+    /// deadline. Returns `None` if the call `is_waiting` for another attempt, which may still
+    /// reply.
     pub(crate) fn after_failure(
         &mut self,
         failed: RetryFacts,
@@ -178,8 +180,8 @@ impl FailoverMachine {
         (step != RetryDecision::GiveUp || !is_waiting).then_some(step)
     }
 
-    /// Handles the failure of the only attempt under way, with `remaining` left until the deadline.
-    /// A step other than `GiveUp` has taken one retry from the budget, unless a node refused the
+    /// Handles the failure of the only attempt in flight, with `remaining` left until the deadline.
+    /// Any step other than `GiveUp` takes one retry from the budget, unless a node rejected the
     /// call.
     pub(crate) fn on_failure(
         &mut self,
@@ -202,8 +204,8 @@ impl FailoverMachine {
             if !self.again {
                 return RetryDecision::GiveUp;
             }
-            // The jitter also applies here, so that calls with the same requested time do not
-            // return together.
+            // Jitter applies here too, so that calls with the same requested delay do not retry in
+            // lockstep.
             let after = self.busy.unwrap_or_default().saturating_add(backoff(self.round, rng));
             if after >= remaining {
                 return RetryDecision::GiveUp;
@@ -238,17 +240,17 @@ pub(crate) fn may_retry(executed: Executed, idempotent: bool) -> bool {
     }
 }
 
-/// Returns the time to wait before starting over for the `round`th time, counted from 0: a random
-/// time between zero and 10 ms, 20 ms, 40 ms … 500 ms ("full jitter": callers that failed together
-/// do not return together).
+/// Exponential backoff with full jitter for the `round`th restart, counted from 0: a random time
+/// between zero and 10 ms, 20 ms, 40 ms … 500 ms. The jitter keeps callers that failed together
+/// from retrying together.
 pub(crate) fn backoff(round: u32, rng: &mut impl Rng) -> Duration {
     let doubled = BACKOFF_BASE.saturating_mul(2_u32.saturating_pow(round));
     let most = doubled.min(BACKOFF_CAP).as_micros() as u64;
     Duration::from_micros(rng.random_range(0..=most))
 }
 
-/// Limits the retries of all calls to a share of the traffic, so that they cannot multiply the load
-/// of a cluster that is failing.
+/// Retry budget: limits the retries of all calls to a share of the traffic, so that they cannot
+/// multiply the load on a failing cluster.
 ///
 /// It is a token bucket: each call adds `ratio` of a token, each retry takes one. It holds at most
 /// the reserve, and starts full: after n calls at most `reserve + ratio × n` retries were granted.
@@ -264,9 +266,8 @@ pub(crate) struct RetryBudget {
 const TOKEN: u32 = 1000;
 
 impl RetryBudget {
-    /// Creates a budget of `permille` retries per thousand calls, and `reserve` retries at once. A
-    /// permille over 1000 is taken as 1000, a reserve of 0 as 1, and one over a million as a
-    /// million.
+    /// Creates a budget of `permille` retries per thousand calls, with a burst of `reserve`
+    /// retries. `permille` is capped at 1000, and `reserve` is clamped to between 1 and a million.
     pub(crate) fn new(permille: u32, reserve: u32) -> Self {
         let cap = reserve.clamp(1, 1_000_000) * TOKEN;
         Self { tokens: AtomicU32::new(cap), deposit: permille.min(TOKEN), cap }
@@ -292,7 +293,7 @@ impl RetryBudget {
 }
 
 impl Default for RetryBudget {
-    /// One retry for five calls, and ten at once.
+    /// One retry per five calls, with a burst of ten.
     fn default() -> Self {
         Self::new(200, 10)
     }

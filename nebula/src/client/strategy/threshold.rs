@@ -1,44 +1,47 @@
-//! The number of successes that make a quorum.
+//! Quorum thresholds: the number of successes that make a quorum.
 //!
-//! Marker types for the source of a call's targets: the targets are set once, and some thresholds
-//! apply to some sources only.
+//! Also contains the typestate markers for the source of a call's targets: the targets are set
+//! once, and some thresholds apply only to some sources.
 
 /// More than half of the *configured* nodes, live or not.
 ///
-/// With a [`Topology`](crate::Topology) the configured nodes are those that it declares, and that
-/// match the selector by the tags it gives them. Two majorities then share a node, on whichever
-/// side of a partition they are, provided no two living processes have the same declared name. An
-/// orchestrator that starts a second `a` while the first is only cut off breaks that, since each
-/// side then counts its own `a`: give replicas an [`identity`](crate::NodeBuilder::identity), and
-/// do not start one twice. A living node that the topology does not declare, or not with these
-/// tags, is not asked. If this node and the nodes to ask do not all have the same topology, apart
-/// from nodes without one, two majorities might not share a node: as far as this node knows the
-/// others' topologies, the quorum is refused as
-/// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch). This also happens
-/// for a moment while nodes are given a new topology one after the other, until all voters agree;
-/// [`at_least`] and [`available_majority`] are not refused.
+/// With a [`Topology`](crate::Topology), the configured nodes are the declared nodes whose declared
+/// tags match the selector. A live node that the topology does not declare, or not with these tags,
+/// is not called.
 ///
-/// Without a topology, the configured nodes are those, by name, that *this node* has seen serving
-/// the method and matching the selector, and that have not left in an orderly way since. Nodes that
-/// have seen different parts of the cluster count differently, so only with a topology do two
-/// majorities share a node. A node counts only once it has joined its cluster and knows the
-/// services of each living node; it waits two seconds for that, and then refuses the quorum as
-/// [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
+/// Any two majorities then overlap, even across a partition, provided that no two live processes
+/// have the same declared name. An orchestrator that starts a second `a` while the first is only
+/// partitioned breaks this, because each side then counts its own `a`. Give replicas an
+/// [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
+///
+/// If this node and the targets do not all have the same topology (ignoring nodes without one), two
+/// majorities might not overlap. As far as this node knows the other nodes' topologies, it then
+/// rejects the quorum with
+/// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch). This also happens
+/// briefly during a rolling topology change, until all voters agree. [`at_least`] and
+/// [`available_majority`] are not rejected.
+///
+/// Without a topology, the configured nodes are the nodes, by name, that *this node* has seen
+/// serving the method and matching the selector, and that have not left gracefully since. Nodes
+/// that have seen different parts of the cluster count differently, so only a topology guarantees
+/// that two majorities overlap. A node computes a majority only once it has joined its cluster and
+/// knows the services of every live node. It waits two seconds for that, and then rejects the
+/// quorum with [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable).
 ///
 /// For 1, 2, 3, 4, 5, 6, 7 configured nodes it needs 1, 2, 2, 3, 3, 4, 4 successes.
 pub const fn majority() -> Majority {
     Majority(())
 }
 
-/// More than half of the nodes that are *live* now. Both sides of a partition can reach it at once,
-/// so it proves nothing about unreachable nodes.
+/// More than half of the nodes that are *live* now. Both sides of a partition can reach this quorum
+/// concurrently, so it proves nothing about unreachable nodes.
 pub const fn available_majority() -> AvailableMajority {
     AvailableMajority(())
 }
 
 /// At least `successes` nodes, whatever the number of nodes.
 ///
-/// A quorum of 0 would prove nothing: it is refused before any call, as
+/// A quorum of 0 would prove nothing, so it is rejected before any call, as
 /// [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable) with `required: 0`.
 pub const fn at_least(successes: usize) -> AtLeast {
     AtLeast(successes)
@@ -60,8 +63,8 @@ pub struct AtLeast(usize);
 /// [`at_least`].
 ///
 /// `Targets` records where the targets come from: [`AnyTarget`], [`Configured`] or
-/// [`PickedTarget`](crate::call::PickedTarget). The trait is sealed. A majority of the configured nodes is not
-/// available for chosen ones:
+/// [`PickedTarget`](crate::call::PickedTarget). The trait is sealed. A majority of the configured
+/// nodes is not available for targets that a closure picked:
 ///
 /// ```compile_fail,E0277
 /// use nebula::call::{Chosen, Threshold, majority};

@@ -1,11 +1,11 @@
-//! Sends calls that begin at almost the same time to the same node, so that they share packets.
+//! Call batching: sends near-simultaneous calls to the same node, so that they share packets.
 //!
-//! A call that shares its packets with fifteen others takes a fraction of the CPU time of one that is
-//! sent alone. But the node runs them one after the other, while other nodes have nothing to do. So
-//! only calls of quick methods are batched: now and then a caller asks for the time that a node took
-//! to run the method.
+//! A call that shares its packets with fifteen others takes a fraction of the CPU time of a call
+//! sent alone. But the node runs a batch sequentially while other nodes are idle, so only calls of
+//! fast methods are batched. To find those, the caller periodically requests the method's run time
+//! from the node.
 //!
-//! Estimates the latency of a method. A hedged call sends its second request after this time.
+//! Also estimates a method's latency, which is the delay before a hedged call's second request.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 /// The time after the first call of a batch in which others may join it.
 const BATCH_TIME: Duration = Duration::from_millis(1);
-/// The most calls of a batch. With more callers, several nodes work at the same time.
+/// The maximum number of calls in a batch. With more callers, several nodes work concurrently.
 const MAX_CALLS: u32 = 64;
 /// The longest run time of a method whose calls are batched, in microseconds.
 const QUICK_MICROS: u32 = 20;
-/// One of this many calls asks for the run time.
+/// One in this many calls requests the run time.
 const RUN_TIME_INTERVAL: u32 = 64;
 
 /// Batches the concurrent calls of one method: those of a batch go to the same node.
@@ -29,12 +29,12 @@ const RUN_TIME_INTERVAL: u32 = 64;
 pub(crate) struct CallBatcher {
     /// The last known run time of the method, in microseconds.
     run_time: AtomicU32,
-    /// The number of calls that could ask for it. Concurrent calls may overwrite each other's count.
+    /// The number of calls that could request the run time. Concurrent calls may lose increments.
     calls: AtomicU32,
     open: Mutex<Option<CallBatch>>,
 }
 
-/// The latest batch: its node, and the index of that among the candidates of the first call.
+/// The latest batch: its node, and the node's index among the first call's candidates.
 #[derive(Clone, Copy, Debug)]
 struct CallBatch {
     node: NodeId,
@@ -100,9 +100,9 @@ const UNKNOWN: Duration = Duration::from_millis(50);
 const LEAST: Duration = Duration::from_millis(1);
 const MOST: Duration = Duration::from_secs(10);
 
-/// A running estimate of the 95th percentile, in constant space. Each observation moves it by a
-/// step proportional to itself, up by 95 parts if the call took longer and down by 5 if not, so
-/// that it settles where 5 of 100 calls take longer. Concurrent observations may overwrite each
+/// A running estimate of the 95th percentile, in constant space. Each observation moves the
+/// estimate by a proportional step, up by 95 parts if the call took longer and down by 5 if not, so
+/// that it settles where 5 in 100 calls take longer. Concurrent observations may overwrite each
 /// other's step.
 #[derive(Debug)]
 pub(crate) struct LatencyEstimate {

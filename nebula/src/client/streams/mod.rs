@@ -1,4 +1,4 @@
-//! Calls that send or return streams, on the side of the caller.
+//! The client side of streaming calls.
 
 pub(crate) mod source;
 pub(crate) mod streaming;

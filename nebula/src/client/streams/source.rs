@@ -35,13 +35,13 @@ use crate::service::stream_stop::IdleTimer;
 pub(crate) struct OpenedStream {
     pub(crate) items: OpenedItems,
     pub(crate) origin: StreamOrigin,
-    /// The longest time without an item.
+    /// The idle timeout between items.
     pub(crate) idle: Option<Duration>,
 }
 
 /// Where the items of a stream come from.
 pub(crate) enum OpenedItems {
-    /// From a handler in this process, which goes on while the items are read.
+    /// From a local handler, which keeps running while the items are read.
     Here { items: Box<dyn EncodeItems>, call: LocalItemSender },
     /// From another node, in this encoding.
     Remote { items: Box<ReplyItems>, codec: CallCodec },
@@ -92,7 +92,7 @@ pub(super) trait ItemFormat: 'static {
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }
 
-/// An item or the method's own error in its place, or else the reason why it cannot be read.
+/// An item, or the method's own error in its place, or else why the item cannot be decoded.
 pub(super) type DecodedItem<F> =
     Result<Result<<F as ItemFormat>::Value, <F as ItemFormat>::Error>, String>;
 
@@ -104,7 +104,7 @@ pub(super) struct ReplyStream<F: ItemFormat> {
 }
 
 enum ItemSource<F: ItemFormat> {
-    /// The handler may have ended before its last items are read.
+    /// The handler may have exited before its last items are read.
     Here {
         items: F::Here,
         handler: MaybeDone<LocalItemSender>,
@@ -146,7 +146,7 @@ impl<F: ItemFormat> ReplyStream<F> {
         }
     }
 
-    /// Resolves when no item has come for too long.
+    /// Resolves when the idle timeout expires.
     fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
         let _entered = enter(self.origin.own_node.as_deref());
         // Each item resets the timer.
@@ -154,7 +154,7 @@ impl<F: ItemFormat> ReplyStream<F> {
     }
 }
 
-/// The next item of a handler in this process. The handler goes on only while its items are read.
+/// The next item of a local handler. The handler makes progress only while its items are read.
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Here,
     handler: &mut MaybeDone<LocalItemSender>,
@@ -166,7 +166,8 @@ fn poll_handler<F: ItemFormat>(
             return Poll::Ready(Ok(Some(item)));
         }
         if let MaybeDone::Done(ended) = handler {
-            // The items before the end come first. They may still wait if the task is to yield.
+            // Remaining items come before the end of the stream. They may still be pending if the
+            // task has to yield.
             ready!(item);
             return Poll::Ready(std::mem::replace(ended, Ok(())).map(|()| None));
         }

@@ -1,7 +1,8 @@
 //! The shape of replies that are streams.
 //!
-//! Such a reply is never encoded as a whole: the caller gets a stream. What is encoded is the error of
-//! a method that returns none, and samples of items, with which nodes compare their types.
+//! A streaming reply is never encoded as a whole: the caller gets a stream. Only two things are
+//! encoded here: the error of a method that fails instead of returning a stream, and sample items,
+//! with which nodes compare their types.
 
 use std::any::Any;
 use std::convert::Infallible;
@@ -31,14 +32,14 @@ use crate::payload::shape::ShapeOf;
 use crate::payload::streams::output::send_all;
 use crate::status::Status;
 
-/// The items that a method returns, as its caller reads them.
+/// The stream of items that a method returns, on the caller's side.
 ///
-/// They arrive in order, once and without gaps. `None` means that the method has sent all of them.
-/// If it fails, or its node is lost, the last item is an error that says so. The call is not made
-/// again then: the caller knows where it stopped and can ask for the rest.
+/// Items arrive in order, without duplicates or gaps. `None` means that the method has sent all
+/// items. If the method fails or its node is lost, the last item is an error. The call is not
+/// retried then, because the caller knows where the stream stopped and can request the rest.
 ///
-/// A reader that stands still stops the method, and nobody else. Dropping the stream cancels the
-/// method at its next await.
+/// Backpressure propagates to the method: a stalled reader blocks that method and nothing else.
+/// Dropping the stream cancels the method at its next await.
 ///
 /// For a method whose items are `Result<T, E>`, the items here are `Result<T, CallError<E>>`: its
 /// own errors are [`CallError::App`], after which more items may come.
@@ -90,7 +91,7 @@ impl<T, E> Streaming<T, E> {
         Self { items: Some(Box::pin(ReplyStream::<TypedItems<S, R>>::new(opened))) }
     }
 
-    /// A stream without items: what a handler returns when it has sent all of them.
+    /// An empty stream, which a handler returns once it has sent all its items.
     pub(super) fn empty() -> Self {
         Self { items: None }
     }
@@ -136,7 +137,7 @@ impl<const RESULT: bool, S, R, C> fmt::Debug for StreamShape<RESULT, S, R, C> {
     }
 }
 
-/// Sends the items of a handler to its caller, and resolves when the last one is on its way.
+/// Sends a handler's items to its caller, and resolves once the last item has been dispatched.
 pub(crate) async fn send_items<S: ShapeOf<R>, R: Send + 'static, I: Stream<Item = R>>(
     cx: &Context,
     stream: I,

@@ -1,4 +1,4 @@
-//! Sends the input of a call to the node that runs it.
+//! Uploads a call's input stream to the node that runs the call.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use crate::payload::streams::input::InputSlot;
 use crate::payload::streams::output::EncodeItems;
 use crate::service::stream_stop::IdleTimer;
 
-/// Returns what starts the upload once the request is sent. A task sends the items, so that they
-/// flow whatever the caller waits for.
+/// Returns a callback that starts the upload once the request is sent. A separate task sends the
+/// items, so that they flow regardless of what the caller awaits.
 pub(crate) fn start(
     input: Arc<dyn InputSlot>,
     codec: CallCodec,
@@ -34,7 +34,8 @@ async fn upload(
     options: StreamOptions,
     mut call: CallInput,
 ) {
-    // A node that refuses the call never wants the items, and another one can have them.
+    // A node that rejects the call never requests the items, so they stay available for another
+    // node.
     if poll_fn(|task| call.writer.poll_wanted(task)).await.is_err() {
         return;
     }
@@ -50,7 +51,7 @@ async fn upload(
     }
 }
 
-/// Sends the items. Resolves when the handler has read their end or reads no more.
+/// Sends the items. Resolves when the handler has read to the end or has stopped reading.
 async fn send_input(
     mut items: Box<dyn EncodeItems>,
     codec: CallCodec,
@@ -63,7 +64,7 @@ async fn send_input(
         let sent = poll_send(&mut *items, codec, &mut buffer, &mut call.writer, task);
         let has_items = sent.is_ready() || !buffer.is_empty() || call.writer.has_sent();
         if has_items && !std::mem::replace(&mut has_begun, true) {
-            // From now on, the next item may take any time.
+            // From now on, the next item may take arbitrarily long.
             call.begin();
         }
         match sent {
@@ -72,14 +73,14 @@ async fn send_input(
         }
     });
     match sent.await {
-        // The handler may read no more.
+        // The handler may have stopped reading.
         Ok(()) | Err(UploadError::Stopped) => {}
         Err(error) => return Err(error),
     }
     drop(items);
     buffer.push_end();
     poll_fn(|task| {
-        // If the stream has failed, nobody reads the rest.
+        // If the stream has failed, the remaining items are never read.
         let done = match call.writer.poll_flush(&mut buffer, task) {
             Poll::Ready(_) => call.writer.poll_done(task),
             Poll::Pending => Poll::Pending,
@@ -92,8 +93,8 @@ async fn send_input(
     .await
 }
 
-/// Resolves when nothing has moved for too long while the caller waits for the handler. Once that
-/// sends items itself, both may be silent.
+/// Resolves when the upload makes no progress for the idle timeout while the caller waits for the
+/// handler. Once the handler sends items itself, both sides may be idle.
 fn poll_idle(idle: &mut IdleTimer, call: &CallInput, task: &mut Context<'_>) -> Poll<UploadError> {
     ready!(idle.poll(call.writer.progress(), task));
     match call.awaits_reply() {
@@ -108,13 +109,13 @@ fn poll_idle(idle: &mut IdleTimer, call: &CallInput, task: &mut Context<'_>) -> 
 enum UploadError {
     /// The stream of the caller has failed.
     Source(String),
-    /// Nothing has moved for too long.
+    /// The idle timeout expired.
     Idle,
-    /// The handler reads no more, or the call is over.
+    /// The handler has stopped reading, or the call has finished.
     Stopped,
 }
 
-/// Sends the items, and resolves after the last one. What is left in the buffer is still to be written.
+/// Sends the items, and resolves after the last item. The buffer still has to be flushed.
 fn poll_send(
     items: &mut dyn EncodeItems,
     codec: CallCodec,
@@ -123,7 +124,8 @@ fn poll_send(
     task: &mut Context<'_>,
 ) -> Poll<Result<(), UploadError>> {
     loop {
-        // Neither the stream of the caller nor the connection may have a reason to wait.
+        // Yield cooperatively, because the caller's stream and the connection may both always be
+        // ready.
         ready!(poll_proceed(task)).made_progress();
         while !buffer.is_full()
             && let Poll::Ready(encoded) = items.poll_encode(codec, buffer, task)

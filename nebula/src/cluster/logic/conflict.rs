@@ -1,4 +1,4 @@
-//! Finds live nodes that have another topology than this node.
+//! Finds live nodes whose topology differs from this node's.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -14,7 +14,7 @@ use crate::cluster::logic::snapshot::NodeRef;
 /// The maximum number of nodes whose reported conflicts are remembered.
 const REMEMBERED: usize = 16_384;
 
-/// A live node with another topology than this one, so that the two count majorities differently.
+/// A live node whose topology differs from this node's, so the two compute majorities differently.
 /// `Display` is one sentence.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TopologyConflict {
@@ -39,7 +39,7 @@ pub(crate) fn hash_of(view: &View, node: &NodeId) -> Option<TopologyHash> {
     record.topology.map(TopologyHash::from_bytes)
 }
 
-/// The nodes that accept calls and have another topology than the node `itself`, sorted by name.
+/// The nodes that accept calls and whose topology differs from that of `itself`, sorted by name.
 pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
     let Some(ours) = hash_of(view, itself) else { return Vec::new() };
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
@@ -60,9 +60,9 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
 pub(crate) struct ConflictLog(BTreeMap<NodeId, (TopologyHash, TopologyHash)>);
 
 impl ConflictLog {
-    /// Returns those of `conflicts`, the complete current list, that have not been logged yet. A
-    /// node whose topology is not `known` at the moment is remembered, so that one that reconnects
-    /// often is logged once. A node that has agreed in the meantime is forgotten.
+    /// Returns the entries of `conflicts`, the complete current list, that have not been logged
+    /// yet. A node whose topology is not currently `known` stays remembered, so a flapping node is
+    /// logged once. A node whose topology has since matched is forgotten.
     pub(crate) fn take_new<'a>(
         &mut self,
         conflicts: &'a [TopologyConflict],

@@ -1,8 +1,8 @@
-//! Finds names for which other nodes serve another contract than this node has.
+//! Finds service names under which other nodes serve a different contract than this node has.
 //!
-//! A node announces the module of the trait with each service. Methods and types may differ between
-//! the releases of one contract, so only the module tells two contracts apart. Nodes that announce
-//! none are not compared.
+//! A node announces the trait's module with each service. Methods and types may differ between
+//! releases of one contract, so only the module distinguishes two contracts. Nodes that announce no
+//! module are not compared.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -19,22 +19,22 @@ use crate::contract::{ServiceInfo, is_internal_service};
 
 /// The key in the metadata of a service for the module of its trait.
 pub(crate) const MODULE_METADATA: &str = "nebula.module";
-/// The most conflicts that are reported at a time.
+/// The maximum number of conflicts reported at a time.
 const MAX_CURRENT: usize = 64;
-/// The most conflicts that are logged while a node runs.
+/// The maximum number of conflicts logged during a node's lifetime.
 const MAX_LOGGED: usize = 1024;
 
 /// A contract of this node, and whether the node serves it.
 type OwnContract = (&'static ServiceInfo, bool);
 
-/// Adds the module of a contract to the metadata of its service, if there is room.
+/// Adds a contract's module to its service's metadata, unless the metadata is full.
 pub(crate) fn add_module(metadata: &mut BTreeMap<String, String>, info: &ServiceInfo) {
     if let Some(module) = module_of(info).filter(|_| metadata.len() < MAX_METADATA) {
         metadata.insert(MODULE_METADATA.to_owned(), module.to_owned());
     }
 }
 
-/// The module by which a contract is compared. Those of nebula itself may move between releases.
+/// The module by which a contract is compared. nebula's own modules may move between releases.
 fn module_of(info: &ServiceInfo) -> Option<&'static str> {
     let module = info.module();
     let fits =
@@ -45,7 +45,7 @@ fn module_of(info: &ServiceInfo) -> Option<&'static str> {
 /// The conflicts of a node.
 #[derive(Debug, Default)]
 pub(crate) struct ContractConflicts {
-    /// What `current` was found from.
+    /// The inputs from which `current` was computed.
     view: Arc<View>,
     contracts: Vec<OwnContract>,
     current: Vec<ContractConflict>,
@@ -124,16 +124,16 @@ fn has_methods(service: &ServiceRecord, info: &ServiceInfo) -> bool {
     info.methods().iter().all(|own| service.methods.iter().any(|it| it.id == own.wire_id()))
 }
 
-/// Two traits that have one name in the cluster, so that calls for one may go to the other. `Display` is one sentence with
-/// both places.
+/// Two traits that share a service name in the cluster, so calls for one may reach the other.
+/// `Display` is one sentence that names both locations.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ContractConflict {
     /// The name of the service.
     pub service: String,
-    /// The module with the trait of the node that reports it, such as `billing::api`.
+    /// The module of the reporting node's trait, such as `billing::api`.
     pub module: String,
-    /// Whether that node serves it. Otherwise it only has a client.
+    /// Whether the reporting node serves its trait. Otherwise it only has a client.
     pub is_served: bool,
     /// The module with the other trait.
     pub other_module: String,
@@ -142,7 +142,7 @@ pub struct ContractConflict {
 }
 
 impl ContractConflict {
-    /// What to do about it.
+    /// How to resolve the conflict.
     pub const REMEDY: &str = "give one of them another name with `#[service(name = \"…\")]`, or share one trait if they \
                               are the same contract";
 }

@@ -1,4 +1,4 @@
-//! What is known of nodes, and the decisions among them, as plain values without clocks or I/O.
+//! Node state and node selection, as plain values without clocks or I/O.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

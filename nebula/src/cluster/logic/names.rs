@@ -34,8 +34,8 @@ pub struct NodeName(&'static str);
 /// The argument of `on`: a [`Selector`], or a value that converts into one, such as [`Tag`] and
 /// [`NodeName`].
 ///
-/// Implemented for all types that are `Into<Selector>`. It exists for the compiler message for all
-/// other types.
+/// Implemented for all types that are `Into<Selector>`. The trait exists to give other types a
+/// helpful compiler error.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a selector",
     label = "does not say which nodes are meant",
@@ -76,7 +76,7 @@ macro_rules! name {
                 Self(name)
             }
 
-            /// The name as text.
+            /// The name as a string.
             pub const fn as_str(self) -> &'static str {
                 self.0
             }

@@ -1,7 +1,7 @@
-//! Chooses the order in which the candidates of a call to one node are tried.
+//! Load balancing: the order in which the candidates of a unicast call are tried.
 //!
-//! Promise: every candidate appears exactly once, suspect ones after all others. The same
-//! candidates, turn and random numbers give the same order.
+//! Guarantee: every candidate appears exactly once, with suspect candidates last. The same
+//! candidates, round-robin turn and random numbers give the same order.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use rand::{Rng, RngExt};
 use super::two_choices::two_choices;
 use crate::contract::policy::Policy;
 
-/// One of this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
+/// One in this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
 const EXPLORE: u32 = 16;
 
 impl Policy {
@@ -108,12 +108,12 @@ pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     /// Whether it is the local node.
     pub(crate) itself: bool,
-    /// The load that it last reported for other callers, plus the calls in flight from this node,
-    /// which are always current.
+    /// The load from other callers that the node last reported, plus this node's calls in flight to
+    /// it, which are always current.
     pub(crate) load: u32,
     /// The smoothed round-trip time, if it is known.
     pub(crate) trip: Option<Duration>,
-    /// Whether it does not respond or has failed recently. It is tried after all others.
+    /// Whether the node is unresponsive or has failed recently. Suspect nodes are tried last.
     pub(crate) suspect: bool,
 }
 

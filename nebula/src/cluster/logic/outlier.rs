@@ -1,13 +1,14 @@
 //! Outlier detection: ejects nodes on which calls have failed.
 //!
-//! Promise: a node that fails two calls in a row is ejected for two seconds, and for twice as long
-//! with each further ejection, up to a minute, ± 10 %. Then one call probes it, and no other call
-//! does while the probe is under way, for at most a minute. If the probe succeeds, the failures of
-//! the node are forgotten; if it fails, the node is ejected again. Of the candidates of a call at
-//! most half count as ejected, those with the most ejections first, and never the only one.
+//! Guarantee: a node that fails two consecutive calls is ejected for two seconds. Each further
+//! ejection lasts twice as long, up to a minute, ± 10 %. One call then probes the node, and no
+//! other call probes it while that probe is in flight, for at most a minute. If the probe succeeds,
+//! the node's failures are forgotten; if it fails, the node is ejected again. At most half of a
+//! call's candidates count as ejected, starting with those ejected most often, and a sole candidate
+//! never does.
 //!
-//! Failures are those that the node may have caused: it was unreachable, did not respond, was lost,
-//! or exceeded the deadline. The caller of this module decides which ones count. An ejected node
+//! Only failures that the node may have caused count: it was unreachable, was unresponsive, was
+//! lost, or exceeded the deadline. The caller of this module classifies failures. An ejected node
 //! can still be called, but only after the other candidates.
 //!
 //! Limits: there is an entry for each node with failures, until it succeeds or
@@ -28,7 +29,8 @@ const FAILURES_TO_EJECT: u32 = 2;
 /// The duration of the first ejection, and the maximum.
 const MIN_EJECTION: Duration = Duration::from_secs(2);
 const MAX_EJECTION: Duration = Duration::from_secs(60);
-/// The jitter of the duration in thousandths, so that callers do not return to the node at once.
+/// The jitter of the ejection time in thousandths, so that callers do not all return
+/// simultaneously.
 const JITTER: u32 = 100;
 
 /// The nodes on which calls have failed.
@@ -95,8 +97,8 @@ impl OutlierTable {
         self.nodes.remove(node).is_some_and(|entry| entry.ejected.is_some())
     }
 
-    /// Records the failure of a call that started at `began`. Returns the duration of the ejection
-    /// if this ejects the node. Calls that were under way when the node was ejected are ignored.
+    /// Records the failure of a call that started at `began`. Returns the ejection time if this
+    /// ejects the node. Calls that were in flight when the node was ejected are ignored.
     pub(crate) fn failed(
         &mut self,
         node: NodeId,

@@ -11,15 +11,15 @@ use macula::text::is_hidden;
 
 /// The longest encoding of a sample, in bytes.
 pub(crate) const MAX_BYTES: usize = 128;
-/// The longest text of a version, in bytes.
+/// The maximum length of a version string, in bytes.
 const MAX_VERSION: usize = 32;
 /// The longest name of a machine, in bytes.
 const MAX_MACHINE: usize = 63;
 
 /// A sample of the resource usage of a node: of its machine, its process and its tokio runtime.
 ///
-/// A figure that is unavailable is 0. A `memory_total` of 0 means that the machine could not be
-/// measured at all.
+/// An unavailable metric is 0. A `memory_total` of 0 means that the machine could not be measured
+/// at all.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Runtime {
@@ -49,22 +49,23 @@ pub struct Runtime {
     /// The release of nebula that the node runs, such as `0.1.0`; empty if it is unknown. At most 32
     /// bytes.
     pub version: Box<str>,
-    /// The calls of other nodes that the node has ended or refused in the last second. 0 from nodes of older releases,
-    /// like the following fields.
+    /// The calls from other nodes that the node finished or rejected in the last second. Nodes of
+    /// older releases report 0 for this and the following fields.
     pub calls_per_second: u32,
-    /// Those among them that have no result: they were refused, panicked, or took too long. A method's own error is a
-    /// result.
+    /// How many of those calls had no result: they were rejected, panicked, or timed out. A
+    /// method's own error counts as a result.
     pub failed_per_second: u32,
-    /// The time that half of these calls took at most on the node: the median. Zero if there were none.
+    /// The median latency of those calls on the node. Zero if there were none.
     pub latency_p50: Duration,
-    /// The time that 99 of 100 of these calls took at most.
+    /// The 99th-percentile latency of those calls.
     pub latency_p99: Duration,
-    /// The name of the machine: the variable `NEBULA_MACHINE`, or else the host name, cut to 63 bytes or to the room that the
-    /// sample has left. Empty from nodes of 0.1.0-beta and older ones.
+    /// The machine's name: the environment variable `NEBULA_MACHINE`, or else the host name.
+    /// Truncated to 63 bytes, or to the space left in the sample. Empty for nodes of 0.1.0-beta and
+    /// older.
     pub machine: Box<str>,
-    /// Whether an operator has [taken the node out of use](crate::ClusterHandle::drain).
+    /// Whether an operator has [drained the node](crate::ClusterHandle::drain).
     pub is_drained: bool,
-    /// Nodes that know the same departures have the same number. 0 if it knows none.
+    /// A digest of the known departures: equal on nodes that know the same departures, 0 if none.
     pub(crate) departures_digest: u16,
 }
 

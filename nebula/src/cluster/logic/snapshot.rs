@@ -1,6 +1,6 @@
 //! Contains [`Nodes`], a snapshot of all known nodes.
 //!
-//! Promise: reading does no I/O and never waits. A snapshot does not change. Its iterators return
+//! Guarantee: reading does no I/O and never waits. A snapshot is immutable. Its iterators return
 //! owned values, so a closure may return them. A configured node that has never joined is not
 //! included; a node without a sample is.
 
@@ -20,8 +20,8 @@ use macula::text::Safe;
 use super::runtime::Runtime;
 use crate::cluster::{Selector, short_name};
 
-/// A snapshot of the known nodes, sorted by full name and then by id. A clone is one reference
-/// count.
+/// A snapshot of the known nodes, sorted by full name and then by id. Cloning only increments a
+/// reference count.
 ///
 /// ```
 /// # use nebula::nodes::{NodeInfo, Nodes};
@@ -40,7 +40,7 @@ struct NodeIndex {
 }
 
 impl Nodes {
-    /// Makes a snapshot of these nodes. Of several with the same id, the first one is kept.
+    /// Creates a snapshot of these nodes. Of several nodes with the same id, the first is kept.
     pub fn new(mut nodes: Vec<NodeInfo>) -> Self {
         nodes.sort_by_key(NodeInfo::id);
         nodes.dedup_by_key(|node| node.id());
@@ -169,8 +169,8 @@ impl FusedIterator for NodesIter {}
 
 /// The known state of a node in a [`Nodes`](crate::cluster::Nodes) snapshot.
 ///
-/// Reading it does no I/O, and a clone is one reference count. Use [`last_seen`](Self::last_seen)
-/// to decide whether its figures are recent enough.
+/// Reading it does no I/O, and cloning only increments a reference count. Use
+/// [`last_seen`](Self::last_seen) to decide whether its metrics are recent enough.
 #[derive(Clone)]
 pub struct NodeInfo(Arc<NodeFacts>);
 
@@ -184,28 +184,27 @@ pub struct NodeFacts {
     pub name: String,
     /// The tags of the node.
     pub tags: BTreeSet<String>,
-    /// Whether the membership protocol considers it live and reachable, also while it is draining.
+    /// Whether membership considers the node live and reachable. Includes draining nodes.
     pub connected: bool,
-    /// Whether it is shutting down: it finishes its calls and refuses new ones.
+    /// Whether the node is shutting down: it finishes its calls and rejects new ones.
     pub draining: bool,
-    /// Whether it is the local node.
+    /// Whether this is the local node.
     pub is_self: bool,
     /// The age of the sample when the snapshot was taken.
     pub last_seen: Option<Duration>,
     /// The last sample, if one has arrived.
     pub runtime: Option<Runtime>,
-    /// The last load it reported: the number of calls from other nodes that ran or were queued
-    /// there.
+    /// The node's last reported load: the number of running or queued calls from other nodes.
     pub load: Option<u16>,
-    /// The names of the services it announces to the cluster.
+    /// The names of the services that the node announces to the cluster.
     pub services: BTreeSet<String>,
-    /// The way of the present connection to it, if there is one.
+    /// The path of the current connection to the node, if there is one.
     pub path: Option<Path>,
-    /// Its address, or behind a NAT the one in its own network.
+    /// The node's address. Behind a NAT, this is its address on its own network.
     pub addr: Option<SocketAddr>,
-    /// Whether it is behind a NAT.
+    /// Whether the node is behind a NAT.
     pub needs_relay: bool,
-    /// Whether it is a relay.
+    /// Whether the node is a relay.
     pub is_relay: bool,
 }
 
@@ -235,7 +234,7 @@ impl NodeInfo {
     /// The value for a node without a sample: higher than for any other node.
     const UNKNOWN: u32 = 1001;
 
-    /// Makes a shared value of these facts.
+    /// Wraps these facts in a shared value.
     pub fn new(facts: NodeFacts) -> Self {
         Self(Arc::new(facts))
     }
@@ -275,17 +274,17 @@ impl NodeInfo {
         selector.matches(&self.0.name, &self.0.tags)
     }
 
-    /// Whether the membership protocol considers it live and reachable, also while it is draining.
+    /// Whether membership considers the node live and reachable. Includes draining nodes.
     pub fn connected(&self) -> bool {
         self.0.connected
     }
 
-    /// Whether it is shutting down: it finishes its calls and refuses new ones.
+    /// Whether the node is shutting down: it finishes its calls and rejects new ones.
     pub fn draining(&self) -> bool {
         self.0.draining
     }
 
-    /// Whether it is the local node.
+    /// Whether this is the local node.
     pub fn is_self(&self) -> bool {
         self.0.is_self
     }
@@ -300,39 +299,42 @@ impl NodeInfo {
         self.0.runtime.as_ref()
     }
 
-    /// The last load it reported: the number of calls from other nodes that ran or were queued
-    /// there. It is sent with each reply to this node, so it may be newer than
+    /// The node's last reported load: the number of running or queued calls from other nodes. The
+    /// load is sent with each reply to the local node, so it may be newer than
     /// [`runtime`](Self::runtime). `None` without a connection.
     pub fn load(&self) -> Option<u16> {
         self.0.load
     }
 
-    /// The way of the present connection to it: direct or through a relay. `None` without a connection.
+    /// The path of the current connection to the node: direct or relayed. `None` without a
+    /// connection.
     pub fn path(&self) -> Option<Path> {
         self.0.path
     }
 
-    /// The address that it announces. Behind a NAT it is the one in its own network, and `None` until a relay has answered.
+    /// The address that the node announces. Behind a NAT, this is its address on its own network,
+    /// and `None` until a relay has answered.
     pub fn addr(&self) -> Option<SocketAddr> {
         self.0.addr
     }
 
-    /// Whether it is behind a NAT, so that others reach it through a relay at first.
+    /// Whether the node is behind a NAT, so that other nodes initially reach it through a relay.
     pub fn needs_relay(&self) -> bool {
         self.0.needs_relay
     }
 
-    /// Whether it is a relay.
+    /// Whether the node is a relay.
     pub fn is_relay(&self) -> bool {
         self.0.is_relay
     }
 
-    /// The [name of its machine](Runtime::machine). `None` until a sample has come, and for older releases.
+    /// The node's [machine name](Runtime::machine). `None` until a sample has arrived, and for
+    /// older releases.
     pub fn machine(&self) -> Option<&str> {
         Some(&*self.runtime()?.machine).filter(|name| !name.is_empty())
     }
 
-    /// The names of the services it announces to the cluster, sorted.
+    /// The names of the services that the node announces to the cluster, sorted.
     pub fn services(&self) -> impl Iterator<Item = &str> {
         self.0.services.iter().map(String::as_str)
     }
@@ -360,9 +362,9 @@ impl fmt::Debug for NodeInfo {
 /// The identity and name of a node. `Display` is its name.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct NodeRef {
-    /// Its identity.
+    /// The node's identity.
     pub id: NodeId,
-    /// Its name, such as `db@h1`. Names are not unique.
+    /// The node's name, such as `db@h1`. Names are not unique.
     pub name: Arc<str>,
 }
 
@@ -384,7 +386,7 @@ pub enum Path {
     Relayed,
 }
 
-/// The way of the present connection to another node. Without one it would be direct.
+/// The path of the current connection to another node. `Direct` if there is no connection.
 pub(crate) fn path_to(mesh: &Mesh, node: &NodeId) -> Path {
     if mesh.is_relayed(node) { Path::Relayed } else { Path::Direct }
 }

@@ -1,7 +1,8 @@
 //! Contains [`Topology`], the configured nodes and their tags.
 //!
-//! Promise: a topology depends on the configuration only, not on which nodes are live, so a
-//! majority can be counted over it. [`Topology::hash`] shows whether two nodes have the same one.
+//! Guarantee: a topology depends only on the configuration, not on which nodes are live, so a
+//! majority can be computed over it. [`Topology::hash`] shows whether two nodes have the same
+//! topology.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -41,7 +42,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// No nodes at all.
+    /// Creates an empty topology.
     pub fn new() -> Self {
         Self::default()
     }
@@ -188,13 +189,13 @@ impl From<UnknownInSelector> for Error {
 pub struct TopologyHash([u8; 8]);
 
 impl TopologyHash {
-    /// Makes a hash of these bytes, as they are in
+    /// Creates a hash from its bytes, as stored in
     /// [`NodeRecord::topology`](macula::directory::NodeRecord::topology).
     pub const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(bytes)
     }
 
-    /// Its bytes, in the order in which they are printed.
+    /// The hash's bytes, in the order in which they are printed.
     pub const fn to_bytes(self) -> [u8; 8] {
         self.0
     }
@@ -217,7 +218,8 @@ impl fmt::Debug for TopologyHash {
 ///
 /// # Panics
 ///
-/// If it is invalid, which means that the macro and this crate are of different releases.
+/// Panics if the topology is invalid, which means that the macro and this crate are from different
+/// releases.
 pub fn topology(known: &'static str) -> Topology {
     let read = known.lines().try_fold(Topology::new(), |topology, line| {
         let mut words = line.split(' ');

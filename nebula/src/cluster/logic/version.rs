@@ -17,18 +17,18 @@ const REPEATED: usize = 64;
 /// The versions of a service that a client accepts: `>=1.2`, `^1.4`, `>=1.2, <2`.
 ///
 /// The syntax is that of Cargo dependencies: `1.2` means `^1.2`, and a pre-release such as
-/// `2.0.0-rc.1` is accepted only if the requirement names a pre-release of the same version. A
-/// clone is one reference count.
+/// `2.0.0-rc.1` is accepted only if the requirement names a pre-release of the same version.
+/// Cloning only increments a reference count.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct VersionRequirement(Arc<VersionReq>);
 
 impl VersionRequirement {
-    /// Whether it accepts this version, which must have three numbers: `1.4.0`.
+    /// Whether the requirement accepts `version`, which must have three numbers: `1.4.0`.
     pub fn takes(&self, version: &str) -> bool {
         Version::parse(version).is_ok_and(|version| self.0.matches(&version))
     }
 
-    /// Returns why it does not accept the version on a node, or `None` if it does.
+    /// Returns why the requirement rejects a node's version, or `None` if it accepts the version.
     pub(crate) fn refusal(&self, version: &str) -> Option<String> {
         match Version::parse(version) {
             Ok(known) if self.0.matches(&known) => None,
@@ -44,7 +44,7 @@ impl VersionRequirement {
     }
 }
 
-/// Whether the text is a valid version.
+/// Whether `text` is a valid version.
 pub(crate) fn is_version(text: &str) -> bool {
     Version::parse(text).is_ok()
 }
@@ -69,7 +69,7 @@ impl FromStr for VersionRequirement {
     }
 }
 
-/// The text is not a valid [`VersionRequirement`].
+/// The string is not a valid [`VersionRequirement`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
     "`{}` is no version requirement ({}): write one such as `>=1.2`, `^1.4` or `>=1.2, <2`",

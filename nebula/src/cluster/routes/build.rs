@@ -54,7 +54,7 @@ pub(crate) struct LiveNode {
     pub(crate) id: NodeId,
     /// `None` until the record has arrived.
     pub(crate) record: Option<Arc<NodeRecord>>,
-    /// Whether it does not respond.
+    /// Whether the node is unresponsive.
     pub(crate) silent: bool,
 }
 

@@ -39,7 +39,7 @@ const CELLS: [(RouteCell, &str, AnsiStyle, &str); 7] = [
     (RouteCell::NotServed, RAIL, AnsiStyle::Dim, "not served"),
 ];
 
-/// Each has the number that selects it in a terminal.
+/// Each discriminant is the style's ANSI code.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum AnsiStyle {
     Plain = 0,
@@ -226,7 +226,7 @@ fn notes(map: &Routes, node: &RouteNode, is_idle: bool) -> String {
     if notes.is_empty() { String::new() } else { format!("  ({})", notes.join(", ")) }
 }
 
-/// Escapes control characters in a text from another node.
+/// Escapes control characters in a string from another node.
 fn safe(text: &str) -> String {
     Safe(text).to_string()
 }

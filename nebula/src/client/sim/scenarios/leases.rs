@@ -71,7 +71,7 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
 fn an_extended_call_is_not_lost_while_its_server_lives() {
     let name = "scenarios::leases::an_extended_call_is_not_lost_while_its_server_lives";
     let lost = seeds::each(name, 20, |seed| {
-        // Handlers of 40 to 120 ms, in calls with a timeout of 60 ms; all are admitted at once.
+        // Handlers of 40 to 120 ms, in calls with a timeout of 60 ms; all are admitted immediately.
         let plan =
             Plan { concurrency: 64, body: 80 * MS, hang: 0, room: (300 * MS, 6), ..plan(seed) };
         let mut all = Cluster::new(seed, plan);

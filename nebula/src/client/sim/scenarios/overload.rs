@@ -1,9 +1,9 @@
-//! Twice the capacity of the servers, and then four fifths of it: the overload must end when the
-//! load drops.
+//! Load at twice the servers' capacity, then at four fifths of it: the servers must recover when
+//! the load drops.
 //!
-//! The queue is shorter or longer than callers wait. In a long queue, calls would be admitted so
-//! late that they reach their deadlines while they run. Calls that cannot finish in time are
-//! therefore refused instead of queued, and throughput is as high as with a short queue.
+//! The queue is either shorter or longer than the callers' timeout. A long queue would admit calls
+//! so late that they time out while running. Calls that cannot finish in time are therefore shed
+//! instead of queued, and throughput is as high as with a short queue.
 
 use crate::client::sim::call::{CallMode, Plan};
 use crate::client::sim::cluster::Cluster;

@@ -65,8 +65,8 @@ fn failed(all: &Cluster) -> impl Iterator<Item = &CallState> {
     all.call_states.iter().filter(|call| call.outcome.is_some_and(|outcome| !outcome.ok))
 }
 
-/// Only calls fail that are not idempotent and were running when the server went down; their errors
-/// say that they may have run.
+/// Only non-idempotent calls that were running when the server went down fail, and their errors say
+/// that they may have run.
 #[test]
 fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
     seeds::each(
@@ -94,8 +94,8 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
     );
 }
 
-/// Callers leave a silent server after half a second, or at the deadline if the call is not
-/// idempotent. After that it gets no calls.
+/// Callers abandon an unresponsive server after half a second, or at the deadline if the call is
+/// not idempotent. After that the server gets no calls.
 #[test]
 fn silent_server_gets_no_calls_after_its_detection() {
     const KNOWN: Time = HURT + 3500 * MS;
@@ -150,9 +150,9 @@ fn unresponsive_server_gets_one_probe_per_caller_after_two_lost_calls() {
     println!("{lost} of {calls} calls were lost to it");
 }
 
-/// A server that fails at once with application errors has a low load, and is not ejected. With a
-/// policy by load it is one of the two compared candidates in two of n calls, and gets no more than
-/// those; with a random policy it gets one of n. With two servers this is no limit.
+/// A server that fails immediately with application errors has a low load, and is not ejected. With
+/// a load-based policy it is one of the two compared candidates in two of n calls, and gets no more
+/// than those; with a random policy it gets one of n. With two servers this is no limit.
 #[test]
 fn failing_server_gets_two_of_n_calls_at_most() {
     let name = "scenarios::sick::failing_server_gets_two_of_n_calls_at_most";

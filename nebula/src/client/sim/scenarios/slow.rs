@@ -33,9 +33,9 @@ fn least_loaded_prefers_faster_servers() {
     assert!(!seeds::are_many() || slow * 8 < calls, "{slow} of {calls}, where 1 of 4 is fair");
 }
 
-/// Twenty times slower than nine others: hedges reduce the 99th percentile, and their number stays
+/// One server is twenty times slower than nine others: hedges reduce the 99th percentile, and stay
 /// within one call in five plus the reserve. Without hedges, only calls that the slow server
-/// refused at admission are retried.
+/// rejected at admission are retried.
 #[test]
 fn hedges_reduce_latency_within_their_budget() {
     let name = "scenarios::slow::hedges_reduce_latency_within_their_budget";

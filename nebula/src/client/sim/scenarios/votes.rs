@@ -1,4 +1,4 @@
-//! Calls to several nodes that go down, are silent, fail, are slow, and respond twice.
+//! Multicast calls to nodes that go down, hang, fail, are slow, and respond twice.
 //!
 //! The module `fanout` compares each decision and its entries with the responses.
 

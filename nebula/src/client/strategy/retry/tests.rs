@@ -26,7 +26,7 @@ fn busy(time: Duration) -> RetryFacts {
     }
 }
 
-/// An attempt on a node that will refuse the call again.
+/// An attempt on a node that will reject the call again.
 fn refusing() -> RetryFacts {
     RetryFacts {
         executed: Executed::No,
@@ -42,7 +42,7 @@ fn large_budget() -> RetryBudget {
     RetryBudget::new(TOKEN, 1_000_000)
 }
 
-/// Checks that the call starts over after the requested time, plus at most this jitter.
+/// Checks that the call starts a new round after the requested delay, plus at most this jitter.
 fn assert_waits(step: RetryDecision, retry_after: Duration, jitter_ms: u64) {
     let RetryDecision::StartOver { after } = step else { panic!("{step:?}") };
     assert!(
@@ -227,7 +227,7 @@ fn next_node_takes_nothing_from_the_retry_budget_when_the_previous_one_refused()
 fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     let budget = RetryBudget::new(0, 1);
     let refused = RetryFacts { refused: true, waits: true, ..failed(Executed::No) };
-    // A node that stops the call does nothing for it any more.
+    // A node that aborts the call no longer works on it.
     let stopped = RetryFacts { executed: Executed::Unknown, ..refused };
     for (failure, candidates) in [(refused, 1), (stopped, 1), (stopped, 3)] {
         let (mut call, mut rng) = (FailoverMachine::new(candidates, true), rng());
@@ -333,9 +333,9 @@ proptest! {
     }
 }
 
-/// Compares 20 000 random calls, with hedges, with plain counts: no node is asked twice in a round,
+/// Compares 20 000 random calls, with hedges, with plain counts: no node is tried twice in a round,
 /// the budget grants exactly the attempts beyond the first ones, and a call whose method ran, or
-/// may have run and is not idempotent, makes no attempt after it.
+/// may have run and is not idempotent, makes no further attempt.
 #[test]
 fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
     use rand::RngExt;

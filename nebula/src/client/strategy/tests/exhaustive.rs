@@ -1,9 +1,9 @@
 //! Compares every strategy for up to seven nodes with a simple model, for each order of arrival.
 //!
 //! The tree of events is walked depth first, and the machine is cloned at each branch. At each open
-//! point of the tree the deadline may pass (so every set of silent nodes occurs), and each silent
-//! node may be the next to reply, with each of its results. After each decision every node sends
-//! another result, which must be ignored.
+//! point of the tree the deadline may pass (so every set of unresponsive nodes occurs), and each
+//! outstanding node may be the next to reply, with each of its results. After each decision every
+//! node sends another result, which must be ignored.
 //!
 //! For up to [`ALL_KINDS`] nodes, each node has each [`ReplyKind`] at each place. For more nodes it
 //! has a success or one failure, whose kind follows from the node and the step, so that each kind
@@ -28,7 +28,7 @@ const FAILURES: [ReplyKind; 4] =
 /// The results so far, in the order of arrival.
 type Arrivals = [(usize, ReplyKind)];
 
-/// The expected behaviour of a strategy, counted anew each time.
+/// The expected behaviour of a strategy, recomputed from scratch each time.
 trait Model: Copy + Debug {
     fn decides(self, nodes: usize, arrived: &Arrivals) -> Option<FanoutDecision>;
     /// The expected end after these results. The last one decided, if any did.

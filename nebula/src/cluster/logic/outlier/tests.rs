@@ -229,7 +229,7 @@ fn outliers_agree_with_a_simple_model() {
     let mut rng = rand::rngs::StdRng::seed_from_u64(21);
     let (mut outliers, mut now) = (OutlierTable::default(), start());
     let mut models = vec![Model::default(); usize::from(NODES)];
-    // Calls under way: the node, the start, and whether the call is a probe.
+    // Calls in flight: the node, the start, and whether the call is a probe.
     let mut calls: Vec<(u8, Instant, bool)> = Vec::new();
     for step in 0..100_000 {
         now += Duration::from_millis(rng.random_range(0..800));

@@ -126,7 +126,7 @@ fn topology_allows_several_nodes_with_one_short_name() {
     assert_eq!(two.names().collect::<Vec<_>>(), ["db@h1", "db@h2"]);
 }
 
-/// CFG-26: a tag is a string here, and so is a list of one; anything else is refused.
+/// CFG-26: tags are a string or a list of strings; anything else is rejected.
 #[test]
 fn invalid_topology_file_is_refused_with_its_line() {
     let why = "white space, quotes, hidden characters and any of `&|!@(),;` are kept out";
