@@ -11,6 +11,7 @@ mod transparent;
 use macula_selector::Selector;
 use proc_macro2::TokenStream;
 use quote::quote;
+use syn::spanned::Spanned as _;
 use syn::{Item, Path, TraitItem};
 
 use crate::model::ServiceTrait;
@@ -67,16 +68,16 @@ fn allowed_lints(service: &ServiceTrait) -> TokenStream {
 /// sees the attribute. `use` takes a name from every namespace, so with the module it also
 /// compiles if there is no import.
 fn use_imports(paths: &[Path]) -> TokenStream {
-    let uses = paths.iter().map(|path| {
+    // `$crate` resolves by its span, which is replaced below.
+    let paths = paths.iter().filter(|path| path.segments.iter().all(|part| part.ident != "$crate"));
+    let uses = paths.map(|path| {
         let fallback = path.get_ident().map(|_| {
             quote!(
                 mod api {}
             )
         });
-        let path = match path.get_ident() {
-            Some(name) => moved_to(name.span(), name),
-            None => quote!(#path),
-        };
+        // With the span of generated code, this import is not reported as unused itself.
+        let path = moved_to(path.span(), path);
         quote!(const _: () = { #fallback use #path as _; };)
     });
     uses.collect()

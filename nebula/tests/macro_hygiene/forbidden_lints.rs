@@ -40,6 +40,20 @@ mod private {
     }
 }
 
+macro_rules! queue {
+    () => {
+        #[nebula::service]
+        trait Queue {
+            #[nebula::api]
+            async fn length(&self) -> u32;
+            #[$crate::api]
+            async fn clear(&self);
+        }
+    };
+}
+
+queue!();
+
 fn main() {
     use nebula::api;
 
