@@ -105,8 +105,8 @@ pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
         (quote!((&mut self, #reason) -> impl #future), ready)
     };
     Some(quote! {
-        /// Runs before the object ends, after its last call, for 5 s at most. It does not run after a crash, a lost
-        /// lock, or a call that was cut off. By default it does nothing.
+        /// Runs for up to 5 s before the actor is deactivated, after its last call. It does not run after a
+        /// crash, a lost lock or an aborted call. By default it does nothing.
         fn on_leave #signature {
             let _ = reason;
             #body
@@ -129,11 +129,11 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let named = free("named").then(|| {
         quote! {
-            /// The same for the service that was started under this name.
+            /// Returns a client for the service instance that was started under this name.
             ///
             /// # Errors
             ///
-            /// No service can be called so.
+            /// The name is not a valid service name.
             #vis fn named(
                 node: &#krate::Node,
                 name: &::core::primitive::str,
@@ -144,8 +144,8 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
     });
     let key = free("key").then(|| {
         quote! {
-            /// The client of the object with this key, whose text has 1 to 256 bytes. With another key, each call fails
-            /// before it is sent.
+            /// Returns a client for the actor with this key. The key must have 1 to 256 bytes as a string;
+            /// otherwise each call fails before it is sent.
             #vis fn key(&self, key: impl ::core::fmt::Display) -> #client<#krate::call::WithKey> {
                 #client(::core::clone::Clone::clone(&self.0), #krate::call::WithKey::new(&key))
             }
@@ -153,14 +153,14 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
     });
     quote! {
         impl #client {
-            /// A client whose calls go through `node`, each to the object of its key.
+            /// Creates a client that routes each call through `node` to the actor for its key.
             #vis fn new(node: &#krate::Node) -> Self {
                 Self(__nebula::Handle::new(node), #krate::call::NoKey)
             }
 
             #named
 
-            /// A client that calls this one object whatever the key, without node and network: for tests.
+            /// Creates a test client that calls this one actor for every key, without a node or network.
             #vis fn local(object: impl #contract) -> Self {
                 Self(__nebula::Handle::local_object(object), #krate::call::NoKey)
             }
@@ -169,7 +169,7 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
         impl<__K: ::core::clone::Clone> #client<__K> {
             #key
 
-            /// The same client with other defaults for its calls.
+            /// Returns a client with different default call options.
             #vis fn with(
                 &self,
                 set: impl ::core::ops::FnOnce(#krate::Options) -> #krate::Options,
@@ -177,7 +177,7 @@ pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStrea
                 Self(__nebula::Handle::with(&self.0, set), ::core::clone::Clone::clone(&self.1))
             }
 
-            /// The same client for a task that a handler spawns: its calls inherit the deadline
+            /// Returns a client for a task that a handler spawns: its calls inherit the deadline
             /// and the cancellation of `cx`.
             #vis fn within(&self, cx: &#krate::Context) -> Self {
                 Self(__nebula::Handle::within(&self.0, cx), ::core::clone::Clone::clone(&self.1))

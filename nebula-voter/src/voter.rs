@@ -31,8 +31,8 @@ const FILE: &str = "votes";
 
 /// Builder for a Raft voter: a node that takes part in granting locks.
 ///
-/// A cluster has one, three, five or seven voters. Locks are available while a majority of them can
-/// reach each other.
+/// A cluster should have one, three, five or seven voters. Locks are available while a majority of
+/// them can reach each other.
 ///
 /// ```no_run
 /// use nebula_voter::Voter;

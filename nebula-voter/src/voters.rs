@@ -84,7 +84,7 @@ impl Voters {
     ///
     /// # Errors
     ///
-    /// As for [`replace`](Self::replace). Also fails if the names are invalid, as for
+    /// As for [`replace`](Self::replace). Also fails if the list is empty, or invalid as for
     /// [`Voter::among`](crate::Voter::among).
     pub async fn set(
         &self,
@@ -292,7 +292,7 @@ impl RunningVoter {
     /// # Errors
     ///
     /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
-    /// outcome was not confirmed in time. Also fails if the names are invalid, as for
+    /// outcome was not confirmed in time. Also fails if the list is empty, or invalid as for
     /// [`Voter::among`](crate::Voter::among).
     pub async fn set_voters(
         &self,

@@ -63,22 +63,22 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
         #vis mod #module { #(#markers)* }
 
         impl #client {
-            /// A client whose calls go through `node`: to any node that provides the service.
+            /// Creates a client that calls any provider of the service through `node`.
             #vis fn new(node: &#krate::Node) -> Self {
                 Self(__nebula::Handle::new(node))
             }
 
             #named
 
-            /// A client that calls `service` itself, without node and network: the mock of a test. It is
-            /// an implementation of the service, or an `Arc` of one.
+            /// Creates a client that calls `service` directly, without a node or network. Use it in
+            /// tests, with a mock implementation or an `Arc` of one.
             #vis fn local<__H>(
                 service: impl __nebula::IntoService<Self, __H>,
             ) -> Self {
                 Self(__nebula::Handle::local(service))
             }
 
-            /// The same client with other defaults for its calls.
+            /// Returns a client with different default call options.
             #vis fn with(
                 &self,
                 set: impl ::core::ops::FnOnce(#krate::Options) -> #krate::Options,
@@ -88,7 +88,7 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
 
             #version
 
-            /// The same client for a task that a handler spawns: its calls inherit the deadline
+            /// Returns a client for a task that a handler spawns: its calls inherit the deadline
             /// and the cancellation of `cx`.
             #vis fn within(&self, cx: &#krate::Context) -> Self {
                 Self(__nebula::Handle::within(&self.0, cx))
@@ -106,11 +106,11 @@ fn narrowed(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let version = free("version").then(|| {
         quote! {
-            /// The same client for services of such a version: `>=1.2`, `^1.4`, `>=1.2, <2`.
+            /// Returns a client that calls only matching versions: `>=1.2`, `^1.4`, `>=1.2, <2`.
             ///
             /// # Errors
             ///
-            /// The text is no requirement.
+            /// The string is not a valid version requirement.
             #vis fn version(
                 &self,
                 requirement: &::core::primitive::str,
@@ -121,11 +121,11 @@ fn narrowed(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>
     });
     let named = free("named").then(|| {
         quote! {
-            /// The same for the service that was started under this name.
+            /// Returns a client for the service instance that was started under this name.
             ///
             /// # Errors
             ///
-            /// No service can be called so.
+            /// The name is not a valid service name.
             #vis fn named(
                 node: &#krate::Node,
                 name: &::core::primitive::str,

@@ -73,7 +73,7 @@ impl Runner {
         }
     }
 
-    /// Retries until the database accepts the results. Returns how many had a valid token.
+    /// Stores the results, with retries. Returns how many had a valid token.
     async fn store(&self, connection: &Connection, ends: &[End]) -> Result<usize, JobsError> {
         let mut stored = send(connection, ends).await;
         if stored.is_ok() {

@@ -39,7 +39,7 @@ pub(super) struct Topic {
     /// Whether its events have keys.
     pub(super) has_keys: bool,
     pub(super) decode: fn(&[u8], Format) -> Result<SharedEvent, CodecError>,
-    /// The [key](super::logic::keys) of an event.
+    /// The [key](super::logic::key_bytes) of an event.
     pub(super) key_of: fn(&SharedEvent) -> Option<Bytes>,
     /// Converts a key from postcard to CBOR.
     pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,

@@ -223,7 +223,7 @@ impl Topic {
 /// An event of a batch.
 struct DecodedEvent<'b> {
     frame: EventFrame<'b>,
-    /// Its [key](super::logic::keys) on this node. `None` if it is unknown.
+    /// Its [key](super::logic::key_bytes) on this node. `None` if it is unknown.
     key: Option<Cow<'b, [u8]>>,
     /// `None` if it cannot be decoded.
     event: Option<SharedEvent>,
