@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::removals::Removal;
 use super::replica::Replica;
-use super::versions::{ChangeId, Delta, DeltaBuilder, Removed, Seen, ValuePlace, Version};
+use super::versions::{ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, ValuePlace, Version};
 
 /// A delta that is being copied.
 #[derive(Debug)]

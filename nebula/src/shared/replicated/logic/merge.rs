@@ -9,10 +9,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::vec;
 
-use super::removals::Removal;
 use super::replica::Replica;
 use super::store::cost;
-use super::versions::{ChangeId, Delta, DeltaValue, Removed, Seen, ValuePlace, Version};
+use super::versions::{ChangeId, Delta, DeltaValue, Removal, Removed, Seen, ValuePlace, Version};
 use crate::shared::MAX_RECEIVED_BYTES;
 
 /// The limit on the number of values plus writers. It also covers what the byte limit does not

@@ -7,21 +7,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use serde::{Deserialize, Serialize};
-
-use super::versions::{ChangeId, Seen};
+use super::versions::{ChangeId, Removal, Seen};
 
 /// The log capacity for this many values: one removal per value, and at least 16,384. Tests keep
 /// few, so that they often need discarded removals.
 fn max_removals(values: usize) -> usize {
     if cfg!(test) { 4 } else { values.max(16 << 10) }
-}
-
-/// One change removed the value of another.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-pub(crate) struct Removal {
-    pub(crate) by: ChangeId,
-    pub(crate) of: ChangeId,
 }
 
 /// The two changes of a removal, in either order.

@@ -9,10 +9,10 @@
 //! This is an observed-remove map without tombstones: a [`ChangeId`] is a dot, and [`Seen`] a
 //! version vector.
 
-use super::removals::{Removal, RemovalLog};
+use super::removals::RemovalLog;
 use super::store::{VersionStore, cost};
 use super::versions::{
-    ChangeId, Delta, DeltaBuilder, Removed, Seen, VALUE_BYTES, ValuePlace, Version,
+    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_BYTES, ValuePlace, Version,
 };
 use crate::shared::encoded::Encoded;
 use crate::shared::{MAX_BYTES, SharedError};

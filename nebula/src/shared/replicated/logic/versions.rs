@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::removals::Removal;
 use crate::shared::encoded::Encoded;
 
 /// A dot: identifies a change by its writer and its number among that writer's changes.
@@ -15,6 +14,13 @@ pub(crate) struct ChangeId {
     pub(crate) writer: u64,
     /// Counted from 1.
     pub(crate) number: u64,
+}
+
+/// One change removed the value of another.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct Removal {
+    pub(crate) by: ChangeId,
+    pub(crate) of: ChangeId,
 }
 
 /// A version vector: the number up to which each writer's changes have been seen.
