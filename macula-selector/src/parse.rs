@@ -4,7 +4,7 @@
 //! selector = all { "|" all }
 //! all      = clause { clause }                      side by side means and
 //! clause   = [ "!" ] ( "&" name | "@" name | "(" selector ")" | "*" )
-//! name     = a run of anything but white space, quotes and & | ! @ ( )
+//! name     = a run of anything but white space, quotes and & | ! @ ( ) , ;
 //!          | '"' anything, with \" and \\ for the two '"'
 //! ```
 //!

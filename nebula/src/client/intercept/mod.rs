@@ -5,11 +5,11 @@
 //! calls.
 //!
 //! ```
-//! use nebula::intercept::{Interceptor, Made, Outgoing};
+//! use nebula::intercept::{FinishedCall, Interceptor, Outgoing};
 //! use nebula::plugin::Refusal;
 //! use nebula::prelude::*;
 //!
-//! /// Adds the region to each call, and refuses calls to the service `Reports`.
+//! /// Adds the region to each call, and rejects calls to the service `Reports`.
 //! struct Region(&'static str);
 //!
 //! impl Interceptor for Region {
@@ -21,7 +21,7 @@
 //!         Ok(())
 //!     }
 //!
-//!     fn after(&self, call: &Made<'_>) {
+//!     fn after(&self, call: &FinishedCall<'_>) {
 //!         println!("{}.{}: {}", call.service(), call.method(), call.outcome());
 //!     }
 //! }
