@@ -1,9 +1,9 @@
-//! The names on which callers and bridges agree. A program needs them only to be a bridge itself, which the
-//! crate `nebula-federation` does for it.
+//! Naming conventions shared by callers and bridges. You need them only to implement a bridge,
+//! which the `nebula-federation` crate already does.
 //!
-//! A bridge offers the service `Stock` of the cluster `hq` as `Stock@hq`, and that of all its clusters together as
-//! `nebula.bridged.Stock`. Neither has the wire ids of `Stock`, so fan-outs, quorums and older releases never take a
-//! bridge for a node that serves it.
+//! A bridge exposes the service `Stock` of the cluster `hq` as `Stock@hq`, and that of all its
+//! clusters together as `nebula.bridged.Stock`. Neither has the wire ids of `Stock`, so fan-outs,
+//! quorums and older releases never mistake a bridge for a provider of `Stock`.
 //!
 //! ```
 //! use nebula::bridging::{any_cluster, in_cluster};

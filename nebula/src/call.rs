@@ -1,7 +1,7 @@
-//! The public types of calls: building them, their results and their errors.
+//! Call builders, results and errors.
 //!
-//! A call is written with [`Call`] and made by awaiting it, or [`All`], [`First`] or [`Quorum`] of
-//! it.
+//! Build a [`Call`] and await it, or turn it into a multicast ([`All`], [`First`] or [`Quorum`])
+//! and await that.
 //!
 //! ```
 //! use std::time::Duration;

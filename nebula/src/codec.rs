@@ -1,4 +1,4 @@
-//! The encodings of values between nodes, for code that stores or sends values by itself.
+//! The wire encodings, for code that stores or sends values itself.
 //!
 //! Calls choose an encoding without this module. Use it for values that are encoded once and then
 //! sent to many nodes, or written to a file.
@@ -28,7 +28,7 @@ use nebula_util::panics::catch_panic;
 
 use crate::error::Error;
 
-/// A value cannot be encoded, or bytes are not a value of the type. `Display` says why.
+/// An encoding or decoding error. `Display` gives the reason.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{reason}")]
 pub struct CodecError {
@@ -48,7 +48,7 @@ impl CodecError {
         self.needs_names
     }
 
-    /// Whether the value nests so deep that dropping it as usual may overflow the stack: drop it
+    /// Whether the value is nested so deeply that a normal drop may overflow the stack. Drop it
     /// with [`drop_nested`].
     pub fn is_too_deep(&self) -> bool {
         self.is_too_deep
@@ -65,8 +65,8 @@ impl From<CodecError> for Error {
 ///
 /// # Errors
 ///
-/// Its `Serialize` fails or panics, it nests deeper than 128 levels, or the format cannot represent
-/// it.
+/// Fails if the value's `Serialize` fails or panics, if the value nests deeper than 128 levels, or
+/// if the format cannot represent it.
 pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
     wire::encode_to_bytes(|out| encode_into(value, format, out))
 }
@@ -91,7 +91,7 @@ pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
 ///
 /// # Errors
 ///
-/// As for [`encode`], or its `Deserialize` does not read what was written.
+/// As for [`encode`], or if the value's `Deserialize` cannot read what was written.
 pub fn encode_checked<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
     let bytes = encode(value, format)?;
     check(value, &bytes, format)?;
@@ -156,8 +156,8 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
     Err(CodecError { reason, needs_names, is_too_deep: false })
 }
 
-/// Whether the value in `bytes` is encoded in the same bytes again. Their order does not count,
-/// since that of a `HashMap` changes.
+/// Whether re-encoding the value in `bytes` yields the same bytes in any order, since the iteration
+/// order of a `HashMap` varies.
 fn comes_back<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
     let mut again = Vec::with_capacity(bytes.len());
     encode_into(&decode::<T>(bytes, format)?, format, &mut again)?;
@@ -170,12 +170,12 @@ fn count_bytes(bytes: &[u8]) -> [usize; 256] {
     counts
 }
 
-/// Decodes a value, which must take up all of `bytes`. The bytes may come from anybody: a value
-/// takes no more memory than its encoding justifies.
+/// Decodes a value, which must consume all of `bytes`. The input may be untrusted: memory use is
+/// bounded by the size of the encoding.
 ///
 /// # Errors
 ///
-/// The bytes are not a value of this type, or its `Deserialize` fails or panics.
+/// Fails if the bytes are not a value of this type, or if its `Deserialize` fails or panics.
 pub fn decode<T: Wire>(bytes: &[u8], format: Format) -> Result<T, CodecError> {
     catch_panic(|| wire::decode(bytes, format)).map_err(CodecError::new)
 }
@@ -191,9 +191,9 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 /// The JSON schema (draft 2020-12) of `T`, with its structs and enums in `$defs`. Needs the feature
 /// `json`.
 ///
-/// It is found by letting the type read and write samples, which takes up to some milliseconds. A
-/// part whose form is not found accepts more values than the type, and has a `description` that
-/// begins with `Not described`. See [Schemas](crate::guide::schemas).
+/// The schema is inferred by serializing and deserializing samples, which takes up to a few
+/// milliseconds. A part that cannot be inferred accepts more values than the type does, and has a
+/// `description` that begins with `Not described`. See [Schemas](crate::guide::schemas).
 ///
 /// ```
 /// #[derive(serde::Deserialize, serde::Serialize)]
@@ -211,12 +211,12 @@ pub fn json_schema<T: Wire>() -> serde_json::Value {
     schema::standalone_schema(schema::read_value::<T>)
 }
 
-/// States the JSON schema of a type whose form is not found. Call it in the type's `deserialize`,
-/// around the code that reads the value. It returns what `read` returns.
+/// Declares the JSON schema of a type whose schema cannot be inferred. Call it in the type's
+/// `deserialize`, around the code that reads the value. Returns the result of `read`.
 ///
-/// `schema` is a JSON object without `$ref`. Its `title`, if it has one, is the name of the type.
-/// Give it `examples` that the type accepts: without a value, nebula cannot find out which of the
-/// fields beside it are required.
+/// `schema` is a JSON object without `$ref`. Its optional `title` is the name of the type. Include
+/// `examples` that the type accepts: without a value, nebula cannot infer which sibling fields are
+/// required.
 ///
 /// ```
 /// use serde::{Deserialize, Deserializer, de::Error};
@@ -236,7 +236,8 @@ pub fn json_schema<T: Wire>() -> serde_json::Value {
 ///
 /// # Errors
 ///
-/// Those of `read`. While nebula looks for the schema, it may return an error without calling `read`.
+/// Returns the errors of `read`. During schema inference, it may return an error without calling
+/// `read`.
 pub fn with_schema<T, E: serde::de::Error>(
     schema: &'static str,
     read: impl FnOnce() -> Result<T, E>,

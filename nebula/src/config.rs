@@ -1,4 +1,4 @@
-//! The settings of services: typed, in five layers, changed while they run.
+//! Typed, layered service configuration that can be updated at run time.
 //!
 //! A service and each of its plugins have settings of their own type, which serde reads. Their
 //! value is merged from five layers; later layers override earlier ones:
@@ -17,10 +17,10 @@
 //! layers are kept and merged again after each change: a value that was set at run time stays set
 //! when the file is read again.
 //!
-//! A change is checked as a whole before any of it applies. A value that does not fit the type, or
-//! that `validate` refuses, is refused with the key, the layer, the value and what was expected
-//! ([`ConfigError`]). An unknown key is logged as a warning, with the most similar known key; a
-//! type with `#[serde(deny_unknown_fields)]` refuses it.
+//! A change is validated as a whole before any of it is applied. A value that does not match the
+//! type, or that fails `validate`, is rejected with the key, the layer, the value and what was
+//! expected ([`ConfigError`]). An unknown key is logged as a warning, with the most similar known
+//! key; a type with `#[serde(deny_unknown_fields)]` rejects it.
 //!
 //! ```
 //! # use nebula::prelude::*;
@@ -48,8 +48,8 @@
 //! # drop(service);
 //! ```
 //!
-//! Defaults and [`Patch::of`] are merged as their `Serialize` writes them. A value that would be
-//! lost because its type leaves it out or masks it is refused: [`ConfigError::NotWritten`].
+//! Defaults and [`Patch::of`] are merged in their serialized form. A value that would be lost
+//! because its `Serialize` skips or masks it is rejected with [`ConfigError::NotWritten`].
 //!
 //! # Variables
 //!

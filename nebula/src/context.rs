@@ -1,13 +1,13 @@
 //! Contains [`Context`], which describes the call that a handler serves, and the state that calls
 //! made inside the handler inherit.
 //!
-//! Inheritance needs no argument. While the future of a handler is polled, its deadline and
-//! cancellation are in a thread-local cell, and a call that starts on this thread reads them. The
-//! cell does not follow a spawned task; there, a client made with `within(cx)` passes them on.
+//! Propagation is implicit. While a handler's future is polled, its deadline and cancellation are
+//! in a thread-local cell, which calls that start on this thread read. Spawned tasks do not inherit
+//! the cell; there, a client created with `within(cx)` propagates them.
 //!
-//! A call within one process has no [`CallControl`] until one is requested. It holds a deadline
-//! that can move and a cancellation token. Most handlers need neither: when the caller drops the
-//! call, the future of the handler is dropped.
+//! An in-process call allocates its [`CallControl`] lazily. The control holds an extendable
+//! deadline and a cancellation token. Most handlers need neither: when the caller drops the call,
+//! the handler's future is dropped.
 
 pub(crate) mod errors;
 mod extras;
@@ -39,28 +39,30 @@ pub struct Context {
     /// The deadline and the limits of its extensions when the call began.
     term: DeadlineBudget,
     control: OnceLock<CallControl>,
-    /// Whether this is a clone that was made on a thread that does not run the handler. Its
-    /// control is its own and has no effect on the call.
+    /// Whether this clone was made on a thread that does not run the handler. It then has a
+    /// separate control, which does not affect the call.
     off_thread: bool,
-    /// Whether a plugin may drop the handler and reply in its place while the call goes on.
+    /// Whether a plugin may drop the handler and reply instead, while the call continues.
     expendable: bool,
     headers: Headers,
     extras: Option<Box<ContextExtras>>,
 }
 
 impl Context {
-    /// A context outside any call, for a handler that is called directly. It has no caller, is
-    /// never cancelled, and ends after `timeout` (24 hours at most). It can be extended like a call
-    /// without options: ten times, to eleven times the timeout at most. No caller is notified of an
-    /// extension, and the handler is not dropped at the deadline.
+    /// Creates a context outside any call, for invoking a handler directly.
+    ///
+    /// The context has no caller, is never cancelled, and expires after `timeout` (capped at 24
+    /// hours). It can be extended like a call with default options: ten times, to at most eleven
+    /// times the timeout. No caller is notified of an extension, and the handler is not dropped at
+    /// the deadline.
     pub fn detached(timeout: Duration) -> Self {
         let term = CallTimeLimits::new(timeout, EXTENSIONS_DEFAULT).term(Instant::now(), None);
-        // It has no scope that could make the control later.
+        // There is no scope that could create the control lazily.
         Self::new(None, term, Some(CallControl::new(term)), Headers::new())
     }
 
-    /// The context of a call with the headers of its request. Without a control, the scope in which
-    /// the handler is polled makes one when it is first needed.
+    /// Creates the context of a call with its request headers. If `control` is `None`, the
+    /// handler's scope creates it on first use.
     #[inline]
     pub(crate) fn new(
         caller: Option<Arc<Caller>>,
@@ -72,8 +74,8 @@ impl Context {
         Self { caller, term, control, off_thread: false, expendable: false, headers, extras: None }
     }
 
-    /// The header that the caller sent under this key ([`Call::header`](crate::Call::header)),
-    /// which is written in lower case. Its value is not verified.
+    /// Returns the request header with this lowercase key (see
+    /// [`Call::header`](crate::Call::header)). The value is not verified.
     pub fn header(&self, key: &str) -> Option<&str> {
         self.headers.get(key)
     }
@@ -99,9 +101,9 @@ impl Context {
         self.extras.as_ref()?.span.as_ref()
     }
 
-    /// The value of this type that a plugin [left](crate::plugin::Inbound::leave) for the handler,
-    /// such as the authenticated user or the time of arrival. None of these values comes from the
-    /// caller.
+    /// Returns the value of this type that a plugin [attached](crate::plugin::Inbound::leave) for
+    /// the handler, such as the authenticated user or the arrival time. These values never come
+    /// from the caller.
     pub fn extension<T: Send + Sync + 'static>(&self) -> Option<&T> {
         self.extras.as_ref()?.get()
     }
@@ -135,27 +137,28 @@ impl Context {
         self.control.get().map_or(self.term.deadline(), CallControl::deadline)
     }
 
-    /// Whether the handler has begun to read its stream or to send one, so that the call has no
-    /// deadline any more.
+    /// Whether the handler has started to receive or send a stream, after which the call has no
+    /// deadline.
     pub fn is_streaming(&self) -> bool {
         self.control.get().is_some_and(CallControl::has_no_deadline)
     }
 
-    /// Extends the call: moves the deadline later by `more`, or by as much of it as the limits
-    /// allow. Returns by how much it moved, in whole microseconds and never zero.
+    /// Extends the deadline by `more`, or by as much as the limits allow. Returns the extension
+    /// granted, in whole microseconds and never zero.
     ///
-    /// A call may be extended up to `max_extensions` times (10 unless set). Its total time is
-    /// limited by its timeout times `max_extensions` plus one, by 24 hours, and by the deadline of
-    /// the handler in which the call was made. Calls made inside the handler afterwards inherit the
-    /// later deadline; those under way keep theirs.
+    /// A call may be extended up to `max_extensions` times (10 by default). Its total duration is
+    /// capped at `timeout * (max_extensions + 1)`, at 24 hours, and at the deadline of the handler
+    /// that made the call. Later nested calls inherit the new deadline; calls in flight keep
+    /// theirs.
     ///
-    /// The extension applies on this node at once, without a round trip: the caller allowed it in
-    /// advance and is notified. If the caller's own timer expires before the notification arrives,
+    /// The extension applies on this node immediately, without a round trip: the caller allowed it
+    /// in advance and is notified. If the caller's timer expires before the notification arrives,
     /// the handler is cancelled as usual.
     ///
     /// # Errors
     ///
-    /// [`ExtendError`] says why the deadline did not move. No extension was used up then.
+    /// [`ExtendError`] says why the deadline is unchanged. A failure does not count as an
+    /// extension.
     pub fn extend(&self, more: Duration) -> Result<Duration, ExtendError> {
         match self.shared_control() {
             Some(control) if !self.off_thread => Ok(control.extend(more)?),
@@ -369,8 +372,8 @@ impl HandlerScope {
         ended
     }
 
-    /// Swaps this scope with that of the thread. Calling it twice has no effect, and neither has
-    /// calling it while the thread ends.
+    /// Swaps this scope with the thread's. Two calls cancel out, and a call during thread exit is a
+    /// no-op.
     #[inline(always)]
     fn exchange(&mut self) {
         let _ = AMBIENT.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
@@ -390,12 +393,12 @@ impl HandlerScope {
 /// The node that made a call, as verified by the mesh.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Caller {
-    /// Its public key. The caller has proved that it holds the secret key.
+    /// The caller's public key. The caller has proved that it holds the secret key.
     pub id: NodeId,
-    /// Its name, as announced by the node. Names are not unique. Empty while it is unknown: the
-    /// first calls of a new node may arrive before its announcement.
+    /// The name that the caller announced. Names are not unique. Empty while unknown: the first
+    /// calls of a new node may arrive before its announcement.
     pub name: Box<str>,
-    /// Its tags, as announced by the node. Empty while they are unknown.
+    /// The tags that the caller announced. Empty while unknown.
     pub tags: Arc<[Box<str>]>,
 }
 

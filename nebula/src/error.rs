@@ -1,4 +1,4 @@
-//! The error type of programs: [`Error`].
+//! The catch-all error type for applications: [`Error`].
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -14,12 +14,12 @@ use crate::status::{IntoStatus, Status};
 /// The result type of programs that use this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Any failure of this crate as text, for `main` to return.
+/// A type-erased error of this crate, for `main` to return.
 ///
 /// `Display` is one sentence that says what to do. `{:#}` and `Debug`, which `main` prints, add the
-/// attempts that were made. To handle errors by kind, match the original error:
-/// [`CallError`](crate::call::CallError) and the other errors of calls all convert into this one
-/// with `?`, and keep the text of a method's own error.
+/// attempt log. To handle errors by kind, match on the original error:
+/// [`CallError`](crate::call::CallError) and the other call errors all convert into this type with
+/// `?`, and keep the message of a method's own error.
 pub struct Error(Box<ErrorTexts>);
 
 struct ErrorTexts {
@@ -34,13 +34,13 @@ struct ErrorTexts {
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Error {
-    /// An error with this text alone.
+    /// Creates an error from a message.
     pub fn msg(sentence: impl Into<String>) -> Self {
         let sentence = sentence.into();
         Self(Box::new(ErrorTexts { full: sentence.clone(), sentence, source: None, origin: None }))
     }
 
-    /// An error with the short and the long text of another one.
+    /// Creates an error with the short and the alternate (`{:#}`) message of `error`.
     pub(crate) fn of(error: &impl fmt::Display) -> Self {
         let (sentence, full) = (error.to_string(), format!("{error:#}"));
         Self(Box::new(ErrorTexts { sentence, full, source: None, origin: None }))

@@ -20,9 +20,9 @@ type FuzzedReply = Result<Vec<(i32, String)>, String>;
 
 /// All fuzz targets of this crate.
 ///
-/// The memory of arguments and replies depends on their types: `[0; n]` may mean `n` values of any
-/// size. A list with a wrong length is cut off after 1 MiB. Selectors and topologies are limited in
-/// their length.
+/// The memory use of arguments and replies depends on their types: `[0; n]` may mean `n` values of
+/// any size. A list with a wrong length is aborted after 1 MiB. Selectors and topologies have
+/// length limits.
 pub const TARGETS: &[Target] = &[
     Target { name: "runtime", run: runtime, samples: runtimes, memory: (4, 64 << 10) },
     Target { name: "arguments", run: arguments, samples: argument_lists, memory: (64, 4 << 20) },
@@ -136,7 +136,7 @@ fn values() -> Vec<Vec<u8>> {
         b"\xa1\x61a\x9f\x20\xf5\xc6\xf6\xfa\x3f\xc0\x00\x00\x42\x00\xff\xff".to_vec(),
         // The lowest number.
         [&b"\xc3\x50"[..], &[0xff; 16]].concat(),
-        // A text that is cut in a character, and begins with an escape sequence.
+        // A string that is truncated inside a character, and begins with an escape sequence.
         [&b"\x79\x04\x04\x1b[2J"[..], "é".repeat(512).as_bytes()].concat(),
         // Lists in lists.
         vec![0x81; 600],

@@ -1,5 +1,6 @@
-//! Annotate a trait, serve it, and call it from any node of an encrypted cluster. Nodes also
-//! publish events, share state, and agree on who does a job, without a broker or a database.
+//! A clustered RPC framework: annotate a trait, serve it, and call it from any node of an encrypted
+//! cluster. It also provides pub/sub events, CRDTs and leader election, without a broker or a
+//! database.
 //!
 //! nebula is not published, and `cargo add nebula` gets another crate. Depend on a clone:
 //!
@@ -38,9 +39,9 @@
 //! }
 //! ```
 //!
-//! The macro generates `GreeterClient`. `global` offers the service to other nodes, and the realm is
-//! the name of the cluster. Continue with [A first service](guide::first_service) or
-//! [Coming from tonic](guide::from_tonic). The module [`guide`] has the manual.
+//! The macro generates `GreeterClient`. `global` exposes the service to other nodes, and the realm
+//! is the name of the cluster. Continue with [A first service](guide::first_service) or [Coming
+//! from tonic](guide::from_tonic). The manual is in the [`guide`] module.
 //!
 //! # I want to …
 //!
@@ -64,7 +65,7 @@
 //! | offer services over HTTP | the crate `nebula-gateway` | [Gateway](guide::gateway) |
 //! | call services of other clusters | the crate `nebula-federation` | [Bridges](guide::bridges) |
 //!
-//! # Promises
+//! # Guarantees
 //!
 //! | promised | not promised |
 //! |---|---|
@@ -72,7 +73,7 @@
 //! | An error says whether the method ran, did not run, or may have run. | If the reply is lost, the caller does not learn whether it ran. |
 //! | A method that is not `idempotent` runs at most once for each call and node. | It may not run at all: there is no exactly-once execution. |
 //! | Only distinct nodes that returned a success count for a quorum. | A write that missed its quorum is not rolled back. |
-//! | Only nodes that have the secret of the realm can join it, and all traffic between them is encrypted. | Each of them may call any method and offer any service. |
+//! | Only nodes that have the secret of the realm can join it, and all traffic between them is encrypted. | Any member may call any method and offer any service. |
 //!
 //! [Guarantees](guide::guarantees) has the details.
 //!
@@ -82,7 +83,7 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `json` | calls and events by name, with JSON, and [schemas](guide::schemas) of types; the command line and the gateway can call a service only if its node has this feature |
+//! | `json` | calls and events by name, with JSON, and [schemas](guide::schemas) of types; the CLI and the gateway can call a service only if its node has this feature |
 //! | `testing` | the module `testing`: clusters in one process, with faults and virtual time, and checks of contracts |
 //! | `metrics` | the plugin `Metrics`, the interceptor `ClientMetrics` and the metrics of a node, for the crate `metrics` |
 //! | `axum` | [`Status`] as a response of axum's handlers |

@@ -96,22 +96,22 @@ impl Node {
         self.server().changes.subscribe()
     }
 
-    /// Its name.
+    /// The node's name.
     pub fn name(&self) -> &str {
         &self.shared.calls.name
     }
 
-    /// Its tags.
+    /// The node's tags.
     pub(crate) fn tags(&self) -> &BTreeSet<String> {
         &self.shared.calls.tags
     }
 
-    /// Its identity, which is unique.
+    /// The node's unique id.
     pub fn id(&self) -> NodeId {
         self.shared.calls.mesh.id()
     }
 
-    /// Whether it serves nothing because its build leaves out the roles of the node. See
+    /// Whether the node serves nothing because its build omits the node's roles. See
     /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
         self.shared.generic
@@ -127,24 +127,24 @@ impl Node {
         &self.shared.calls.contracts
     }
 
-    /// Whether it has stopped.
+    /// Whether the node has stopped.
     pub(crate) fn has_stopped(&self) -> bool {
         self.shared.calls.has_stopped()
     }
 
-    /// One value of each type, which all code on this node shares. They last until the node is
-    /// [shut down](Self::shutdown). A [`Registry`] is there from the start.
+    /// A type map that all code on this node shares. Values live until the node is [shut
+    /// down](Self::shutdown). It initially contains a [`Registry`].
     pub fn extensions(&self) -> &Extensions {
         &self.shared.extensions
     }
 
-    /// The mesh underneath.
+    /// The underlying mesh.
     pub fn mesh(&self) -> &Mesh {
         &self.shared.calls.mesh
     }
 
-    /// The Tokio runtime that started the node. Tasks that should go on as long as the node are best
-    /// spawned there.
+    /// The Tokio runtime that started the node. Spawn tasks here if they should live as long as the
+    /// node.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.shared.calls.handle
     }
@@ -161,7 +161,7 @@ impl Node {
         self.shared.calls.live.nodes()
     }
 
-    /// What this node knows of the cluster, and what it can ask the other nodes.
+    /// Returns a handle for service discovery and cluster diagnostics.
     pub fn cluster(&self) -> ClusterHandle<'_> {
         ClusterHandle(self)
     }
@@ -175,18 +175,19 @@ impl Node {
         self.shared.calls.slots.all()
     }
 
-    /// Counts the outcomes of the one-way calls ([`Call::cast`](crate::Call::cast)) made through
-    /// this node so far.
+    /// Counts the outcomes of the fire-and-forget calls ([`Call::cast`](crate::Call::cast)) made
+    /// through this node so far.
     pub fn cast_counts(&self) -> CastCounts {
         self.shared.calls.background.counts().read()
     }
 
-    /// Whether this node is [drained](ClusterHandle::drain). The probes of a gateway then say that it is not ready.
+    /// Whether this node is [drained](ClusterHandle::drain). A gateway's probes then report it as
+    /// not ready.
     pub fn is_drained(&self) -> bool {
         self.history().is_drained()
     }
 
-    /// Gives work the timers of this node, wherever it is awaited.
+    /// Runs `work` with the timers of this node's runtime, wherever it is awaited.
     pub(crate) fn on_own_runtime<'n, T: 'n>(
         &self,
         work: BoxFuture<'n, T>,
@@ -194,7 +195,7 @@ impl Node {
         in_runtime(Some(Arc::clone(self.calls())), work)
     }
 
-    /// What this node remembers for operators.
+    /// This node's diagnostic history.
     pub(crate) fn history(&self) -> &NodeHistory {
         &self.shared.history
     }

@@ -1,4 +1,4 @@
-//! The public types for nodes: which are known, which a call may ask, and what they serve.
+//! Types for membership, node selection and service discovery.
 //!
 //! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot the live ones with their
 //! load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] puts them in

@@ -1,4 +1,4 @@
-//! Streams of items, which methods take and return.
+//! Streaming arguments and replies.
 //!
 //! ```
 //! use bytes::Bytes;
@@ -17,8 +17,8 @@
 //! }
 //! ```
 //!
-//! The caller of `tail` gets a [`Streaming`], and that of `write` passes any [`Stream`], such as a
-//! [`file()`]. The page [Streams](crate::guide::streams) has the rest.
+//! The caller of `tail` gets a [`Streaming`], and the caller of `write` passes any [`Stream`], such
+//! as a [`file()`]. See [Streams](crate::guide::streams) for details.
 
 use std::io::{self, SeekFrom};
 use std::path::Path;
@@ -36,10 +36,10 @@ use tokio_util::io::ReaderStream;
 pub use crate::client::streams::streaming::Streaming;
 pub use crate::payload::streams::incoming::{Incoming, InputItem, InputStream};
 
-/// The length of the pieces of a file, in bytes.
+/// File chunk size in bytes.
 const FILE_PIECE: usize = 64 << 10;
 
-/// Opens a file, to be sent in pieces of up to 64 KiB:
+/// Opens a file as a stream of chunks of up to 64 KiB:
 ///
 /// ```
 /// # use bytes::Bytes;
@@ -53,7 +53,7 @@ const FILE_PIECE: usize = 64 << 10;
 /// # }
 /// ```
 ///
-/// An error while it is read ends the call, whose caller gets the reason.
+/// A read error fails the call, and the caller gets the reason.
 ///
 /// # Errors
 ///
@@ -62,8 +62,8 @@ pub async fn file(path: impl AsRef<Path>) -> io::Result<FileStream> {
     file_from(path, 0).await
 }
 
-/// Like [`file()`], from this byte on: to go on where an earlier stream has stopped. Beyond the end of
-/// the file there is nothing.
+/// Like [`file()`], but starts at this byte offset, to resume an earlier stream. The stream is
+/// empty if the offset is past the end of the file.
 ///
 /// # Errors
 ///

@@ -35,10 +35,11 @@ pub struct NodeBuilder {
 }
 
 impl Node {
-    /// Prepares a node called `name`, such as `db` or `db-1@host`. A name has 1 to 255 bytes with
-    /// at most one `@`, and no white space, quotes, hidden characters or any of `&|!()`, so that it
-    /// can be written in a selector and a topology. [`start`](NodeBuilder::start) refuses other
-    /// names.
+    /// Returns a builder for a node called `name`, such as `db` or `db-1@host`.
+    ///
+    /// A name has 1 to 255 bytes with at most one `@`, and no white space, quotes, hidden
+    /// characters or any of `&|!()`, so that it can be written in a selector and a topology.
+    /// [`start`](NodeBuilder::start) rejects other names.
     pub fn builder(name: impl Into<String>) -> NodeBuilder {
         NodeBuilder::new(name.into())
     }
@@ -69,7 +70,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the secret that nodes of the realm share.
+    /// Sets the cluster secret, which all nodes of the realm share.
     pub fn cookie(mut self, cookie: impl Into<String>) -> Self {
         self.settings.cookie = Some(Secret(cookie.into()));
         self
@@ -81,30 +82,30 @@ impl NodeBuilder {
         self
     }
 
-    /// Takes the key of the node from this environment variable: 64 hexadecimal digits, like the
-    /// file of [`identity`](Self::identity), for example from `openssl rand -hex 32`. Each node
-    /// needs its own key. The system clock distinguishes successive starts of the node, so it must
-    /// not go back.
+    /// Reads the node's secret key from this environment variable.
+    ///
+    /// The value is 64 hexadecimal digits, as in the [`identity`](Self::identity) file, for example
+    /// from `openssl rand -hex 32`. Each node needs its own key. The system clock distinguishes
+    /// successive starts of the node, so it must not go backwards.
     pub fn identity_from_env(mut self, variable: impl Into<String>) -> Self {
         self.settings.identity_variable = Some(variable.into());
         self
     }
 
-    /// Listens on this UDP address; port zero takes any free one.
+    /// Listens on this UDP address. Port 0 picks a free port.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.settings.listen = Some(address);
         self
     }
 
-    /// Sets the address that other nodes connect to, if it differs from the one the node listens
-    /// on.
+    /// Sets the address that other nodes connect to, if it differs from the listen address.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.settings.advertise = Some(address);
         self
     }
 
-    /// Sets how other nodes reach this one. The default is [`Reach::Auto`], unless the node listens on this machine only
-    /// or uses a network in memory.
+    /// Sets how other nodes reach this node. Defaults to [`Reach::Auto`], unless the node listens
+    /// only locally or uses an in-memory network.
     pub fn reach(mut self, reach: Reach) -> Self {
         self.settings.reach = Some(reach);
         self
@@ -131,9 +132,12 @@ impl NodeBuilder {
         self
     }
 
-    /// Makes this node a [relay](Self::relay) that also listens for TCP, for nodes in networks that let no UDP pass.
-    /// They need no setting: when a seed or a relay does not answer over UDP, they try port 443 of its host, the port of
-    /// the seed, and the port that the relay announces. The start fails if the port is taken or not allowed.
+    /// Makes this node a [relay](Self::relay) that also listens on TCP, for nodes in networks that
+    /// block UDP.
+    ///
+    /// Those nodes need no configuration: when a seed or a relay does not respond over UDP, they
+    /// try port 443 of its host, the seed's port, and the port that the relay announces. Startup
+    /// fails if the port is in use or not permitted.
     ///
     /// ```no_run
     /// use nebula::Node;
@@ -154,12 +158,15 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets whether the node is hidden, like a hidden node of Erlang: it sees the cluster and calls its services, but no
-    /// other node lists it, calls it, or logs that it comes and goes. For tools and scripts. The default is false.
+    /// Sets whether the node is hidden, as in Erlang. Intended for tools and scripts. Defaults to
+    /// `false`.
     ///
-    /// A hidden node serves nothing, so it can neither publish nor subscribe to events, nor use shared state. Services see it as a
-    /// caller without a name or tags. It creates no cookie: one of the realm must exist. Nodes of 0.1.0-alpha do
-    /// not accept it.
+    /// A hidden node sees the cluster and calls its services, but no other node lists it, calls it,
+    /// or logs when it joins or leaves.
+    ///
+    /// A hidden node serves nothing, so it cannot publish or subscribe to events, or use shared
+    /// state. Services see it as a caller without a name or tags. It does not generate a cluster
+    /// secret, so the realm must already have one. Nodes running 0.1.0-alpha reject it.
     ///
     /// ```no_run
     /// # use nebula::Node;
@@ -189,15 +196,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Whether to add the seeds in the environment variable `MACULA_SEEDS`, separated by commas or
-    /// white space. True unless set. A node on an in-memory network never reads it.
+    /// Sets whether to add the seeds in the environment variable `MACULA_SEEDS`, separated by
+    /// commas or white space. Defaults to `true`. A node on an in-memory network never reads the
+    /// variable.
     pub fn seeds_from_env(mut self, on: bool) -> Self {
         self.settings.seeds_from_env = on;
         self
     }
 
-    /// Whether nodes of the same realm, user and machine find each other without seeds, through the
-    /// runtime directory. True unless set.
+    /// Sets whether nodes of the same realm, user and machine discover each other without seeds,
+    /// through the runtime directory. Defaults to `true`.
     pub fn local_discovery(mut self, on: bool) -> Self {
         self.settings.local_discovery = on;
         self
@@ -217,22 +225,23 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets whether nodes of the realm in one local network find each other without seeds, by multicast DNS. The default
-    /// is false. The node listens on all addresses then, unless [`listen`](Self::listen) says another one.
+    /// Sets whether nodes of the realm on one LAN discover each other without seeds, by multicast
+    /// DNS. Defaults to `false`. If enabled, the node listens on all addresses unless
+    /// [`listen`](Self::listen) sets one.
     #[cfg(feature = "lan")]
     pub fn lan(mut self, on: bool) -> Self {
         self.settings.lan = on;
         self
     }
 
-    /// Sets the limits on sizes, counts and times of the node.
+    /// Sets the node's size, count and time limits.
     pub fn limits(mut self, limits: Limits) -> Self {
         self.settings.limits = Some(limits);
         self
     }
 
-    /// Sets where the I/O of the node runs: on the runtime that starts it (unless set), or on a
-    /// separate thread.
+    /// Sets where the node's I/O runs: on the runtime that starts the node (the default), or on a
+    /// dedicated thread.
     pub fn io(mut self, io: Io) -> Self {
         self.settings.io = io;
         self
@@ -245,62 +254,64 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the default timeout of calls; 5 seconds unless set. Calls, clients and attributes can
-    /// override it. With zero, or more than 24 hours, the node does not start.
+    /// Sets the default call timeout. Defaults to 5 seconds. Calls, clients and attributes can
+    /// override it. The node fails to start if it is zero or more than 24 hours.
     pub fn default_timeout(mut self, timeout: Duration) -> Self {
         self.settings.default_timeout = Some(timeout);
         self
     }
 
-    /// Sets the default policy by which calls to one node choose it; [`Policy::LocalFirst`] unless
-    /// set. Calls, clients and attributes can override it.
+    /// Sets the default load-balancing policy of unicast calls. Defaults to [`Policy::LocalFirst`].
+    /// Calls, clients and attributes can override it.
     pub fn policy(mut self, policy: Policy) -> Self {
         self.settings.policy = Some(policy);
         self
     }
 
-    /// Adds an interceptor, which sees all calls of this node before they are sent and after they
-    /// have ended. Interceptors run in the order in which they are added.
+    /// Adds an interceptor: client-side middleware that sees every call of this node before it is
+    /// sent and after it completes. Interceptors run in the order in which they are added.
     pub fn intercept(mut self, interceptor: impl Interceptor) -> Self {
         self.settings.interceptors = self.settings.interceptors.with(interceptor);
         self
     }
 
-    /// Sets the seed of the random numbers for calls from this node: for the order of candidates
-    /// and the pauses between attempts. On one platform and release, the same calls in the same
-    /// order make the same choices, if the nodes have the same names and behave the same.
-    /// [`Policy::sticky`] uses no random numbers but the keys of the nodes, so it is reproducible
-    /// only if the nodes keep their [`identity`](Self::identity). The seed is random unless set. No
-    /// secrets are derived from it.
+    /// Seeds the RNG that this node's calls use for candidate order and retry backoff.
+    ///
+    /// On one platform and release, the same calls in the same order make the same choices, if the
+    /// nodes have the same names and behave the same. [`Policy::sticky`] uses the nodes' public
+    /// keys instead of the RNG, so it is reproducible only if the nodes keep their
+    /// [`identity`](Self::identity). The seed is random by default. No secrets are derived from it.
     pub fn random_seed(mut self, seed: u64) -> Self {
         self.settings.random_seed = Some(seed);
         self
     }
 
-    /// Sets how often handlers may extend a call by default: 10 times unless set, at most 1000
-    /// (more is reduced to that), and 0 for never. Calls, clients and attributes can override it.
+    /// Sets how many times a handler may extend the deadline of a call. Defaults to 10 and is
+    /// capped at 1000; 0 disables extensions. Calls, clients and attributes can override it.
     pub fn max_extensions(mut self, extensions: u32) -> Self {
         self.settings.max_extensions = Some(extensions.min(MAX_EXTENSIONS));
         self
     }
 
-    /// Sets how long the start waits for another node; 5 seconds unless set. After that, `start`
-    /// returns and the node goes on trying in the background.
+    /// Sets how long startup waits for another node. Defaults to 5 seconds. After that, `start`
+    /// returns and the node keeps retrying in the background.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.settings.join_timeout = timeout;
         self
     }
 
-    /// Sets the grace period: how long a shutdown waits for running calls; 10 seconds unless set.
+    /// Sets the grace period: how long a shutdown waits for in-flight calls. Defaults to 10
+    /// seconds.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.settings.grace = grace;
         self
     }
 
-    /// Whether calls from this node to itself encode and decode their values like calls to another
-    /// node, if the service is `global`. A test then finds values that do not survive it, such as a
-    /// field with `#[serde(skip)]`. It takes time: unless set, it is done in builds with debug
-    /// assertions only, and in `nebula::testing` always.
+    /// Sets whether local calls to a `global` service are encoded and decoded like remote calls.
+    ///
+    /// This lets tests catch values that do not round-trip, such as a field with `#[serde(skip)]`.
+    /// It costs time, so by default it is enabled only in builds with debug assertions, and always
+    /// in `nebula::testing`.
     pub fn encode_local_calls(mut self, encode: bool) -> Self {
         self.settings.encode_local_calls = encode;
         self

@@ -1,4 +1,4 @@
-//! Methods of earlier releases for jobs that have another way now.
+//! Deprecated methods of earlier releases.
 
 use macula::identity::NodeId;
 

@@ -9,7 +9,7 @@ use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, g
 
 use crate::service::slot::ServiceSlots;
 
-/// An incident counts as a warning for this time after it has last happened.
+/// How long an incident counts as a warning after its last occurrence.
 const RECENT: Duration = Duration::from_secs(60);
 
 /// The metrics that are updated every second.
@@ -22,7 +22,7 @@ pub(crate) struct PeriodicNodeMetrics {
     /// Sent bytes and messages, by kind.
     sent: [(Counter, Counter); 3],
     dials: Counter,
-    /// Refused calls, by reason.
+    /// Rejected calls, by reason.
     refused: BTreeMap<&'static str, Counter>,
     /// All calls and queued calls, by service.
     services: BTreeMap<&'static str, (Gauge, Gauge)>,

@@ -1,4 +1,4 @@
-//! Builds, starts and stops a node. It is the only part that knows all others.
+//! Builds, starts and stops a node. This is the only module that depends on all the others.
 
 pub(crate) mod builder;
 mod deprecated;

@@ -1,4 +1,4 @@
-//! Passes the state of a node and of its cluster on to its history and its metrics.
+//! Feeds node and cluster state into the node's history and metrics.
 
 use std::sync::Arc;
 

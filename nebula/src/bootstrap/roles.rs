@@ -1,6 +1,6 @@
-//! Decides whether a build may run as the node that it is started as. A pure function.
+//! Checks the roles of a build against those of the node that it starts as. A pure function.
 //!
-//! Promise: a build never runs silently as a node whose services it leaves out.
+//! Guarantee: a build never runs silently as a node whose services it omits.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -43,7 +43,7 @@ impl Roles {
         self.0.iter().filter(|(_, carried)| !*carried).map(|(role, _)| *role)
     }
 
-    /// Whether nothing is left out.
+    /// Whether this build includes all roles.
     pub fn is_whole(&self) -> bool {
         self.left_out().next().is_none()
     }
@@ -52,11 +52,11 @@ impl Roles {
 /// The decision about the start of a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum NodeStartDecision {
-    /// It serves the services that it was given.
+    /// The node serves its configured services.
     Serve,
-    /// It serves nothing, and its calls go to other nodes.
+    /// The node serves nothing, and its calls go to other nodes.
     Generic { why: String },
-    /// It does not start.
+    /// The node does not start.
     Refuse { why: String },
 }
 

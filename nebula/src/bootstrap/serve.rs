@@ -48,10 +48,12 @@ impl Servable<Self> for Service {
 }
 
 impl Node {
-    /// Starts another service on this node, and returns when it runs (or is paused, if that was
-    /// configured). It accepts calls then, unless a plugin is not
-    /// [ready](crate::plugin::Plugin::ready) yet, which is no error. The start goes on if this
-    /// future is dropped: [`Node::service`] returns the service.
+    /// Starts another service on this node, and returns once it is running (or paused, if so
+    /// configured).
+    ///
+    /// The service then accepts calls, unless a plugin is not [ready](crate::plugin::Plugin::ready)
+    /// yet, which is not an error. Startup continues if this future is dropped, and
+    /// [`Node::service`] returns the service.
     ///
     /// # Errors
     ///
@@ -83,8 +85,8 @@ impl Node {
 }
 
 impl Service {
-    /// Starts the service on this node in the background. A failed start is retried after 1 s, 2 s
-    /// and so on up to 60 s, until the service is stopped.
+    /// Starts the service on this node in the background. A failed start is retried with backoff (1
+    /// s, 2 s and so on up to 60 s) until the service is stopped.
     ///
     /// # Errors
     ///
@@ -111,9 +113,10 @@ impl Service {
 }
 
 impl ServiceHandle {
-    /// Whether this is a singleton that waits for its turn: another node runs it, or is about to.
-    /// Such a service accepts no calls here, and nothing is wrong with it. It is `false` while somebody has
-    /// [deactivated](Self::deactivate) it on this node.
+    /// Whether this is a singleton on standby: another node runs it, or is about to.
+    ///
+    /// A standby is healthy but accepts no calls. Returns `false` while the service is
+    /// [deactivated](Self::deactivate) on this node.
     pub fn stands_by(&self) -> bool {
         singleton::stands_by(self)
     }

@@ -1,4 +1,4 @@
-//! Shuts a node down, when it is asked to or when the process receives a signal to terminate.
+//! Graceful shutdown of a node, on request or on a termination signal.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,21 +17,23 @@ use crate::node::{Node, SharedNodeState};
 use crate::service::instance::ServiceHandle;
 use crate::service::serving_node::ServingNode;
 
-/// The minimum time for sending the replies of calls that have just ended.
+/// The minimum time for flushing the replies of calls that have just finished.
 const MIN_REPLY_TIME: Duration = Duration::from_millis(200);
 
 /// The time that plugins have to stop after the grace period.
 const PLUGIN_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Withdraws the services, refuses new calls, waits until the running ones have ended (at most
-    /// for the grace period, see [`NodeBuilder::grace`](crate::NodeBuilder::grace)), leaves the
-    /// cluster and stops. Calls of this node that finish in the background
-    /// ([`Stragglers::Finish`](crate::Stragglers::Finish)) have the same time, and are cancelled
-    /// after it.
+    /// Shuts the node down gracefully.
     ///
-    /// If this node has shared state that others lack, it first goes on until they have it: at most a minute,
-    /// and 5 seconds without progress.
+    /// Withdraws the services, rejects new calls, waits for in-flight calls (at most for the grace
+    /// period, see [`NodeBuilder::grace`](crate::NodeBuilder::grace)), leaves the cluster and
+    /// stops. Outgoing calls that finish in the background
+    /// ([`Stragglers::Finish`](crate::Stragglers::Finish)) get the same grace period, and are then
+    /// cancelled.
+    ///
+    /// If this node has shared state that other nodes lack, it first waits for that state to
+    /// replicate: at most a minute, or 5 seconds without progress.
     ///
     /// # Errors
     ///
@@ -55,7 +57,7 @@ impl Node {
             let managed = managed.close();
             let services = slots.all();
             services.iter().for_each(|served| served.close());
-            // The plugins of a service stop as soon as its calls have ended.
+            // The plugins of a service stop as soon as its calls have finished.
             let stopping = managed
                 .into_iter()
                 .map(|service| tokio::spawn(async move { service.stop().await }.boxed()));
@@ -99,7 +101,7 @@ impl Node {
         }))
     }
 
-    /// Stops at once like a crash, without leaving the cluster.
+    /// Simulates a crash: stops immediately, without leaving the cluster.
     #[cfg(feature = "testing")]
     pub(crate) fn crash(&self) {
         let SharedNodeState { calls, server, .. } = &*self.shared;
@@ -113,18 +115,20 @@ impl Node {
 }
 
 impl Node {
-    /// Runs until ctrl-c or SIGTERM, which `docker stop`, Kubernetes and systemd send, then [shuts
-    /// down](Self::shutdown) gracefully, so that no call fails. A second signal ends the process at
-    /// once, with status 130 (ctrl-c) or 143 (SIGTERM) and without running destructors. It also
-    /// returns when the node is shut down in another way.
+    /// Runs until ctrl-c or SIGTERM, then [shuts down](Self::shutdown) gracefully, so that no call
+    /// fails.
     ///
-    /// A signal that arrives before this call ends the process as usual. The first process of a
-    /// container is not ended that way, so there a node keeps the signals from its
-    /// [`start`](crate::NodeBuilder::start) on for this call.
+    /// `docker stop`, Kubernetes and systemd send SIGTERM. A second signal exits the process
+    /// immediately, with status 130 (ctrl-c) or 143 (SIGTERM) and without running destructors. This
+    /// method also returns if the node is shut down by other means.
     ///
-    /// On Windows, ctrl-break counts as ctrl-c. The closing of the console counts as SIGTERM, but
-    /// Windows ends the process about 5 s after it. So does the shutdown of the system, which Windows
-    /// does not report to every program.
+    /// A signal that arrives before this call terminates the process as usual. That does not apply
+    /// to PID 1 in a container, so there the node buffers signals for this call from
+    /// [`start`](crate::NodeBuilder::start) onwards.
+    ///
+    /// On Windows, ctrl-break counts as ctrl-c. Closing the console counts as SIGTERM, but Windows
+    /// kills the process about 5 s later. The same applies to a system shutdown, which Windows does
+    /// not report to every program.
     ///
     /// ```no_run
     /// # use nebula::prelude::*;
@@ -148,9 +152,11 @@ impl Node {
         if self.has_stopped() { Ok(()) } else { self.shutdown().await }
     }
 
-    /// Waits for such a signal, or until the node is shut down in another way. It is for programs that have to end
-    /// something else first, such as an HTTP server whose requests still need the node. From then on, a second signal ends
-    /// the process at once. Several tasks may wait, and once the signal has come, it returns at once.
+    /// Waits for ctrl-c or SIGTERM, or until the node is shut down by other means.
+    ///
+    /// Use it to stop something else first, such as an HTTP server whose requests still need the
+    /// node. Afterwards, a second signal exits the process immediately. Several tasks may wait, and
+    /// once the signal has arrived, this method returns immediately.
     ///
     /// # Errors
     ///

@@ -20,7 +20,7 @@ pub enum ExtendError {
          `max_extensions`, whose product bounds it, or the deadline of the call around it"
     )]
     Latest,
-    /// The call has ended or was cancelled, or its deadline has passed.
+    /// The call has finished or was cancelled, or its deadline has passed.
     #[error("the call is over, and nobody waits for it: stop working on it")]
     Over,
     /// The requested time is less than a microsecond.
@@ -53,8 +53,8 @@ pub enum ReplyHeaderError {
     /// The key or the value is invalid, or the headers together would exceed their limit.
     #[error("{0}")]
     Bounds(#[from] HeaderError),
-    /// The call has ended or was cancelled, or a plugin has dropped the method to reply in its
-    /// place.
+    /// The call has finished or was cancelled, or a plugin has dropped the handler to reply
+    /// instead.
     #[error(
         "nothing that is said here goes back any more, since the call is over or its method was \
          given up: say it before the method returns"

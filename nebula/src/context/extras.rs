@@ -1,5 +1,5 @@
-//! The parts of a [`Context`](super::Context) that few calls need: its span, the values that plugins
-//! leave, and the reply headers.
+//! Rarely used parts of a [`Context`](super::Context): its span, values attached by plugins, and
+//! reply headers.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::context::trace::TraceContext;
 pub(super) struct ContextExtras {
     /// The span in which this node serves the call, if spans are enabled.
     pub(super) span: Option<TraceContext>,
-    /// The values that plugins left for the handler, one of each type.
+    /// Values that plugins attached for the handler, one per type.
     extensions: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -36,18 +36,18 @@ impl Context {
     /// node with [`Replies::headers`](crate::Replies::headers). The limits are those of
     /// [`Call::header`](crate::Call::header).
     ///
-    /// It can be called until the method and the plugins around it have returned: in the handler,
-    /// in a task with a clone of the context, and in any hook of a plugin. If the call is refused,
-    /// panics, or ends for another reason without a result of the method, no header is sent. If a
-    /// plugin drops the method before it has returned, and replies in its place, the headers of the
-    /// method are removed, and tasks with a clone of its context can add no more
-    /// ([`ReplyHeaderError::Over`]); headers of plugins are still sent. Calls without reply headers have no
-    /// overhead.
+    /// Headers can be added until the method and the plugins around it have returned: in the
+    /// handler, in a task with a clone of the context, and in any plugin hook. No header is sent if
+    /// the call is rejected, panics, or otherwise finishes without a result from the method. If a
+    /// plugin drops the method before it returns and replies instead, the method's headers are
+    /// discarded, and tasks with a clone of its context can add no more
+    /// ([`ReplyHeaderError::Over`]); the plugins' headers are still sent. Calls without reply
+    /// headers have no overhead.
     ///
     /// # Errors
     ///
-    /// [`ReplyHeaderError`] says which limit was exceeded, or why the header could not be sent. Nothing has
-    /// changed then, and the call goes on.
+    /// [`ReplyHeaderError`] says which limit was exceeded, or why the header cannot be sent. The
+    /// headers are unchanged, and the call continues.
     pub fn reply_header(
         &self,
         key: impl AsRef<str>,
@@ -78,8 +78,8 @@ impl Context {
     }
 }
 
-/// Guards a handler that a plugin may drop to reply in its place. If the guard is dropped before
-/// [`returned`](Self::returned) is called, the reply headers of the handler are removed.
+/// Guards a handler that a plugin may drop in order to reply itself. If the guard is dropped before
+/// [`returned`](Self::returned) is called, the handler's reply headers are discarded.
 pub(crate) struct ReplyHeadersGuard<'c>(Option<&'c Context>);
 
 impl<'c> ReplyHeadersGuard<'c> {

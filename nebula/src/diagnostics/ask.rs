@@ -1,4 +1,4 @@
-//! Asks other nodes the questions of operators.
+//! Client side of the diagnostics service.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use crate::node::Node;
 use crate::node::history::figures::PastFigures;
 use crate::node::history::{ClusterHistory, merge};
 
-/// The number of nodes that are asked which nodes came and went.
+/// How many nodes are queried for membership history.
 const WITNESSES: usize = 3;
-/// How long the others may take after the first one has answered.
+/// How long to wait for further replies after the first.
 const LATE_ANSWER: Duration = Duration::from_millis(500);
-/// The time for a call, besides that for which a drain waits.
+/// Call timeout, on top of the time that a drain waits.
 const CALL_TIME: Duration = Duration::from_secs(5);
-/// The longest time for which a drain waits.
+/// Maximum time that a drain waits.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallError> {
@@ -37,7 +37,7 @@ pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallEr
         Err(error) if !node.mesh().peer(&of).connected => error,
         answer => return answer,
     };
-    // It may be behind a firewall, and have connections to the nodes that it has dialled.
+    // The node may be behind a firewall, yet connected to the nodes that it has dialled.
     let Some(other) = witnesses(node).into_iter().find(|other| other.id() != of) else {
         return Err(error);
     };
@@ -47,13 +47,13 @@ pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallEr
     }
 }
 
-/// The other nodes. First those that can tell the most at the lowest cost.
+/// The other nodes, those with the most information at the lowest cost first.
 fn witnesses(node: &Node) -> Vec<NodeInfo> {
     let mut others: Vec<_> = node.nodes().iter().filter(|other| !other.is_self()).collect();
     others.sort_by_cached_key(|other| {
         let is_connected = node.mesh().peer(&other.id()).connected;
         let uptime = other.runtime().map(|runtime| runtime.uptime);
-        // Older releases tell neither their machine nor a history.
+        // Older releases report neither their machine nor a history.
         (!other.connected(), other.machine().is_none(), !is_connected, Reverse(uptime))
     });
     others
@@ -102,7 +102,7 @@ pub(crate) async fn objects(
 }
 
 pub(crate) async fn forget(node: &Node, name: &str) -> bool {
-    /// The number of nodes that are told at once.
+    /// How many nodes are notified concurrently.
     const AT_ONCE: usize = 32;
     let client = NodeDiagnosticsClient::new(node);
     let tell = |other: NodeInfo| {

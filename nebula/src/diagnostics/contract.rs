@@ -1,4 +1,4 @@
-//! The service through which a node answers operators, and its answers.
+//! The contract of the diagnostics service, and its reply types.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -72,38 +72,42 @@ pub(crate) trait NodeDiagnostics {
     ) -> Option<ObjectsReport>;
 }
 
-/// What a node has done lately.
+/// A node's recent activity.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct NodeReport {
-    /// The time of its clock when it answered.
+    /// The node's wall-clock time when it replied.
     pub time: SystemTime,
-    /// How long the figures in `methods` have been counted: up to a minute.
+    /// The window that the statistics in `methods` cover: up to a minute.
     pub window: Duration,
-    /// The methods that other nodes have called in that time.
+    /// The methods that other nodes called within the window.
     pub methods: Vec<MethodReport>,
-    /// How many calls it has refused since its start, by reason.
+    /// Calls rejected since the node started, by reason.
     pub refused_calls: BTreeMap<String, u64>,
-    /// Its last calls that failed, the newest first: at most 64.
+    /// The node's most recent failed calls, newest first: at most 64.
     pub failed_calls: Vec<FailedCall>,
-    /// The nodes that it has not admitted in the last five minutes, the newest first. Older releases keep them for ever.
+    /// Peers that the node rejected in the last five minutes, newest first. Older releases never
+    /// expire them.
     pub refused_peers: Vec<RefusedPeer>,
-    /// The types of events that it has published.
+    /// The event types that the node has published.
     pub events: Vec<PublishedEvents>,
-    /// What must be mended there, such as a full disk. Older releases do not tell it.
+    /// Problems that need fixing, such as a full disk. Not reported by older releases.
     #[serde(default)]
     pub problems: Vec<String>,
-    /// The names for which other nodes serve another contract than it has: at most 64. Older releases do not tell them.
+    /// Names under which other nodes serve a different contract than this node has: at most 64. Not
+    /// reported by older releases.
     #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
-    /// What has happened on it in the last day, the newest first. Nodes that came and went are in the
-    /// [history of the cluster](crate::ClusterHandle::history) instead. `None` from older releases.
+    /// Incidents on the node in the last day, newest first. Membership changes are in the [cluster
+    /// history](crate::ClusterHandle::history) instead. `None` from older releases.
     #[serde(default)]
     pub incidents: Option<Vec<Incident>>,
-    /// The services that it has for other nodes, also those that take no calls now. Older releases do not tell them.
+    /// The services that the node exposes to other nodes, including those that currently accept no
+    /// calls. Not reported by older releases.
     #[serde(default)]
     pub services: Vec<ServiceReport>,
-    /// The name of the node that has passed the report on, because the one that asks does not reach this one.
+    /// The name of the node that forwarded the report, if the caller cannot reach the reporting
+    /// node.
     #[serde(default)]
     pub through: Option<String>,
 }
@@ -112,30 +116,31 @@ pub struct NodeReport {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ServiceReport {
-    /// Its name.
+    /// The service name.
     pub name: String,
-    /// Whether it takes calls.
+    /// Whether the service accepts calls.
     pub takes_calls: bool,
-    /// For people: the name of its [state](crate::ServiceState), `stands by`, `draining` or `not ready`.
+    /// Human-readable status: the name of the [state](crate::ServiceState), `stands by`, `draining`
+    /// or `not ready`.
     pub state: String,
-    /// Why it has this state, for people.
+    /// Human-readable reason for the state.
     pub reason: String,
-    /// The time since it has last started or stopped.
+    /// Time since the service last started or stopped.
     pub since: Duration,
-    /// The calls that run.
+    /// Number of running calls.
     pub running: u32,
-    /// The calls that wait.
+    /// Number of queued calls.
     pub queued: u32,
-    /// How many calls may run at once, unless their method has a limit of its own.
+    /// Concurrency limit for methods without a limit of their own.
     pub max_concurrent: u32,
-    /// How many of such calls may wait.
+    /// Queue capacity for calls of those methods.
     pub queue: u32,
-    /// Its objects, with the ten busiest ones, if it is keyed.
+    /// For a keyed service, its actors, including the ten busiest.
     #[serde(default)]
     pub objects: Option<ObjectsReport>,
 }
 
-/// The calls of other nodes that a method has served.
+/// Statistics of the remote calls that a method has served.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MethodReport {
@@ -143,17 +148,17 @@ pub struct MethodReport {
     pub service: String,
     /// The name of the method.
     pub method: String,
-    /// The calls that have ended or were refused.
+    /// Calls that finished or were rejected.
     pub calls: u64,
-    /// Those among them that have no result: they panicked, took too long or were refused.
+    /// The subset of `calls` without a result: they panicked, timed out or were rejected.
     pub failed: u64,
-    /// Those among the failed ones that were refused before any plugin saw them, for example because there were too many.
-    /// Older releases count them nowhere.
+    /// The subset of `failed` that was rejected before reaching any plugin, for example by load
+    /// shedding. Older releases do not count these calls at all.
     #[serde(default)]
     pub refused: u64,
-    /// The time that half of them took at most.
+    /// Median latency.
     pub p50: Duration,
-    /// The time that 99 of 100 of them took at most.
+    /// 99th percentile latency.
     pub p99: Duration,
 }
 
@@ -161,19 +166,19 @@ pub struct MethodReport {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RefusedPeer {
-    /// Its address.
+    /// The peer's address.
     pub addr: String,
     /// The reason.
     pub reason: String,
 }
 
-/// A type of events that a node has published.
+/// An event type that a node has published.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct PublishedEvents {
     /// The name of the type.
     pub name: String,
-    /// Its version.
+    /// The version of the type.
     pub version: u32,
     /// The number of events since the node has started.
     pub published: u64,
@@ -186,14 +191,15 @@ pub(crate) struct TappedEvent {
     pub(crate) key: Bytes,
     /// The event in CBOR.
     pub(crate) body: Bytes,
-    /// The number of events before it that were dropped, because the reader is slow.
+    /// Number of preceding events that were dropped because the reader lagged.
     pub(crate) missed: u64,
 }
 
-/// The same with its time.
+/// A tapped event with its timestamp.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct TimedEvent {
     pub(crate) event: TappedEvent,
-    /// When it was published, in nanoseconds since the Unix epoch, if the type keeps the last event of each key.
+    /// Publication time in nanoseconds since the Unix epoch, if the type retains the last event of
+    /// each key.
     pub(crate) time: Option<u64>,
 }

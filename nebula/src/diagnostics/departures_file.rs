@@ -1,4 +1,5 @@
-//! Keeps the departures in a file beside the key of the node, so that they outlast a restart of all nodes that saw them.
+//! Persists departures next to the node's key file, so that they survive a restart of all nodes
+//! that saw them.
 //!
 //! Format 1: the bytes `nebgone1`, then [`StoredDepartures`] in CBOR.
 
@@ -20,14 +21,14 @@ use crate::node::history::NodeHistory;
 use crate::node::history::departures::Departure;
 
 const FORMAT: &[u8] = b"nebgone1";
-/// The longest file, in bytes.
+/// Maximum file size in bytes.
 const MAX_BYTES: u64 = 4 << 20;
-/// The pause after each write.
+/// Delay after each write.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, Serialize)]
 struct StoredDepartures {
-    /// The time at which they had their ages.
+    /// The time to which the ages of the departures are relative.
     written: SystemTime,
     departures: Vec<Departure>,
 }
@@ -92,7 +93,7 @@ pub(super) async fn keep_departures(
             StoredDepartures { written: SystemTime::now(), departures: history.departures() };
         let to = path.clone();
         match spawn_blocking(move || write_departures(&to, &stored)).await {
-            // Not found: there is nothing to remove, or somebody has removed the whole directory.
+            // Not found: there is nothing to remove, or the whole directory was deleted.
             Ok(Err(error)) if error.kind() != io::ErrorKind::NotFound && !mesh.is_draining() => {
                 let subject = path.display().to_string();
                 mesh.note_incident(IncidentKind::Storage, &subject, &error.to_string());

@@ -1,4 +1,4 @@
-//! Takes a node out of use while it runs, and puts it back.
+//! Drains and resumes a running node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const DRAINED: &str = "an operator has drained the node";
 const RESUMED: &str = "an operator has resumed the node";
 
-/// Withdraws the services, and waits for their calls. Returns those that still have work after this time.
+/// Withdraws the services and waits for their calls. Returns the services that are still busy after
+/// `within`.
 pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
     let history = node.history();
     if !history.is_drained.swap(true, Ordering::Relaxed) {
@@ -34,7 +35,7 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
         let mut drained = history.drained.lock();
         for service in offered_services(node) {
             let status = service.status();
-            // What somebody else has stopped stays so when the node is resumed.
+            // A service that was already stopped stays stopped when the node is resumed.
             let is_wanted = status.admin == DesiredState::Active && !status.draining;
             let is_singleton =
                 service.stands_by() || service.extensions().get::<FencingToken>().is_some();
@@ -48,7 +49,7 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
     let withdraw = async |DrainedService { name, is_singleton }| {
         let service = node.service(&name)?;
         let has_ended = match is_singleton {
-            // Only then it gives its lock back.
+            // A singleton releases its lock only when deactivated.
             true => matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(()))),
             false => service.drain(within).await.is_ok(),
         };
@@ -67,7 +68,7 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
     busy.into_iter().flatten().chain(bridge).collect()
 }
 
-/// Offers the services again that [`drain`] has withdrawn. Returns what has gone wrong.
+/// Restores the services that [`drain`] withdrew. Returns the errors.
 pub(super) async fn resume(node: &Node) -> Vec<String> {
     let history = node.history();
     if history.is_drained.swap(false, Ordering::Relaxed) {
@@ -93,7 +94,7 @@ pub(super) async fn resume(node: &Node) -> Vec<String> {
         .collect()
 }
 
-/// The services of the program that other nodes call, or would if they ran.
+/// The application's services that other nodes can call, including those that are not running.
 pub(super) fn offered_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
     node.local_services().into_iter().filter(|service| {
         let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());

@@ -1,4 +1,4 @@
-//! Asks the nodes that know a type of events for its JSON schema.
+//! Fetches the JSON schema of an event type from the nodes that know the type.
 
 use std::future::ready;
 
@@ -10,14 +10,14 @@ use crate::builtin::others_serving;
 use crate::node::Node;
 use crate::pubsub::{PUBLISHER, event_schema};
 
-/// The number of nodes that are asked at the same time.
+/// How many nodes are queried concurrently.
 const AT_ONCE: usize = 8;
 
 pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
     if let Some(own) = event_schema(node, name).await {
         return Some(own);
     }
-    // Subscribers and groups of workers know the type. A publisher may publish other ones.
+    // Subscribers and worker groups know the type. A publisher may publish only other types.
     let is_receiver = |service: &String| {
         let rest = service.strip_prefix("event:").and_then(|it| it.strip_prefix(name));
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))

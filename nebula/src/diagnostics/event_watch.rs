@@ -1,4 +1,4 @@
-//! Follows the events that all nodes publish.
+//! Taps the events that all nodes publish.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,9 +22,9 @@ use crate::codec;
 use crate::node::Node;
 use crate::pubsub::{PUBLISHER, WantedEvents, has_key};
 
-/// The number of events that wait for a slow reader. Then the publishers drop its copies.
+/// Events buffered for a slow reader. When the buffer is full, publishers drop the reader's copies.
 const BUFFER: usize = 256;
-/// The pause before a node is asked again that has ended its stream.
+/// Delay before resubscribing to a node that has closed its stream.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// An event that some node has published.
@@ -37,16 +37,18 @@ pub struct WatchedEvent {
     pub key: Value,
     /// The event as JSON. Integers of more than 64 bits are rounded.
     pub value: Value,
-    /// The same as text, with all digits.
+    /// The event as a JSON string, without rounding.
     pub json: String,
-    /// When it was published, if the type [keeps](crate::pubsub::EventInfo::keep_last) the last event of each key.
+    /// The publication time, if the type [retains](crate::pubsub::EventInfo::keep_last) the last
+    /// event of each key.
     pub published: Option<SystemTime>,
-    /// The number of events of this node that were dropped before this one, because they were read too slowly.
+    /// Number of this publisher's preceding events that were dropped because the reader lagged.
     pub missed: u64,
 }
 
 impl WatchedEvent {
-    /// Whether the key is this text or number, or matches this [pattern](crate::pubsub::Pattern).
+    /// Whether the key equals this string or number, or matches this
+    /// [pattern](crate::pubsub::Pattern).
     pub fn has_key(&self, wanted: &str) -> bool {
         codec::encode(&self.key, Format::Cbor).is_ok_and(|key| has_key(&key, wanted))
     }
@@ -68,7 +70,7 @@ impl EventWatch {
         Self(receiver)
     }
 
-    /// The next event. `None` when the node has stopped. It is cancel safe.
+    /// Returns the next event, or `None` once the node has stopped. This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchedEvent> {
         self.0.recv().await
     }
@@ -80,7 +82,7 @@ impl fmt::Debug for EventWatch {
     }
 }
 
-/// Reads the events of each node that publishes, until nobody wants them any more.
+/// Reads the events of every publisher until the receiver is dropped.
 async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
     let mut publishers = crate::builtin::watch_providers(&node, PUBLISHER.into());
     let mut listed = BTreeMap::<NodeId, NodeRef>::new();
@@ -165,8 +167,9 @@ async fn follow(
     Ok(())
 }
 
-/// Returns the JSON that the type of this value would have: numbers keep all their digits, byte strings are lists of
-/// numbers, and keys that are numbers become texts. Maps with other keys are lists of pairs.
+/// Converts CBOR to the JSON that the value's type would produce: numbers keep all digits, byte
+/// strings become arrays of numbers, and numeric keys become strings. Maps with other keys become
+/// arrays of pairs.
 pub(super) fn to_json(cbor: &[u8]) -> Result<String, String> {
     let value: UntypedValue =
         codec::decode(cbor, Format::Cbor).map_err(|error| error.to_string())?;

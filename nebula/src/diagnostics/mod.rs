@@ -1,5 +1,5 @@
-//! What operators ask a node: which calls it serves, which of its calls failed and why, what is wrong with it, and which
-//! nodes it has lost.
+//! Node diagnostics for operators: served calls, failed calls and their causes, problems, and lost
+//! nodes.
 //!
 //! ```
 //! # use nebula::prelude::*;
@@ -16,8 +16,8 @@
 //! # }
 //! ```
 //!
-//! Each node answers through the service `nebula.node`, which no directory lists. The command line tool
-//! and its dashboard use it.
+//! Every node serves them through the unlisted service `nebula.node`, which the CLI and its
+//! dashboard use.
 
 pub(crate) mod ask;
 mod contract;

@@ -1,4 +1,4 @@
-//! Questions of operators.
+//! Diagnostics methods of the cluster handle.
 
 use std::time::Duration;
 
@@ -15,19 +15,22 @@ use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 
 impl ClusterHandle<'_> {
-    /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, the events that it
-    /// has published, and what is wrong with it. If this node cannot connect to it, another one is asked to pass the report
-    /// on. See [`diagnostics`](crate::diagnostics).
+    /// Fetches a node's recent activity: served calls, failed outgoing calls, published events and
+    /// problems.
+    ///
+    /// If this node cannot connect to the target, the report is requested through another node. See
+    /// [`diagnostics`](crate::diagnostics).
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of 0.1.0-alpha do not answer.
+    /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
         ask::report(self.0, node).await
     }
 
-    /// Returns which nodes came, left and were lost in the last day, as this node and up to three others know it. Those
-    /// that do not answer within 5 s, or have 0.1.0-beta or an older one, add nothing.
+    /// Returns which nodes joined, left or were lost in the last day, as seen by this node and up
+    /// to three others. Nodes that do not reply within 5 s, or run 0.1.0-beta or older, contribute
+    /// nothing.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -42,8 +45,9 @@ impl ClusterHandle<'_> {
         self.0.on_own_runtime(ask::cluster_history(self.0).boxed()).await
     }
 
-    /// Tells all nodes that the lost node of this name is not expected back, so that it is no longer
-    /// [missed](crate::diagnostics::Departure::is_missed). Returns whether any of them knew of its departure.
+    /// Notifies all nodes that the lost node of this name is not expected back, so that it is no
+    /// longer [missed](crate::diagnostics::Departure::is_missed). Returns whether any node knew of
+    /// its departure.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -54,8 +58,8 @@ impl ClusterHandle<'_> {
         ask::forget(self.0, name).await
     }
 
-    /// Asks a node for its figures in this time before now, up to four hours: one value for each
-    /// [step](PastFigures::STEP), the oldest first. The last step has not ended yet.
+    /// Fetches a node's metrics for the last `span`, up to four hours: one value per
+    /// [step](PastFigures::STEP), oldest first. The last step is incomplete.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -68,7 +72,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of 0.1.0-beta and older ones do not answer.
+    /// Returns the usual call errors. Nodes running 0.1.0-beta or older do not support this call.
     pub async fn figures(
         self,
         node: NodeId,
@@ -77,8 +81,11 @@ impl ClusterHandle<'_> {
         ask::figures(self.0, node, span).await
     }
 
-    /// Asks a node for the objects of a [keyed](crate::keyed) service: the `most` busiest ones, and never more than 1000.
-    /// With a key it lists only that object, if the node has it. `None` if the node has no keyed service of this name.
+    /// Lists the `most` busiest actors of a [keyed](crate::keyed) service on a node, capped at
+    /// 1000.
+    ///
+    /// With a key, lists only that actor, if it is active there. Returns `None` if the node has no
+    /// keyed service of this name.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -93,7 +100,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of releases without keyed services do not answer.
+    /// Returns the usual call errors. Releases without keyed services do not support this call.
     pub async fn objects(
         self,
         node: NodeId,
@@ -104,12 +111,14 @@ impl ClusterHandle<'_> {
         ask::objects(self.0, node, (service, key), most).await
     }
 
-    /// Takes a node out of use until it is [resumed](Self::resume) or restarted: its `global` services refuse new calls,
-    /// which go to other nodes, and its singletons move. Its own calls, events, shared state, locks, jobs and votes go on,
-    /// and so does a service that is started later.
+    /// Takes a node out of rotation until it is [resumed](Self::resume) or restarted.
     ///
-    /// It waits until the running calls have ended, at most for `within` and for an hour, and returns the names of the
-    /// services that still have work then. It can be repeated.
+    /// Its `global` services reject new calls, which go to other nodes, and its singletons fail
+    /// over. Its outgoing calls, events, shared state, locks, jobs and Raft votes are unaffected,
+    /// as is any service that is started later.
+    ///
+    /// Waits for in-flight calls for at most `within`, capped at an hour, and returns the names of
+    /// the services that are still busy. Draining is idempotent.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -123,12 +132,13 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of 0.1.0-beta and older ones cannot be drained.
+    /// Returns the usual call errors. Nodes running 0.1.0-beta or older cannot be drained.
     pub async fn drain(self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
         self.0.on_own_runtime(ask::drain(self.0, node, within).boxed()).await
     }
 
-    /// Puts a [drained](Self::drain) node back into use. Returns a sentence for each service that does not run again.
+    /// Puts a [drained](Self::drain) node back into rotation. Returns an error message for each
+    /// service that fails to resume.
     ///
     /// # Errors
     ///
@@ -137,9 +147,12 @@ impl ClusterHandle<'_> {
         self.0.on_own_runtime(ask::resume(self.0, node).boxed()).await
     }
 
-    /// The [JSON schema](crate::codec::json_schema) of the events of this name, in the highest version that the first node
-    /// to answer knows. `None` until a running node has published such an event or subscribed to it. Nodes of 0.1.0-beta
-    /// do not answer. Needs the feature `json`, also on those nodes.
+    /// Fetches the [JSON schema](crate::codec::json_schema) of the event type of this name, in the
+    /// highest version known to the first node that replies.
+    ///
+    /// Returns `None` until a running node has published or subscribed to such an event. Nodes
+    /// running 0.1.0-beta do not support this call. Requires the `json` feature, on the remote
+    /// nodes too.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -153,9 +166,11 @@ impl ClusterHandle<'_> {
         self.0.on_own_runtime(describe_event(self.0, name).boxed()).await
     }
 
-    /// Follows the events of this name that other nodes publish from now on, as JSON. It is no subscription: publishers
-    /// neither wait for it nor count it, and it misses events when it is read slowly. With a key, only events with that key
-    /// are shown; for text keys it may be a [pattern](crate::pubsub::Pattern). Needs the feature `json`.
+    /// Taps the events of this name that other nodes publish from now on, as JSON.
+    ///
+    /// A tap is not a subscription: publishers neither wait for it nor count it, and a slow reader
+    /// misses events. `key` filters by event key, and may be a [pattern](crate::pubsub::Pattern)
+    /// for string keys. Requires the `json` feature.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -170,9 +185,11 @@ impl ClusterHandle<'_> {
         EventWatch::new(self.0, name.into(), key.map(str::to_owned), false)
     }
 
-    /// Like [`watch_events`](Self::watch_events) for all keys, but begins with the last event of each key if the type
-    /// [keeps](crate::pubsub::EventInfo::keep_last) them. If several nodes have published events of a key, each sends its
-    /// last one, in any order. Nodes of 0.1.0-beta send none of them.
+    /// Like [`watch_events`](Self::watch_events) for all keys, but starts with the last event of
+    /// each key if the type [retains](crate::pubsub::EventInfo::keep_last) them.
+    ///
+    /// If several nodes have published under a key, each sends its last event, in any order. Nodes
+    /// running 0.1.0-beta send no retained events.
     #[cfg(feature = "json")]
     pub fn watch_last_events(self, name: impl Into<String>) -> EventWatch {
         EventWatch::new(self.0, name.into(), None, true)

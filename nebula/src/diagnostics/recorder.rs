@@ -18,13 +18,15 @@ use crate::node::history::NodeHistory;
 use crate::node::history::departures::Departure;
 use crate::shared::storage_error;
 
-/// The last record of a node that has shut down may come this much later than the news that it is gone.
+/// How long the final record of a node that has shut down may lag behind the notice that it is
+/// gone.
 const LAST_RECORD_TIME: Duration = Duration::from_secs(2);
 /// A node with a new name may take this long to start the services of the one that it replaces.
 const START_TIME: Duration = Duration::from_secs(120);
-/// The number of such nodes that are watched.
+/// Maximum number of tracked newcomers.
 const MAX_NEWCOMERS: usize = 64;
-/// Other nodes are asked for their departures when these have differed for this time. It doubles while they go on to differ.
+/// How long departures may differ from those of other nodes before theirs are fetched. Doubles
+/// while they keep differing.
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_PATIENCE: Duration = Duration::from_secs(600);
 
@@ -34,19 +36,19 @@ pub(crate) struct HistoryRecorder {
     node: NodeCell,
     /// The cluster at the last refresh, once this node has joined it.
     seen: Option<(Arc<View>, Nodes)>,
-    /// The nodes that have just gone without a word, and when.
+    /// Nodes that have just disappeared without notice, and when.
     vanished: Vec<(NodeInfo, Duration)>,
-    /// The nodes with new names, and when they came.
+    /// Nodes with new names, and when they joined.
     newcomers: Vec<(macula::identity::NodeId, Duration)>,
     /// The digest of the departures, for the task that writes their file.
     digest: watch::Sender<u64>,
-    /// Since when the departures of others differ, and how long they may.
+    /// Since when the departures of other nodes differ. `patience` is how long they may.
     differs_since: Option<Duration>,
     patience: Duration,
 }
 
 impl HistoryRecorder {
-    /// Begins with the departures that are stored beside the key file, if the node has one.
+    /// Starts with the departures stored next to the key file, if the node has one.
     pub(crate) fn start(
         history: Arc<NodeHistory>,
         node: NodeCell,
@@ -75,7 +77,8 @@ impl HistoryRecorder {
         }
     }
 
-    /// Call it each second with the sample of this node. It adds what others learn with the sample.
+    /// Call every second with this node's sample. Adds the fields that other nodes learn from the
+    /// sample.
     pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.history;
         history.figures.lock().add(sample, mesh.view().nodes().len(), history.began.elapsed());
@@ -93,9 +96,9 @@ impl HistoryRecorder {
         self.history.table.lock().missed()
     }
 
-    /// Call it with each new snapshot of the cluster.
+    /// Call with each new snapshot of the cluster.
     pub(crate) fn refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
-        // A hidden node also drops those that only it cannot reach.
+        // A hidden node also drops nodes that are unreachable only from it.
         if mesh.is_hidden() || mesh.is_draining() {
             return;
         }
@@ -120,7 +123,7 @@ impl HistoryRecorder {
         let digest = table.digest();
         drop(table);
         self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);
-        // The nodes that this one finds when it joins have not come just now.
+        // Nodes that are already present when this node joins are not new arrivals.
         if before.is_some() || mesh.has_joined() && view.nodes().len() == nodes.len() {
             self.seen = Some((view, nodes));
         }
@@ -154,7 +157,7 @@ impl HistoryRecorder {
         }
     }
 
-    /// Notes the nodes that have gone without a word, once it is known whether they have shut down.
+    /// Records nodes that disappeared without notice, once it is known whether they shut down.
     fn note_vanished(&mut self, mesh: &Mesh, is_late: impl Fn(&(NodeInfo, Duration)) -> bool) {
         self.vanished.retain(|vanished| {
             let node = &vanished.0;
@@ -170,7 +173,8 @@ impl HistoryRecorder {
         });
     }
 
-    /// Takes over the departures of another node that knows others: it may have run while this one did not.
+    /// Merges the departures of a node whose digest differs: it may have been running while this
+    /// node was down.
     fn learn_departures(&mut self, node: Node) {
         let (own, now) = (short(*self.digest.borrow()), self.history.now());
         let knows_others = |other: &NodeInfo| {
@@ -183,7 +187,8 @@ impl HistoryRecorder {
             (self.differs_since, self.patience) = (None, MIN_PATIENCE);
             return;
         };
-        // A node that knows none has just started. The others may be about to see the same departure.
+        // A node without departures has just started. Any other node may be about to observe the
+        // same departure.
         let patience = if own == 0 { self.patience } else { 5 * self.patience };
         if now.saturating_sub(*self.differs_since.get_or_insert(now)) < patience {
             return;
@@ -215,7 +220,7 @@ fn note(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
     mesh.note_incident(kind, node.name(), &addr);
 }
 
-/// Notes what is wrong above the mesh.
+/// Records incidents in the layers above the mesh.
 fn note_troubles(node: &Node) {
     if let Some(error) = storage_error(node) {
         node.mesh().note_incident(IncidentKind::Storage, "the copy of shared state", &error);

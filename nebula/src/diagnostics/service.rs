@@ -1,4 +1,4 @@
-//! Answers the questions of operators.
+//! Server side of the diagnostics service.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -24,9 +24,9 @@ use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::service::instance::ServiceHandle;
 use crate::shared::storage_error;
 
-/// The interval at which a stream of events looks for new types and whether the node stops.
+/// How often an event stream polls for new types and for node shutdown.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest reason for the state of a service, in bytes.
+/// Maximum length of the reason for a service's state, in bytes.
 const MAX_REASON: usize = 256;
 /// The number of objects that a report lists for each keyed service.
 const BUSIEST_OBJECTS: usize = 10;
@@ -45,7 +45,7 @@ impl DiagnosticsService {
 
 impl NodeDiagnostics for DiagnosticsService {
     async fn report(&self) -> NodeReport {
-        // Without a node, it is just starting or stopping.
+        // The node is absent only during startup and shutdown.
         self.node().map_or_else(NodeReport::empty, |node| report(&node))
     }
 
@@ -143,7 +143,7 @@ impl NodeReport {
     }
 }
 
-/// What this node has done lately.
+/// This node's recent activity.
 pub(super) fn report(node: &Node) -> NodeReport {
     let (window, methods) = node.live().served_calls().recent(node.mesh());
     let methods =

@@ -1,6 +1,8 @@
-//! The hidden service `nebula.keys.Cart`, through which the nodes of the service `Cart` ask each other for keys.
+//! The hidden service `nebula.keys.Cart`, through which the providers of a service `Cart` claim
+//! keys from each other.
 //!
-//! It is a service of the mesh without a lifecycle, since it must answer while `Cart` is paused or its node shuts down.
+//! It is a mesh-level service without a lifecycle, because it must respond while `Cart` is paused
+//! or its node shuts down.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -24,9 +26,9 @@ use crate::contract::sticky_key::StickyKey;
 pub(super) const PREFIX: &str = "nebula.keys.";
 /// The version of the messages. It is sent where other calls have the hash of their signature.
 const VERSION: [u8; 8] = *b"keys\0\0\0\x01";
-/// A message without an answer is sent again after this time.
+/// An unanswered message is retried after this timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The most messages that are handled at the same time. As many more may be queued.
+/// Maximum number of messages handled concurrently. The queue has the same capacity.
 const AT_ONCE: usize = 1024;
 /// The size of the largest message, which is a full [`Message::Strays`].
 const MAX_BYTES: usize = 300 * MAX_STRAYS;
@@ -36,7 +38,8 @@ const MAX_BYTES: usize = 300 * MAX_STRAYS;
 pub(crate) enum Message<'m> {
     /// Whether this key is free. The reply is an `Answer`.
     Claim(&'m str, Question),
-    /// The sender has objects of these keys, though the receiver comes first for them. The reply is whether the receiver serves.
+    /// The sender has actors for these keys, although the receiver ranks higher for them. The reply
+    /// is whether the receiver is serving.
     Strays(#[serde(borrow)] Vec<&'m str>),
 }
 

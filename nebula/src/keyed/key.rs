@@ -1,4 +1,4 @@
-//! What an object is made from: [`Key`].
+//! [`Key`], the input to the activation of an actor.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::lock::FencingToken;
 
-/// The key of an object, with what else the object may need. The function of
-/// [`Service::keyed`](nebula::Service::keyed) takes this or a `String`. Clones belong to the same object.
+/// The key of an actor, with related state that the actor may need. The factory of
+/// [`Service::keyed`](nebula::Service::keyed) takes this or a `String`. Clones refer to the same
+/// actor.
 ///
 /// ```
 /// # use nebula::keyed::Key;
@@ -28,7 +29,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// A key without a node and a token, for an object that a test makes itself.
+    /// Creates a key without a node or fencing token, for an actor that a test constructs directly.
     #[inline]
     pub fn detached(text: &str) -> Self {
         Self::new(text.into(), None)
@@ -39,21 +40,27 @@ impl Key {
         Self { text, token, is_discarded: Arc::default() }
     }
 
-    /// The text that callers have given to `key(..)`.
+    /// The string that callers passed to `key(..)`.
     #[inline]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// The token of the lock under which the object lives, if the service is [exclusive](nebula::Service::exclusive). A
-    /// later object of this key has the same token or a greater one, and a greater one if it is on another node.
+    /// The fencing token of the actor's lock, if the service is
+    /// [exclusive](nebula::Service::exclusive).
+    ///
+    /// A later activation of this key has an equal or greater token, and a strictly greater one if
+    /// it is on another node.
     #[inline]
     pub fn token(&self) -> Option<FencingToken> {
         self.token
     }
 
-    /// Drops the object without `on_leave` when the running call has ended, or else before the next one, which makes it
-    /// anew. It is for an object that has failed to save, or has found that another one has saved meanwhile.
+    /// Drops the actor without calling `on_leave`, after the current call or else before the next,
+    /// which reactivates it.
+    ///
+    /// Use it when the actor has failed to save, or has found that another activation saved in the
+    /// meantime.
     #[inline]
     pub fn discard(&self) {
         self.is_discarded.store(true, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Makes an object: claims its key from the other nodes, takes its lock if the service is exclusive, and calls the function
-//! of the program.
+//! Actor activation: claims the key from the other nodes, acquires its lock if the service is
+//! exclusive, and calls the application's factory.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::contract::sticky_key::StickyKey;
 use crate::lock::{Lock, LockError};
 use crate::service::plugin::Refusal;
 
-/// How often a claim that waits looks at the table and at the connections.
+/// How often a pending claim polls the table and the connections.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// The first and the longest pause before a node is asked again.
+/// Initial and maximum backoff before a peer is queried again.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
 impl<T: Send + 'static> Turn<T> {
-    /// Makes the object, unless the turn has one that can be used.
+    /// Activates the actor, unless the turn already has a usable one.
     pub(super) async fn with_object(mut self) -> Result<Self, Refusal> {
         if self.is_ready() {
             return Ok(self);
@@ -57,7 +57,7 @@ struct KeyClaim<'c, T: Send + 'static> {
 }
 
 impl<T: Send + 'static> KeyClaim<'_, T> {
-    /// Returns when the object may be made, with its lock if it needs one.
+    /// Returns once the actor may be activated, with its lock if it needs one.
     async fn win(&self) -> Result<Option<Arc<Lock>>, Refusal> {
         if self.ask_all(false).await? {
             return Ok(None);
@@ -80,7 +80,8 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         Ok(Some(lock))
     }
 
-    /// Asks until all nodes have agreed. Returns whether the object may be made, which it may not without its lock.
+    /// Queries peers until all have agreed. Returns whether the actor may be activated, which is
+    /// false if it still needs its lock.
     async fn ask_all(&self, has_lock: bool) -> Result<bool, Refusal> {
         loop {
             match self.objects.with_table(|table| table.claim(self.id, has_lock)) {
@@ -98,7 +99,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         }
     }
 
-    /// Asks one node until it has agreed or is lost.
+    /// Queries one peer until it agrees or is lost.
     async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
         let (began, mut pause) = (Instant::now(), PAUSES.0);
         let is_lost = |contact| {
@@ -127,7 +128,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                             Verdict::Soon => {}
                         }
                     }
-                    // The questions are answered until the last object has ended, also by a node that shuts down.
+                    // A node answers until its last actor is deactivated, even during shutdown.
                     Err(RpcError::UnknownMethod | RpcError::Draining) => {
                         self.objects.with_table(|table| table.pass_over(self.id, peer));
                         return Ok(());
@@ -161,7 +162,8 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         }
     }
 
-    /// The lock of the part of the key. All objects of the part share it, and it is given back with the last of them.
+    /// The lock of the key's shard. All actors of the shard share it, and it is released with the
+    /// last of them.
     async fn lock(&self) -> Result<Arc<Lock>, Refusal> {
         let site = self.objects.site().ok_or_else(elsewhere)?;
         let part = StickyKey::of(self.key).part();

@@ -1,7 +1,8 @@
-//! Keyed services: one object for each key, on one node, which runs one call at a time.
+//! Keyed services: one actor per key, which lives on one node and handles one call at a time.
 //!
-//! An object is in memory, so what it has not saved is lost when its node crashes. [Keyed services](crate::guide::keyed)
-//! says what is promised and what is not.
+//! Actors are in memory, so unsaved state is lost when their node crashes. See [Keyed
+//! services](crate::guide::keyed) for the guarantees and their limits. The API calls an actor an
+//! "object".
 //!
 //! ```
 //! use nebula::Service;
@@ -33,8 +34,8 @@
 //! # }
 //! ```
 
-// Nearly all of this folder is generic over the type of the objects, so that
-// no machine code is made for it in programs without keyed services.
+// Nearly all of this module is generic over the actor type, so that it generates no machine code in
+// programs without keyed services.
 
 pub(crate) mod exchange;
 mod key;

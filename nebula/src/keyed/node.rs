@@ -1,4 +1,4 @@
-//! Joins the folder `keyed` to services and to the generated code.
+//! Connects the `keyed` module to services and to the generated code.
 
 use std::any::{Any, TypeId};
 use std::fmt::Display;
@@ -32,7 +32,8 @@ use crate::service::plugin::Refusal;
 use crate::service::serve::{Described, Dispatch, Provider};
 use crate::status::Status;
 
-/// The methods of the keyed service `S` on objects of the type `T`. It is generated once per trait, for `Provider<T>`.
+/// The methods of the keyed service `S` on actors of type `T`. Generated once per trait, for
+/// `Provider<T>`.
 pub trait ProvidesKeyed<S, T: Send + 'static>: Described<S> {
     /// Starts the method with the index `method`.
     fn dispatch(turn: Turn<T>, method: u16, input: &mut Input<'_>) -> Started;
@@ -61,12 +62,14 @@ where
 }
 
 impl Service {
-    /// Creates a [keyed](crate::keyed) service. `make` is called when a key has no object: at its first call, and after the
-    /// object has ended or its node was lost. It takes the key as a `String`, or as a [`Key`].
+    /// Creates a [keyed](crate::keyed) service whose actors are activated by `make`.
     ///
-    /// `make` has the time of the call. If it fails, nothing is kept, and the call ends with
-    /// [`CallError::Denied`](crate::CallError::Denied): with the error if that is a [`Status`], and otherwise with an
-    /// internal error that has its text.
+    /// `make` is called when a key has no actor: on its first call, and after the actor was
+    /// deactivated or its node was lost. It takes the key as a `String` or as a [`Key`].
+    ///
+    /// `make` runs under the call's deadline. If it fails, nothing is cached, and the call fails
+    /// with [`CallError::Denied`](crate::CallError::Denied). That carries the error if it is a
+    /// [`Status`], and otherwise an internal error with its message.
     ///
     /// ```
     /// # use nebula::{Service, prelude::*};
@@ -101,8 +104,11 @@ impl Service {
         service.plugin(KeyedPlugin { objects, settings, is_global, began: Instant::now() })
     }
 
-    /// Sets how many objects a [keyed](Self::keyed) service has on this node: 100,000 by default, and at least 1. For one
-    /// more, the one that was idle longest ends. If none is idle, the call is refused as overloaded.
+    /// Sets the maximum number of actors of a [keyed](Self::keyed) service on this node: 100,000 by
+    /// default, and at least 1.
+    ///
+    /// At the limit, the actor that was idle longest is evicted. If none is idle, the call is
+    /// rejected as overloaded.
     ///
     /// Any other service fails to start with this setting.
     #[inline]
@@ -110,8 +116,10 @@ impl Service {
         self.set_keyed("max_objects", |settings| settings.max_objects = most.max(1))
     }
 
-    /// Sets the time without calls after which an object of a [keyed](Self::keyed) service ends: 10 minutes by default. It
-    /// ends up to half a second later, and never with `Duration::MAX`.
+    /// Sets the idle timeout after which an actor of a [keyed](Self::keyed) service is deactivated:
+    /// 10 minutes by default.
+    ///
+    /// Deactivation may be up to half a second late. `Duration::MAX` disables the timeout.
     ///
     /// Any other service fails to start with this setting.
     #[inline]
@@ -119,11 +127,14 @@ impl Service {
         self.set_keyed("idle_after", |settings| settings.idle_after = time)
     }
 
-    /// Lets a [keyed](Self::keyed) service have one object for a key also while nodes are cut off from each other. The keys
-    /// are divided into 64 parts, and an object lives only while its node holds the [lock](crate::lock) of its part, whose
-    /// [token](Key::token) it gets. So the cluster needs voters, and the keys of a node that has crashed wait up to 8 s.
+    /// Limits a [keyed](Self::keyed) service to one actor per key even during a network partition.
     ///
-    /// All nodes of the service must agree on this. One that does not fails to start, as does a service that is not keyed.
+    /// Keys are divided into 64 shards. An actor lives only while its node holds the shard's
+    /// [lock](crate::lock), and receives its [fencing token](Key::token). The cluster therefore
+    /// needs Raft voters, and the keys of a crashed node are unavailable for up to 8 s.
+    ///
+    /// All providers must agree on this setting. A provider that disagrees fails to start, as does
+    /// a service that is not keyed.
     #[inline]
     pub fn exclusive(self) -> Self {
         let service = self.set_keyed("exclusive", |settings| settings.is_exclusive = true);
@@ -147,7 +158,7 @@ fn not_made<E: Display + 'static>(error: E) -> Refusal {
 }
 
 impl<S: Contract> Handle<S> {
-    /// Creates a handle that calls this object in this process, whatever the key.
+    /// Creates a handle that calls this actor in-process, for any key.
     pub fn local_object<T: ServeKeyed<S>>(object: T) -> Self {
         let objects = Arc::new(Objects::single(object, T::Provider::leave));
         Self::alone(KeyedDispatch::<S, T>::erase(objects))
@@ -156,7 +167,7 @@ impl<S: Contract> Handle<S> {
 
 struct KeyedDispatch<S, T: Send + 'static> {
     objects: Weak<Objects<T>>,
-    /// Keeps the objects alive, unless this value is [lent](Dispatch::lent).
+    /// Keeps the actors alive, unless this value is [lent](Dispatch::lent).
     _owner: Option<Arc<Objects<T>>>,
     service: PhantomData<fn() -> S>,
 }
@@ -200,15 +211,15 @@ impl<S: 'static, T: ServeKeyed<S>> Dispatch for KeyedDispatch<S, T> {
     }
 }
 
-/// A call that waits for its turn, or runs under a lock. The method takes the arguments only when it has the turn, so a
-/// caller in this process still has them for another node if the call is refused.
+/// A call that is queued, or runs under a lock. The method takes the arguments only once it has the
+/// turn, so that an in-process caller can still fail over to another node if the call is rejected.
 struct KeyedHandler<T: Send + 'static> {
     turn: BoxFuture<'static, Result<Turn<T>, Refusal>>,
     cx: Context,
     method: u16,
     start: fn(Turn<T>, u16, &mut Input<'_>) -> Started,
     running: Option<Pin<Box<dyn ErasedHandlerFuture>>>,
-    /// It keeps the lock, and so is dropped after the method.
+    /// Holds the lock, so it must be dropped after the method.
     lock_lost: Option<BoxFuture<'static, ()>>,
 }
 

@@ -1,4 +1,4 @@
-//! Gives each call the turn of its object.
+//! Serializes the calls to each actor.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,9 +23,10 @@ use crate::contract::sticky_key::StickyKey;
 use crate::lock::Lock;
 use crate::service::plugin::Refusal;
 
-/// The time after which an overloaded object may be called again.
+/// The retry-after hint of an overloaded actor.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// A call that still waits is refused this long before its deadline at most, so that its caller learns that it has not run.
+/// A queued call is rejected at most this long before its deadline, so that the caller learns that
+/// it has not run.
 const REFUSAL_TIME: Duration = Duration::from_millis(100);
 
 pub(crate) type Make<T> = Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
@@ -52,7 +53,7 @@ impl<T: Send + 'static> Waiter for oneshot::Sender<Turn<T>> {
     }
 }
 
-/// An object. The fields are dropped in this order, so the lock is given back last.
+/// An active actor. Fields are dropped in this order, so the lock is released last.
 pub(super) struct Living<T> {
     pub(super) value: T,
     pub(super) key: Key,
@@ -65,16 +66,16 @@ impl<T> Living<T> {
     }
 }
 
-/// The objects of one service on one node.
+/// The actors of one service on one node.
 pub(crate) struct Objects<T: Send + 'static> {
     pub(super) table: Mutex<ObjectTable<T>>,
     pub(super) make: Make<T>,
     pub(super) leave: Leave<T>,
     /// Set while the service runs on a node.
     pub(super) site: Mutex<Option<Arc<Site>>>,
-    /// Tells the task of the service that objects are to be ended.
+    /// Wakes the service's task when deactivations are pending.
     pub(super) has_endings: Notify,
-    /// All keys lead to one object.
+    /// Whether all keys map to one actor.
     is_single: bool,
 }
 
@@ -91,7 +92,7 @@ impl<T: Send + 'static> Objects<T> {
         Self { table, make, leave, site, has_endings, is_single: false }
     }
 
-    /// One object without a node, which gets the calls of all keys.
+    /// A single actor without a node, which receives the calls for all keys.
     pub(crate) fn single(object: T, leave: Leave<T>) -> Self {
         const ENDED: &str = "the object of this local client has ended, because a call of it has panicked or was dropped";
         let object = Mutex::new(Some(object));
@@ -107,7 +108,7 @@ impl<T: Send + 'static> Objects<T> {
         objects
     }
 
-    /// Changes the table, and wakes the task that ends objects if that has work.
+    /// Updates the table, and wakes the deactivation task if it has work.
     pub(super) fn with_table<R>(&self, change: impl FnOnce(&mut ObjectTable<T>) -> R) -> R {
         let mut table = self.table.lock();
         let result = change(&mut table);
@@ -121,7 +122,8 @@ impl<T: Send + 'static> Objects<T> {
         self.site.lock().clone()
     }
 
-    /// Takes the turn for a call. A call of an idle object takes one lock and one hash, and allocates nothing.
+    /// Takes the turn for a call. A call to an idle actor costs one lock and one hash, and no
+    /// allocation.
     pub(crate) fn enter(self: Arc<Self>, cx: &Context) -> Result<Entering<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single { "" } else { key };
@@ -171,14 +173,15 @@ pub(super) fn place(key: &str, settings: Settings) -> StickyKey {
     if settings.is_exclusive { hash.of_part() } else { hash }
 }
 
-/// The refusal after which the caller asks the next node.
+/// The rejection that makes the caller try the next node.
 #[inline]
 pub(super) fn elsewhere() -> Refusal {
     Refusal::Unavailable("does not have the object of this key".into())
 }
 
-/// The right to use the object of a key, or to make it. Dropping it passes the turn on. If that happens between
-/// [`begin`](Self::begin) and [`end`](Self::end), the object may be half changed, and is dropped too.
+/// The exclusive right to use or activate the actor of a key. Dropping it hands the turn to the
+/// next call. If that happens between [`begin`](Self::begin) and [`end`](Self::end), the actor may
+/// be inconsistent, so it is dropped too.
 pub struct Turn<T: Send + 'static> {
     pub(super) objects: Option<Arc<Objects<T>>>,
     pub(super) id: u32,
@@ -198,12 +201,12 @@ impl<T: Send + 'static> Turn<T> {
         self.object.as_ref().is_some_and(|object| object.is_usable())
     }
 
-    /// The lock without which no code of the object may run.
+    /// The lock that must be held while the actor's code runs.
     pub(crate) fn lock(&self) -> Option<Arc<Lock>> {
         self.object.as_ref()?.lock.clone()
     }
 
-    /// Returns the object for a method.
+    /// Returns the actor, to run a method on it.
     pub fn begin(&mut self) -> &mut T {
         self.is_running = true;
         &mut self.object.as_mut().expect("a method starts when its turn has the object").value
@@ -214,7 +217,7 @@ impl<T: Send + 'static> Turn<T> {
         self.is_running = false;
     }
 
-    /// Drops the object, whose destructor may panic.
+    /// Drops the actor, whose destructor may panic.
     pub(super) fn drop_object(&mut self) {
         let object = self.object.take();
         if catch_unwind(AssertUnwindSafe(|| drop(object))).is_err() {
@@ -236,7 +239,7 @@ impl<T: Send + 'static> Drop for Turn<T> {
         }
         let (id, object) = (self.id, self.object.take());
         if let Some((waiter, object)) = objects.with_table(|table| table.finish(id, object)) {
-            // If that call has given up, the turn is dropped here, and goes to the next one.
+            // If that call was cancelled, the turn is dropped here and goes to the next call.
             let _ = waiter.send(Self::new(objects, id, object));
         }
     }

@@ -1,4 +1,4 @@
-//! What operators and tests learn of the objects on a node.
+//! Reports on a node's actors, for operators and tests.
 
 use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
@@ -9,38 +9,39 @@ use serde::{Deserialize, Serialize};
 use super::LeaveReason;
 use super::objects::Objects;
 
-/// The most objects in one report.
+/// Maximum number of actors in one report.
 const MAX_LISTED: usize = 1000;
 
-/// The objects of a keyed service on one node: see [`ClusterHandle::objects`](nebula::ClusterHandle::objects).
+/// The actors of a keyed service on one node: see
+/// [`ClusterHandle::objects`](nebula::ClusterHandle::objects).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ObjectsReport {
-    /// How many objects the node has, also those that are being made or ended.
+    /// Number of actors on the node, including those that are activating or deactivating.
     pub count: u64,
-    /// How many it may have.
+    /// The node's actor limit.
     pub max_objects: u64,
-    /// Those with the most recent calls, the busiest first.
+    /// The actors with the highest recent call counts, busiest first.
     pub busiest: Vec<ObjectReport>,
 }
 
-/// One object of a keyed service.
+/// One actor of a keyed service.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ObjectReport {
-    /// Its key.
+    /// The actor's key.
     pub key: String,
-    /// The calls that have arrived in `window`, also those of its own node.
+    /// Calls received within `window`, including local calls.
     pub calls: u32,
     /// The last 10 to 20 seconds, or less if the service is younger.
     pub window: Duration,
-    /// The calls that run or wait now.
+    /// Calls that are currently running or queued.
     pub load: u32,
-    /// The time since a call has last arrived or ended, to a quarter of a second.
+    /// Time since a call last arrived or finished, with a resolution of 250 ms.
     pub idle: Duration,
 }
 
-/// Among the extensions of a keyed service.
+/// Stored in the extensions of a keyed service.
 pub(crate) struct ObjectList(pub(crate) Weak<dyn AnyObjects>);
 
 impl ObjectList {
@@ -49,12 +50,13 @@ impl ObjectList {
     }
 }
 
-/// The objects of a service, whatever their type.
+/// Type-erased access to the actors of a service.
 pub(crate) trait AnyObjects: Send + Sync {
-    /// Lists so many objects, or only the one of this key.
+    /// Lists up to `most` actors, or only the actor of `key`.
     fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport;
 
-    /// Begins to end an object as if it had been idle for too long. Returns whether there is one.
+    /// Starts to deactivate an actor as if its idle timeout had expired. Returns whether the actor
+    /// exists.
     #[allow(dead_code, reason = "only the feature `testing` uses it")]
     fn end(&self, key: &str) -> bool;
 }

@@ -1,4 +1,4 @@
-//! The plugin of a keyed service, and its task, which follows the directory and ends objects.
+//! The plugin of a keyed service, and its task, which follows the directory and deactivates actors.
 
 use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
@@ -29,15 +29,16 @@ use crate::error::Error;
 use crate::lock::Lock;
 use crate::service::plugin::{Host, Plugin};
 
-/// The time that `on_leave` has.
+/// Timeout of `on_leave`.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
-/// The most objects of a service whose `on_leave` runs at once.
+/// Maximum number of concurrent `on_leave` calls per service.
 const LEAVING_AT_ONCE: usize = 256;
-/// How long a service that starts waits for the present records of the other nodes.
+/// How long a starting service waits for the current records of the other nodes.
 const REFRESH_TIME: Duration = Duration::from_secs(3);
-/// How often a service that stops looks whether its objects have ended.
+/// How often a stopping service polls whether its actors are deactivated.
 const STOP_PERIOD: Duration = Duration::from_millis(2);
-/// The longest name of a service that leaves room for the names of its hidden service and its locks.
+/// Maximum length of a service name, so that the names of its hidden service and its locks still
+/// fit.
 const MAX_NAME_BYTES: usize = 128 - PREFIX.len();
 
 /// The node on which the service runs.
@@ -47,7 +48,7 @@ pub(super) struct Site {
     pub(super) hidden_name: String,
     pub(super) settings: Settings,
     is_global: bool,
-    /// One for each part of the keys, if the service is exclusive.
+    /// One per shard, if the service is exclusive.
     pub(super) locks: Vec<PartLock>,
 }
 
@@ -58,8 +59,8 @@ pub(super) struct PartLock {
     pub(super) lock: Mutex<Weak<Lock>>,
 }
 
-/// It is the outermost plugin, so the others have started before the first object is made, and stop after the last one has
-/// ended.
+/// The outermost plugin, so that the others start before the first activation and stop after the
+/// last deactivation.
 pub(crate) struct KeyedPlugin<T: Send + 'static> {
     pub(crate) objects: Arc<Objects<T>>,
     pub(crate) settings: Arc<Mutex<Settings>>,
@@ -141,7 +142,7 @@ impl<T: Send + 'static> KeyedPlugin<T> {
 }
 
 impl<T: Send + 'static> Objects<T> {
-    /// Tells the table whether the service takes calls now, and returns that.
+    /// Updates the table with whether the service accepts calls, and returns that.
     pub(super) fn read_status(&self) -> bool {
         let service = self.site().and_then(|site| site.host.node()?.service(site.host.service()));
         self.with_table(|table| {
@@ -151,17 +152,18 @@ impl<T: Send + 'static> Objects<T> {
         })
     }
 
-    /// Takes the turn of the next object that is to be ended.
+    /// Takes the turn of the next actor to deactivate.
     fn next_ending(self: &Arc<Self>) -> Option<(Turn<T>, LeaveReason)> {
         let (id, object, reason) = self.table.lock().next_ending()?;
         let mut turn = Turn::new(Arc::clone(self), id, Some(object));
-        // From here on, the object is dropped with the turn.
+        // From here on, the actor is dropped with the turn.
         turn.begin();
         Some((turn, reason))
     }
 }
 
-/// The task of a service. When it is dropped, the service has no objects any more, and answers no questions.
+/// The background task of a service. Once it is dropped, the service has no actors and answers no
+/// claims.
 struct Upkeep<T: Send + 'static> {
     objects: Arc<Objects<T>>,
     site: Arc<Site>,
@@ -173,7 +175,8 @@ impl<T: Send + 'static> Upkeep<T> {
         tokio::join!(self.meet_peers(), self.follow(), self.end_objects());
     }
 
-    /// Announces this node, and then reads the directory anew. So of two nodes that start, one at least knows the other.
+    /// Announces this node and then re-reads the directory, so that of two starting nodes at least
+    /// one knows the other.
     async fn meet_peers(&self) {
         let Site { mesh, hidden_name, is_global, .. } = &*self.site;
         if *is_global {
@@ -188,7 +191,7 @@ impl<T: Send + 'static> Upkeep<T> {
         self.objects.with_table(|table| table.peers_are_known());
     }
 
-    /// Keeps the table up to date, and hands objects to the nodes that come first for them.
+    /// Keeps the table up to date, and hands actors off to the nodes that rank higher for them.
     async fn follow(&self) {
         let (mut changes, mut ticks) = (self.site.mesh.watch_view(), interval(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -239,7 +242,8 @@ impl<T: Send + 'static> Upkeep<T> {
         self.objects.with_table(|table| table.set_listed(&listed));
     }
 
-    /// Gives up the objects for which this node comes after another one, if that answers and serves.
+    /// Hands off the actors for which `heir` outranks this node, if `heir` replies that it is
+    /// serving.
     async fn hand_over(&self, heir: NodeId) -> NodeId {
         loop {
             let keys = self.objects.with_table(|table| table.strays(heir));
@@ -267,7 +271,7 @@ impl<T: Send + 'static> Upkeep<T> {
         }
     }
 
-    /// Runs `on_leave`, unless the object was discarded or has lost its lock.
+    /// Runs `on_leave`, unless the actor was discarded or has lost its lock.
     async fn leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
         let Some(object) = turn.object.as_mut().filter(|object| object.is_usable()) else { return };
         let leave = async { (self.objects.leave)(&mut object.value, reason).await };

@@ -1,4 +1,4 @@
-//! Takes a lock ([`Acquire`]), and gives it back.
+//! Lock acquisition ([`Acquire`]) and release.
 
 use std::future::{Future, IntoFuture};
 use std::pin::pin;
@@ -19,18 +19,18 @@ use super::{Lock, LockError};
 use crate::builtin::spawn;
 use crate::node::Node;
 
-/// How long a request waits for voters that cannot decide, if it has no timeout.
+/// How long a request without a timeout waits while the Raft voters are unavailable.
 const MAX_UNAVAILABLE: Duration = Duration::from_secs(10);
-/// A request that still waits after this time is warned of a job or a singleton with its name on this node. One that has
-/// just been stopped is gone by then.
+/// A request that is still waiting after this time logs a warning if a local job or singleton has
+/// the same name. A job or singleton that was just stopped is gone by then.
 const SAME_NAME_AFTER: Duration = Duration::from_secs(1);
-/// How long a request that has timed out asks who holds the lock.
+/// How long a timed-out request spends looking up the lock's holder.
 const ASK_HOLDER: Duration = Duration::from_millis(300);
 
-/// A request for a lock that has not been made yet: see [`Node::lock`].
+/// A lock request that has not been sent yet: see [`Node::lock`].
 ///
-/// Awaiting it waits until this node holds the lock. Requests are served in the order in which they arrive. Dropping
-/// the future withdraws the request.
+/// Awaiting it waits until this node holds the lock. Requests are granted in FIFO order. Dropping
+/// the future cancels the request.
 #[derive(Debug)]
 #[must_use = "a lock is taken when this is awaited"]
 pub struct Acquire<'n> {
@@ -50,14 +50,14 @@ impl<'n> Acquire<'n> {
         Self { purpose, ..self }
     }
 
-    /// Sets how long to wait. Without it the request waits until it is its turn, but not longer than 10 s for voters
-    /// that cannot decide.
+    /// Sets how long to wait. By default the request waits indefinitely for the lock, but at most
+    /// 10 s while the Raft voters are unavailable.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Takes the lock only if nobody holds it now.
+    /// Acquires the lock only if it is currently free.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -104,7 +104,7 @@ impl<'n> IntoFuture for Acquire<'n> {
     }
 }
 
-/// Requests a lock. `wait` says whether to wait while somebody else holds it.
+/// Requests a lock. `wait` says whether to queue if the lock is held.
 async fn request(
     mut claim: ClaimGuard,
     wait: bool,
@@ -124,7 +124,7 @@ async fn request(
             let ask = claim.hub.voters.ask(ASK_HOLDER / 3, |voters, to| {
                 voters.holder(claim.name.to_string()).to(to).no_wait()
             });
-            // If this fails, it has waited for the voters, and not for the lock.
+            // If this fails, the request was waiting for the voters, not for the lock.
             timeout(ASK_HOLDER, ask).await.map_err(|_| claim.hub.unavailable())??
         }
     };
@@ -132,7 +132,8 @@ async fn request(
     Err(LockError::Timeout { name, waited: began.elapsed(), holder })
 }
 
-/// Asks until the claim holds the lock. Returns its token, or the other holder if the claim does not wait.
+/// Retries until the claim holds the lock. Returns the fencing token, or the current holder if
+/// `wait` is false.
 async fn acquire(
     guard: &mut ClaimGuard,
     wait: bool,
@@ -141,9 +142,10 @@ async fn acquire(
     let hub = Arc::clone(&guard.hub);
     let mut warning = pin!(sleep(SAME_NAME_AFTER));
     let mut is_warned = !wait;
-    // A singleton always queues: one that does not start on some nodes must get to each of the others.
+    // A singleton always queues: if it fails to start on some nodes, each of the others must get
+    // its turn.
     let (ticket, is_job) = (guard.ticket, guard.purpose == LockPurpose::Job);
-    // It is kept until the voters have answered, since a request that was given up may have taken the lock.
+    // Kept until the voters have replied, since an abandoned request may have acquired the lock.
     let mut turn = None;
     loop {
         let session = open_session(&hub, max_unavailable).await?;
@@ -165,7 +167,7 @@ async fn acquire(
             () = &mut warning, if !is_warned => {
                 is_warned = true;
                 hub.warn_of_same_name(ticket);
-                // The request can be repeated.
+                // The request is idempotent.
                 continue;
             }
         };
@@ -195,7 +197,7 @@ async fn open_session(
         match &*state.borrow_and_update() {
             SessionState::Open(session) if hub.is_held(session) => return Ok(Arc::clone(session)),
             SessionState::Closed(error) => return Err(error.clone()),
-            // An earlier request has failed. Much may have changed since then.
+            // This failure predates the request, and may be stale.
             SessionState::Failed(_, at) if *at < began => {}
             SessionState::Failed(LockError::Unavailable { .. }, _)
                 if began.elapsed() < max_unavailable => {}
@@ -207,7 +209,8 @@ async fn open_session(
     }
 }
 
-/// A lock that is wanted or held here. Dropping it gives the lock back, or withdraws the request.
+/// A lock that this node has requested or holds. Dropping it releases the lock or cancels the
+/// request.
 pub(super) struct ClaimGuard {
     pub(super) hub: Arc<LockHub>,
     runtime: Handle,
@@ -231,18 +234,18 @@ impl ClaimGuard {
         Claim { session: session.id, ticket: self.ticket }
     }
 
-    /// As the voters know it.
+    /// The claim as the voters know it.
     pub(super) fn claim(&self) -> Option<Claim> {
         let session = self.session.as_ref()?;
         Some(Claim { session: session.id, ticket: self.ticket })
     }
 
-    /// Whether it may be held: the session in which it was requested is not over.
+    /// Whether the lock may be held: the session in which it was requested has not expired.
     pub(super) fn is_held(&self) -> bool {
         self.session.as_ref().is_some_and(|session| self.hub.is_held(session))
     }
 
-    /// Gives the lock back. Returns when the voters know, or after 4.5 s without an answer.
+    /// Releases the lock. Returns when the voters confirm, or after 4.5 s without a reply.
     pub(super) async fn release(mut self) {
         if let Some(released) = self.begin_release() {
             // An error means that the runtime has stopped.
@@ -250,7 +253,7 @@ impl ClaimGuard {
         }
     }
 
-    /// Gives the lock back in a task, unless that was done, or the session is over.
+    /// Releases the lock in a task, unless it is already released or the session has expired.
     fn begin_release(&mut self) -> Option<JoinHandle<()>> {
         self.hub.remove_claim(self.ticket);
         let claim = self.claim();

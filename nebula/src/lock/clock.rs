@@ -1,7 +1,7 @@
-//! A clock that goes on while the machine is suspended: [`LeaseClock`].
+//! A monotonic clock that includes system suspend: [`LeaseClock`].
 //!
-//! `Instant` stands still then on Linux and macOS, and a lock would seem to be held although it went to another node
-//! meanwhile.
+//! On Linux and macOS, `Instant` stops during suspend, so a lock would appear to be held after it
+//! has moved to another node.
 
 use std::fs;
 use std::time::{Duration, SystemTime};
@@ -9,11 +9,12 @@ use std::time::{Duration, SystemTime};
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
-/// If the time of day has moved by this much more or less than `Instant`, the machine may have been suspended.
+/// If the wall clock and `Instant` diverge by this much, the machine may have been suspended.
 const SUSPICIOUS: Duration = Duration::from_millis(100);
 
-/// The time since its creation, with the time in which the machine was suspended. Only Linux tells that time.
-/// Elsewhere each jump of the time of day forward counts as such, so that a lock ends too early rather than too late.
+/// Measures the time since its creation, including suspend. Only Linux reports suspended time.
+/// Elsewhere, every forward jump of the wall clock counts as suspend, so that a lease expires too
+/// early rather than too late.
 #[derive(Debug)]
 pub(super) struct LeaseClock {
     /// Tokio's clock, which tests can advance.
@@ -45,7 +46,7 @@ impl SystemClocks {
     }
 }
 
-/// The time since the machine was started, including that in which it was suspended.
+/// Time since boot, including suspend.
 fn uptime() -> Option<Duration> {
     parse_uptime(&fs::read_to_string("/proc/uptime").ok()?)
 }
@@ -71,8 +72,8 @@ impl SuspendedTime {
         Self { first: clocks.instant, first_uptime: uptime, last, total: Duration::ZERO }
     }
 
-    /// The file with the uptime takes microseconds to read. So it is read only if the time of day has moved
-    /// differently, which also happens when somebody sets it.
+    /// Reading the uptime file takes microseconds, so it is read only if the wall clock has
+    /// diverged, which also happens when the clock is set.
     fn update(
         &mut self,
         clocks: &SystemClocks,
@@ -112,7 +113,7 @@ mod tests {
         let second = Duration::from_secs(1);
         let unread = || panic!("there is no reason to read it");
         assert_eq!(suspended.update(&after(second, second), unread), Duration::ZERO);
-        // Somebody sets the time of day.
+        // The wall clock is set.
         let uptime = || Some(HOUR + 2 * second);
         assert_eq!(suspended.update(&after(2 * second, HOUR), uptime), Duration::ZERO);
         // The machine sleeps for 10 s.
@@ -135,7 +136,7 @@ mod tests {
         assert_eq!(after(1, 1), Duration::ZERO);
         assert_eq!(after(2, 5), 3 * HOUR);
         assert_eq!(after(3, 6), 3 * HOUR);
-        // Somebody sets the time of day back, and then the machine sleeps again.
+        // The wall clock is set back, and then the machine sleeps again.
         assert_eq!(after(4, 0), 3 * HOUR);
         assert_eq!(after(5, 2), 4 * HOUR);
     }

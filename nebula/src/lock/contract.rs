@@ -1,5 +1,5 @@
-//! The service of the voters, which the crate `nebula-voter` implements, and the rules that both sides share. These
-//! items are not for programs, and are no stable API.
+//! The lock service of the Raft voters, which `nebula-voter` implements, and the constants that
+//! both sides share. Not a public or stable API.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,8 @@ use crate::context::Context;
 
 /// The name of the service, which the directory lists for each voter.
 pub const SERVICE: &str = crate::contract::LOCK_SERVICE;
-/// The header of [`LockVoters::open`] in which a hidden node tells its name, which no directory has.
+/// The header of [`LockVoters::open`] that carries the name of a hidden node, which no directory
+/// lists.
 pub const NAME_HEADER: &str = "nebula-hidden-name";
 /// The maximum length of the name of a lock, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
@@ -21,15 +22,15 @@ pub const MAX_NAME_BYTES: usize = 128;
 pub const MAX_COUNT: usize = 1000;
 /// The maximum number of claims that wait for any lock.
 pub const MAX_WAITING: usize = 10_000;
-/// How long a call that waits for a change, such as [`LockVoters::acquire`], stays open.
+/// How long a long poll such as [`LockVoters::acquire`] stays open.
 pub const MAX_WAIT: Duration = Duration::from_secs(20);
 
-/// The duration of a lease. It begins when the node sends a renewal that is then answered.
+/// The duration of a lease, measured from when the node sent the last acknowledged renewal.
 pub const LEASE_DURATION: Duration = Duration::from_millis(4500);
-/// The leader of the voters ends a session of which it has heard nothing for this time.
+/// The Raft leader expires a session after this long without contact.
 pub const EXPIRES_AFTER: Duration = Duration::from_millis(5500);
 
-/// The time since 1970 by the clock of this machine. Tests in virtual time can advance it with tokio's clock.
+/// Wall-clock time since the Unix epoch. Tests in virtual time can advance it with tokio's clock.
 pub fn time_of_day() -> Duration {
     let (now, real) = (Instant::now().into_std(), std::time::Instant::now());
     let time = since_epoch(SystemTime::now());
@@ -37,8 +38,8 @@ pub fn time_of_day() -> Duration {
     (time + now.saturating_duration_since(real)).saturating_sub(real.saturating_duration_since(now))
 }
 
-/// The session of a node, which all its locks share. The node chooses a random number, so that the request which
-/// opens it can be repeated.
+/// A node's session, which all its locks share. The node picks a random id, so that opening a
+/// session is idempotent.
 pub type SessionId = u64;
 
 /// A request of a session for a lock.
@@ -53,56 +54,57 @@ pub struct Claim {
 /// The answer to a claim.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum ClaimState {
-    /// It holds the lock, with this token.
+    /// The claim holds the lock, with this fencing token.
     Held(u64),
-    /// It waits for its turn.
+    /// The claim is queued.
     Waiting(LockHolder),
-    /// It does not wait, and another claim holds the lock.
+    /// Another claim holds the lock, and this claim is not queued.
     Taken(LockHolder),
     /// The session is not open.
     NoSession,
-    /// There are too many locks, or claims that wait.
+    /// There are too many locks or queued claims.
     Full,
 }
 
-/// Who holds a lock.
+/// The holder of a lock.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LockHolder {
     /// The name of the node.
     pub node: String,
-    /// The token of the lock.
+    /// The fencing token.
     pub token: u64,
 }
 
-/// A lock that somebody holds.
+/// A lock that is currently held.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct HeldLockInfo {
-    /// Its name.
+    /// The name of the lock.
     pub name: String,
-    /// Who holds it.
+    /// The current holder.
     pub holder: LockHolder,
-    /// How many others wait for it.
+    /// Number of queued claims.
     pub waiting: u64,
-    /// The names of the first nodes that wait for it. Voters of older releases do not say them.
+    /// The names of the first nodes in the queue. Not reported by voters of older releases.
     #[serde(default)]
     pub waiting_nodes: Vec<String>,
 }
 
-/// The last run of a recurring job that has ended.
+/// The last finished run of a periodic job.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct JobRun {
-    /// When it began, in milliseconds since 1970 by the clock of its node. It only tells runs apart.
+    /// Start time in milliseconds since the Unix epoch, by its node's clock. Only used to
+    /// distinguish runs.
     pub began: u64,
-    /// How long ago it began, in milliseconds.
+    /// Milliseconds since the run started.
     pub ago: u64,
 }
 
-/// The voter that was asked does not lead. A change may still be made, if it led until now.
+/// The voter is not the Raft leader. If it was until now, the change may still be committed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NotLeading {
-    /// The name of the voter that leads, if one does.
+    /// The name of the current leader, if there is one.
     pub leader: Option<String>,
-    /// Why none leads, for people.
+    /// Human-readable reason why there is no leader.
     pub reason: String,
 }
 

@@ -8,7 +8,7 @@ use super::contract::MAX_NAME_BYTES;
 use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 use crate::status::{IntoStatus, Status};
 
-/// A lock was not taken.
+/// A lock could not be acquired.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
@@ -18,14 +18,15 @@ pub enum LockError {
         /// Its length in bytes.
         length: usize,
     },
-    /// No node of the cluster is a voter.
+    /// The cluster has no Raft voter.
     #[error(
         "locks need a voter, and no node that this one knows is one: add the crate `nebula-voter`, and write \
          `Voter::new(\"/var/lib/my-app/votes\").start_on(&node).await?` on one node, or with \
          `.among([\"db-1\", \"db-2\", \"db-3\"])` on these three"
     )]
     NoVoters,
-    /// The voters cannot decide now: too few of them can reach each other, or they have never all been there.
+    /// The Raft voters are unavailable: no majority can reach each other, or they have never all
+    /// been present.
     #[error("the voters cannot decide who has a lock: {reason}")]
     Unavailable {
         /// What is missing.
@@ -38,16 +39,16 @@ pub enum LockError {
         name: String,
         /// How long this node has waited.
         waited: Duration,
-        /// The node that held it at the end, if it is known.
+        /// The node that held the lock at the timeout, if known.
         holder: Option<String>,
     },
-    /// There are too many locks, sessions, or nodes that wait for this lock. The log of the node says which.
+    /// There are too many locks, sessions, or waiters for this lock. The node's log says which.
     #[error(
         "there is no room for another lock: the voters keep 1000 locks and 1000 nodes, and 1000 waiting requests for \
          each lock, or 10,000 for all of them; the log of this node says which limit was reached"
     )]
     Full,
-    /// The service that ends the session with the node does not start.
+    /// The internal service that closes the session on node shutdown failed to start.
     #[error("the node cannot take locks: {0}")]
     Service(String),
     /// The node has stopped.
@@ -59,7 +60,7 @@ fn held_by(holder: Option<&str>) -> String {
     holder.map(|node| format!(", which {} holds", Safe(node))).unwrap_or_default()
 }
 
-/// A wrong name is the fault of the caller; all else is a service that is not available.
+/// An invalid name is a bad request; every other error means that the service is unavailable.
 impl IntoStatus for LockError {
     fn status(&self) -> Status {
         match self {
@@ -72,7 +73,8 @@ impl IntoStatus for LockError {
 impl_from_service_error!(LockError);
 impl_into_status_and_error!(LockError);
 
-/// A lock is not held any more: this node did not reach the voters for too long, was paused, or is stopping.
+/// A lock was lost: this node could not reach the Raft voters for too long, was paused, or is
+/// stopping.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the lock `{}` was lost: this node did not reach the voters in time, or is stopping", Safe(.name))]
 pub struct LockLost {

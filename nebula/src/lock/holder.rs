@@ -1,4 +1,4 @@
-//! A lock that this node holds ([`Lock`]), and who holds others ([`Leader`]).
+//! The lock guard ([`Lock`]), and queries for the holders of locks ([`Leader`]).
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -18,12 +18,12 @@ use super::{LockError, LockLost};
 use crate::builtin::{run_in_task, spawn};
 use crate::node::Node;
 
-/// The number of a grant of a lock. It is greater than the numbers of all locks that were granted before it, in the
-/// whole cluster.
+/// The fencing token of a lock grant. It is greater than the tokens of all earlier grants in the
+/// cluster.
 ///
-/// Whatever stores the data keeps the greatest token of each lock, and refuses transactions with a smaller one. Only
-/// this protects the data from a process that was paused, and does not know yet that it has lost the lock. Tokens of
-/// different locks must not be compared.
+/// Your data store should keep the highest token of each lock, and reject transactions with a lower
+/// one. This is the only protection against a process that was paused and does not yet know that it
+/// has lost the lock. Tokens of different locks must not be compared.
 ///
 /// ```
 /// # use nebula::lock::FencingToken;
@@ -52,9 +52,11 @@ impl fmt::Display for FencingToken {
     }
 }
 
-/// A lock that this node holds: see [`Node::lock`](nebula::Node::lock). Dropping it gives it back.
+/// A lock that this node holds: see [`Node::lock`](nebula::Node::lock). Dropping it releases the
+/// lock.
 ///
-/// It is lost if this node does not reach the voters for 4.5 s. Then another node gets it after 5.5 s.
+/// The lease expires if this node cannot reach the Raft voters for 4.5 s. Another node can acquire
+/// the lock after 5.5 s.
 #[must_use = "dropping a lock gives it back"]
 pub struct Lock {
     claim: ClaimGuard,
@@ -70,17 +72,17 @@ impl Lock {
         self.claim.claim()
     }
 
-    /// Its name.
+    /// The name of the lock.
     pub fn name(&self) -> &str {
         &self.claim.name
     }
 
-    /// The token to send with each write.
+    /// The fencing token to send with each write.
     pub fn token(&self) -> FencingToken {
         self.token
     }
 
-    /// Whether this node still holds it. It may be lost at any time after that.
+    /// Whether this node still holds the lock. The lock may be lost at any time after the check.
     pub fn is_held(&self) -> bool {
         self.claim.is_held()
     }
@@ -92,7 +94,8 @@ impl Lock {
         }
     }
 
-    /// Runs a future for as long as the lock is held. If it is lost, the future is dropped at its next await.
+    /// Runs a future while the lock is held. If the lock is lost, the future is dropped at its next
+    /// await.
     ///
     /// ```no_run
     /// # async fn close_the_books() {}
@@ -109,7 +112,7 @@ impl Lock {
     pub async fn hold<F: Future>(&self, work: F) -> Result<F::Output, LockLost> {
         let (mut work, mut lost) = (pin!(work), pin!(self.lost()));
         poll_fn(|task| {
-            // The clock is asked too: timers are late after the process was paused.
+            // Also check the clock: timers fire late after the process was paused.
             if lost.as_mut().poll(task).is_ready() || !self.is_held() {
                 return Poll::Ready(Err(LockLost { name: self.name().to_owned() }));
             }
@@ -118,8 +121,8 @@ impl Lock {
         .await
     }
 
-    /// Gives it back, and returns when the voters know. If they cannot be reached for 4.5 s, it returns too: the lock is
-    /// free a second later.
+    /// Releases the lock, and returns when the voters confirm. If they are unreachable for 4.5 s,
+    /// it returns anyway, and the lock becomes free a second later.
     pub async fn release(self) {
         self.claim.release().await;
     }
@@ -135,18 +138,18 @@ impl fmt::Debug for Lock {
     }
 }
 
-/// How long the voters are looked for.
+/// Timeout for reaching the voters.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after the voters did not answer.
+/// Retry delay after the voters did not respond.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The node that holds a lock, or that runs a singleton.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its name.
+    /// The name of the node.
     pub node: String,
-    /// The token of the lock. The same node has another one when it gets the lock again.
+    /// The fencing token. A node gets a new token when it reacquires the lock.
     pub token: FencingToken,
 }
 
@@ -163,25 +166,27 @@ impl std::fmt::Display for Leader {
     }
 }
 
-/// A lock that somebody holds: see [`ClusterHandle::held_locks`](nebula::ClusterHandle::held_locks).
+/// A lock that is currently held: see
+/// [`ClusterHandle::held_locks`](nebula::ClusterHandle::held_locks).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct HeldLock {
-    /// Its name, which is that of the service for a singleton.
+    /// The name of the lock. For a singleton, this is the service name.
     pub name: String,
-    /// Who holds it.
+    /// The current holder.
     pub leader: Leader,
-    /// How many others wait in its queue. A node queues for at most 8 recurring jobs, and takes the others
-    /// when they are free.
+    /// Number of waiters in the queue. A node queues for at most 8 periodic jobs, and acquires the
+    /// locks of the others when they become free.
     pub waiting: u64,
-    /// The names of the first 16 nodes that wait for it, in their order. Voters of older releases do not say them.
+    /// The names of the first 16 waiting nodes, in queue order. Not reported by voters of older
+    /// releases.
     pub waiting_nodes: Vec<String>,
 }
 
-/// All locks that somebody holds.
+/// All locks that are currently held.
 pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     if !node.cluster().services().iter().any(|service| service == SERVICE) {
-        // The question would wait for the first voter.
+        // The query would otherwise wait for the first voter.
         return Ok(Vec::new());
     }
     let hub = LockHub::of(node);
@@ -196,7 +201,7 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
     Ok(locks.collect())
 }
 
-/// Who holds a lock now.
+/// The current holder of a lock.
 pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, LockError> {
     let hub = LockHub::of(node);
     let ask = async move {
@@ -218,19 +223,21 @@ impl LeaderWatch {
         Self { leader }
     }
 
-    /// The leader as soon as it is known, and then after each change. `Some(None)` means that there is none now, and
-    /// `None` that the node has stopped. A slow reader misses leaders, but not the last one. It is cancel safe.
+    /// Returns the leader as soon as it is known, and then after each change.
+    ///
+    /// `Some(None)` means that there is currently no leader, and `None` that the node has stopped.
+    /// A slow reader may skip leaders, but always sees the latest. This method is cancel safe.
     pub async fn changed(&mut self) -> Option<Option<Leader>> {
         self.leader.changed().await.ok()?;
         Some(self.leader.borrow_and_update().clone())
     }
 }
 
-/// Asks the voters for each change, until nobody wants to know any more or the node stops.
+/// Long-polls the voters for changes, until the watch is dropped or the node stops.
 async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>) {
     let hub = LockHub::of(&node);
     let changes = async {
-        // No lock has this token, so the first answer comes at once.
+        // No lock has this token, so the first reply is immediate.
         let mut known = Some(u64::MAX);
         loop {
             let changed = hub.voters.ask(TIMEOUT, |voters, to| {

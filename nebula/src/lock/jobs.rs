@@ -1,5 +1,5 @@
-//! Jobs that run on one node at a time, again and again: [`RecurringJob`]. They are closures under a
-//! lock, unlike the stored jobs of the crate `nebula-jobs`.
+//! Periodic jobs, which run on one node at a time: [`RecurringJob`]. They are closures under a
+//! lock, unlike the background jobs of `nebula-jobs`.
 
 use std::any::Any;
 use std::future::Future;
@@ -18,25 +18,27 @@ use super::{Acquire, FencingToken, LockError};
 use crate::builtin::spawn;
 use crate::node::Node;
 
-/// The pause after the voters did not answer.
+/// Retry delay after the voters did not respond.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The runs of a job with a shorter period are not kept one by one: after a crash, the next node begins later anyway.
+/// Jobs with a shorter period do not record every run: after a crash, failover takes longer anyway.
 const MIN_KEPT_PERIOD: Duration = Duration::from_secs(1);
 
-/// A job that runs on one node of the cluster at a time: see [`Node::every`]. Dropping this does not stop it.
+/// Handle of a periodic job, which runs on one node at a time: see [`Node::every`]. Dropping the
+/// handle does not stop the job.
 #[derive(Clone, Debug)]
 pub struct RecurringJob {
     task: AbortHandle,
 }
 
 impl RecurringJob {
-    /// Stops it on this node. If it runs now, it is dropped at its next await. Another node goes on with it.
+    /// Stops the job on this node. A run in progress is dropped at its next await. Another node
+    /// takes over.
     pub fn stop(&self) {
         self.task.abort();
     }
 }
 
-/// Begins a job. See [`Node::every`].
+/// Starts a periodic job. See [`Node::every`].
 pub(super) fn every<F, R>(node: &Node, name: String, period: Duration, job: F) -> RecurringJob
 where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
@@ -46,14 +48,14 @@ where
     RecurringJob { task: task.abort_handle() }
 }
 
-/// Runs the job whenever this node has the lock with its name, until the node stops.
+/// Runs the job whenever this node holds the lock of the same name, until the node stops.
 async fn take_turns<F, R>(node: Node, name: String, period: Duration, job: F)
 where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
     let last_runs = LastRunStore::new(&node);
-    // Without any pause, nothing else would run.
+    // A zero period would starve other tasks.
     let period = period.max(Duration::from_millis(1));
     let mut logged = None;
     while !node.mesh().is_draining() {
@@ -61,7 +63,7 @@ where
             Ok(lock) => lock,
             Err(LockError::NodeStopped) => return,
             Err(error) => {
-                // It is tried again and again, mostly with the same result.
+                // Retries mostly fail with the same error.
                 if logged.as_ref() != Some(&error) {
                     tracing::warn!(
                         target: "nebula::lock::jobs",
@@ -116,7 +118,8 @@ where
                 }
             }
             if let Some(last) = last {
-                // The voters count the time anew, also those that were restarted since the run.
+                // Resets the voters' timers, including those of voters that restarted since the
+                // run.
                 last_runs.keep(&hub, &lock, &last).await;
             }
         };

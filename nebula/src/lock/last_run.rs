@@ -1,7 +1,8 @@
-//! When a job has last run: [`LastRunStore`].
+//! Records when each periodic job last ran: [`LastRunStore`].
 //!
-//! The voters keep it with the lock. They count the time by their own clock, so those of the nodes that run jobs need not
-//! agree. Shared state has it too, for nodes and voters of older releases.
+//! The Raft voters store the last run with the lock. They measure its age by their own clock, so
+//! the clocks of the nodes that run jobs need not agree. Shared state has a copy, for nodes and
+//! voters of older releases.
 
 use std::time::Duration;
 
@@ -13,17 +14,17 @@ use super::session::LockHub;
 use crate::node::Node;
 use crate::shared::{Key, Map};
 
-/// When each job has begun its last run that ended, in milliseconds since 1970.
+/// Start time of each job's last finished run, in milliseconds since the Unix epoch.
 const LAST_RUNS: Key<Map<String, u64>> = Key::new("nebula.jobs");
 /// How long a node that has just started waits for the shared state of others.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The last run of a job that has ended.
+/// The last finished run of a job.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LastRun {
-    /// When it began, in milliseconds since 1970 by the clock of its node.
+    /// Start time in milliseconds since the Unix epoch, by its node's clock.
     time_of_day: u64,
-    /// How long ago it began when this was made.
+    /// The age of the run at the instant `at`.
     ago: Duration,
     at: Instant,
 }
@@ -34,7 +35,7 @@ impl LastRun {
         Self { time_of_day: now_ms(), ago: Duration::ZERO, at: Instant::now() }
     }
 
-    /// How long ago it began.
+    /// Time since the run started.
     pub(super) fn elapsed(&self) -> Duration {
         self.ago + self.at.elapsed()
     }
@@ -62,14 +63,14 @@ impl LastRunStore {
             false => None,
         };
         if kept.is_none() {
-            // Without it, the job would run at each start of its node.
+            // Without this sync, the job would run at every start of its node.
             let _ = timeout(SYNC_TIMEOUT, self.shared.synced()).await;
         }
         let (time_of_day, ago) = latest(kept, self.shared.get(name), now_ms())?;
         Some(LastRun { time_of_day, ago: Duration::from_millis(ago), at: Instant::now() })
     }
 
-    /// Keeps a run of the job whose lock this is.
+    /// Records a run of the job that holds this lock.
     pub(super) async fn keep(&self, hub: &LockHub, lock: &Lock, run: &LastRun) {
         if let Some(claim) = lock.claim().filter(|_| hub.voters.all_know("keep_run")) {
             let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
@@ -97,8 +98,8 @@ impl LastRunStore {
     }
 }
 
-/// The run that began last, and how many milliseconds ago, of the one that the voters have kept and the one in shared
-/// state. `now` counts only if the voters have none, since the clock of this node may be wrong.
+/// Returns the later of the voters' run and the run in shared state, and its age in milliseconds.
+/// `now` is used only if the voters have no run, since this node's clock may be wrong.
 fn latest(kept: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u64, u64)> {
     let kept = kept.filter(|_| !cfg!(mutant = "clock_of_another_node"));
     let Some(JobRun { began, ago }) = kept else {

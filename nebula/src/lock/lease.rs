@@ -1,7 +1,7 @@
-//! How long a node may count on its session: [`Lease`].
+//! The client-side lease on a session: [`Lease`].
 //!
-//! The node gives up earlier than the voters end the session. So if no clock runs more than a fifth faster than
-//! another one, no node counts on a session that is over.
+//! The lease expires on the node before the voters expire the session. So if no clock runs more
+//! than 20% faster than another, no node relies on an expired session.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::contract::LEASE_DURATION;
 
-/// The node's side of a session. Times are those of its own clock, since some fixed moment.
+/// The node's side of a session. Times are on the node's own clock, relative to a fixed origin.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Lease {
     until: Duration,
@@ -22,18 +22,18 @@ impl Lease {
         Self { until: sent + LEASE_DURATION }
     }
 
-    /// Whether the node may count on the session.
+    /// Whether the lease is still valid.
     pub fn is_held(&self, now: Duration) -> bool {
         now < self.until
     }
 
-    /// The time for which the node may still count on the session.
+    /// Time until the lease expires.
     pub fn remaining(&self, now: Duration) -> Duration {
         self.until.saturating_sub(now)
     }
 
-    /// A renewal that was sent at this time was answered. An answer that comes too late does not revive the
-    /// session.
+    /// Extends the lease after a renewal sent at `sent` was acknowledged. A late reply does not
+    /// revive an expired lease.
     pub fn renew(&mut self, sent: Duration, now: Duration) {
         if self.is_held(now) {
             self.until = self.until.max(sent + LEASE_DURATION);

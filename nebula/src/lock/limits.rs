@@ -1,5 +1,5 @@
-//! Says in the log which limit of the voters was reached. Their answer and [`LockError::Full`](super::LockError::Full)
-//! are the same for all of them.
+//! Logs which of the voters' limits was reached, because their reply and
+//! [`LockError::Full`](super::LockError::Full) do not distinguish them.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use tokio::time::{Instant, timeout};
 use super::contract::{HeldLockInfo, MAX_COUNT, MAX_WAITING};
 use super::voters::VoterClient;
 
-/// A node logs one refusal in this time.
+/// A node logs at most one rejection per interval.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// The timeout of the call that lists the held locks after a refusal.
+/// Timeout of the call that lists the held locks after a rejection.
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A limit of the voters.
@@ -27,7 +27,8 @@ pub(super) enum LockLimit<'n> {
 }
 
 impl<'n> LockLimit<'n> {
-    /// The limit that has refused a request for this lock. `held` is a moment later, so the closest one counts.
+    /// The limit that rejected a request for this lock. `held` is read slightly later, so the
+    /// closest limit is assumed.
     fn reached(name: &'n str, held: &[HeldLockInfo]) -> Self {
         let Some(lock) = held.iter().find(|lock| lock.name == name) else { return Self::Locks };
         let all = held.iter().fold(0, |all, lock| lock.waiting.saturating_add(all));
@@ -55,12 +56,12 @@ impl fmt::Display for LockLimit<'_> {
     }
 }
 
-/// When a refusal was last logged.
+/// When a rejection was last logged.
 #[derive(Default)]
 pub(super) struct RefusalLog(Mutex<Option<Instant>>);
 
 impl RefusalLog {
-    /// Whether a refusal is to be logged now.
+    /// Whether the rate limit allows logging a rejection now.
     pub(super) fn is_due(&self) -> bool {
         let mut last = self.0.lock();
         let is_due = last.is_none_or(|last| last.elapsed() >= LOG_EVERY);
@@ -70,7 +71,7 @@ impl RefusalLog {
         is_due
     }
 
-    /// Logs why there was no room for a request, if that is due.
+    /// Logs which limit rejected a request, subject to the rate limit.
     pub(super) async fn explain(&self, voters: &VoterClient, name: &str) {
         if self.is_due() {
             let held = voters.ask(ASK_TIMEOUT, |voters, to| voters.held().to(to).no_wait());

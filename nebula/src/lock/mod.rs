@@ -1,10 +1,12 @@
-//! Locks: one node of the cluster at a time, with a token that protects the data.
+//! Distributed locks and leader election, based on leases and fencing tokens.
 //!
-//! [`node.lock(..)`](nebula::Node::lock) takes a [`Lock`]. [`node.cluster().leader(..)`](nebula::ClusterHandle::leader) tells who holds
-//! one, and [`Service::singleton`](nebula::Service::singleton) runs a service on the node that holds its lock.
+//! [`node.lock(..)`](nebula::Node::lock) acquires a [`Lock`].
+//! [`node.cluster().leader(..)`](nebula::ClusterHandle::leader) returns a lock's holder, and
+//! [`Service::singleton`](nebula::Service::singleton) runs a service on the node that holds its
+//! lock.
 //!
-//! Some nodes of the cluster must be voters, by the crate `nebula-voter`. [Locks and jobs](crate::guide::locks) says
-//! what is promised and what is not.
+//! Some nodes of the cluster must be Raft voters, using the `nebula-voter` crate. See [Locks and
+//! jobs](crate::guide::locks) for the guarantees and their limits.
 
 mod acquire;
 mod clock;

@@ -12,8 +12,8 @@ use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
 impl Node {
-    /// Requests a lock that one node of the cluster has at a time. Awaiting it waits until this node has it. The name
-    /// has 1 to 128 bytes.
+    /// Requests a cluster-wide lock. Awaiting the request waits until this node holds the lock. The
+    /// name has 1 to 128 bytes.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -28,17 +28,21 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`LockError`]: for example the cluster has no voter, or the timeout is over.
+    /// Returns [`LockError`], for example if the cluster has no Raft voter or the request times
+    /// out.
     pub fn lock(&self, name: impl Into<String>) -> Acquire<'_> {
         Acquire::new(self, name.into())
     }
 
-    /// Runs a job on one node of the cluster at a time, and again after each `period`. Call it on each node that could
-    /// run the job: one of them does, and another one goes on when that node stops or is cut off.
+    /// Runs a job every `period`, on one node of the cluster at a time.
     ///
-    /// The first run begins at once. A run that takes longer than the period delays the next one. A node that shuts down
-    /// finishes its run. If it crashes, another one begins the run again. An error or a panic is logged, and the job goes on. It needs a
-    /// voter, as [locks](Self::lock) do, and holds the lock with its name.
+    /// Call this on every node that could run the job. One node runs it, and another takes over
+    /// when that node stops or is partitioned.
+    ///
+    /// The first run starts immediately. A run that exceeds the period delays the next. A node that
+    /// shuts down finishes its run; if it crashes, another node restarts the run. Errors and panics
+    /// are logged, and the job continues. The job holds the [lock](Self::lock) of the same name, so
+    /// it needs a Raft voter.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -58,7 +62,7 @@ impl Node {
 }
 
 impl ClusterHandle<'_> {
-    /// Returns who holds a lock, or runs the singleton of this name.
+    /// Returns the node that holds the lock, or runs the singleton, of this name.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -72,21 +76,21 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// The voters cannot be asked.
+    /// Fails if the Raft voters are unavailable.
     pub async fn leader(self, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
         holder::leader(self.0, name.into()).await
     }
 
-    /// Returns all locks that somebody holds, and the singletons that run, by name. Without voters there are none.
+    /// Returns all held locks and running singletons, by name. Empty if there are no Raft voters.
     ///
     /// # Errors
     ///
-    /// The voters cannot be asked, or run a release without this method.
+    /// Fails if the voters are unavailable, or run a release without this method.
     pub async fn held_locks(self) -> Result<Vec<HeldLock>, LockError> {
         holder::held_locks(self.0).await
     }
 
-    /// Watches who holds a lock, or runs the singleton of this name.
+    /// Watches which node holds the lock, or runs the singleton, of this name.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {

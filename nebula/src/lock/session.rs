@@ -1,7 +1,7 @@
-//! The session of a node with the voters, which all its locks share: [`LockHub`].
+//! A node's session with the Raft voters, which all its locks share: [`LockHub`].
 //!
-//! One task opens the session when the first lock is wanted, and renews it each second. It ends it when no lock was
-//! wanted for a while, and when the node stops.
+//! One task opens the session on the first lock request, and renews it every second. The task
+//! closes the session when it has been unused for a while, and when the node stops.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,16 +28,16 @@ use crate::builtin::{StopHook, other_services_stopped, spawn};
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError};
 
-/// The session is renewed this often.
+/// Session renewal interval.
 const RENEW_PERIOD: Duration = Duration::from_secs(1);
-/// A session without locks ends after this time.
+/// Idle timeout of a session without locks.
 const MAX_UNUSED: Duration = Duration::from_secs(10);
-/// The pause before the voters are asked again for a session.
+/// Retry delay for opening a session.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long the end of a session that is still open may take, also when the node stops.
+/// Timeout for closing an open session, including at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a lock is wanted for.
+/// What a lock is requested for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum LockPurpose {
     Lock,
@@ -55,7 +55,7 @@ impl fmt::Display for LockPurpose {
     }
 }
 
-/// A lock that is wanted or held here.
+/// A lock that this node has requested or holds.
 #[derive(Clone, Debug)]
 pub(super) struct LocalClaim {
     pub(super) name: Arc<str>,
@@ -76,23 +76,23 @@ fn same_name(
     Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(is_same)?))
 }
 
-/// A session that is open, or was.
+/// An open or closed session.
 pub(super) struct VoterSession {
     pub(super) id: SessionId,
     lease: Mutex<Lease>,
-    /// Cancelled when it is over. [`LockHub::is_held`] may know earlier.
+    /// Cancelled when the session is over. [`LockHub::is_held`] may detect that earlier.
     pub(super) ended: CancellationToken,
 }
 
 /// Whether the node has a session now.
 #[derive(Clone)]
 pub(super) enum SessionState {
-    /// No lock is wanted, or it is being opened.
+    /// No lock is requested, or the session is being opened.
     None,
     Open(Arc<VoterSession>),
-    /// It could not be opened at this time. This is tried again while a lock is wanted.
+    /// Opening failed at this instant. It is retried while a lock is requested.
     Failed(LockError, Instant),
-    /// The node does not take locks any more.
+    /// The node no longer acquires locks.
     Closed(LockError),
 }
 
@@ -103,12 +103,12 @@ pub(super) struct LockHub {
     pub(super) refusals: RefusalLog,
     clock: LeaseClock,
     next_ticket: AtomicU64,
-    /// The locks that are wanted or held here, by their tickets.
+    /// The locks that this node has requested or holds, by ticket.
     claims: watch::Sender<BTreeMap<u64, LocalClaim>>,
     state: watch::Sender<SessionState>,
-    /// Each recurring job whose lock this node has holds a token. The shutdown of the node waits for them.
+    /// Tracks the periodic jobs whose lock this node holds. Node shutdown waits for them.
     pub(super) running_jobs: TaskTracker,
-    /// Cancelled when they must end.
+    /// Cancelled when the periodic jobs must stop.
     pub(super) ending_jobs: CancellationToken,
     /// Cancelled when the node stops.
     closing: CancellationToken,
@@ -139,7 +139,7 @@ impl LockHub {
         hub
     }
 
-    /// Whether the node may count on the session.
+    /// Whether the session's lease is still valid.
     pub(super) fn is_held(&self, session: &VoterSession) -> bool {
         !session.ended.is_cancelled() && !self.remaining(session).is_zero()
     }
@@ -183,13 +183,13 @@ impl LockHub {
         }
     }
 
-    /// Removes a request. The voters must be told too, by [`release`](Self::release).
+    /// Removes a request locally. [`release`](Self::release) must also notify the voters.
     pub(super) fn remove_claim(&self, ticket: u64) {
         self.claims.send_modify(|claims| drop(claims.remove(&ticket)));
     }
 
-    /// Gives a lock back, or stops waiting for it. If this fails, the next renewal finds that the voters have a claim
-    /// which is not wanted.
+    /// Releases a lock, or leaves its queue. If this fails, the next renewal detects the stale
+    /// claim.
     pub(super) async fn release(&self, claim: Claim, name: &str) {
         let released = self.voters.ask(LEASE_DURATION, |voters, to| {
             voters.release(claim, name.to_owned()).to(to).no_wait()
@@ -221,10 +221,11 @@ impl LockHub {
                 Ok(session) => {
                     self.state.send_replace(SessionState::Open(Arc::clone(&session)));
                     let is_open = self.renew_until_over(&session).await;
-                    // Nobody counts on it any more before the voters give its locks to others.
+                    // Invalidate the session locally before the voters grant its locks to others.
                     session.ended.cancel();
                     self.state.send_replace(SessionState::None);
-                    // The voters may count on it for some seconds more, and the next leader again from the beginning.
+                    // The voters may keep the session for a few more seconds, and a new leader
+                    // restarts the expiry timer.
                     let limit = if is_open { CLOSE_TIMEOUT } else { 2 * EXPIRES_AFTER };
                     let closed =
                         tokio::spawn(Arc::clone(&self).close_session(session.id, limit).boxed());
@@ -241,7 +242,7 @@ impl LockHub {
         }
     }
 
-    /// Tells the voters that a session is over, so that others have its locks at once.
+    /// Closes a session at the voters, so that its locks become available immediately.
     async fn close_session(self: Arc<Self>, session: SessionId, limit: Duration) {
         let closed = self.voters.ask(limit, |voters, to| voters.close(session).to(to).no_wait());
         let _ = timeout(limit, closed).await;
@@ -272,7 +273,7 @@ impl LockHub {
         }
     }
 
-    /// Renews a session. Returns whether it is still open, because it is not needed any more.
+    /// Renews a session. Returns `true` if it is still open but no longer needed.
     async fn renew_until_over(self: &Arc<Self>, session: &VoterSession) -> bool {
         let mut used = Instant::now();
         loop {
@@ -280,7 +281,8 @@ impl LockHub {
             tokio::select! {
                 () = session.ended.cancelled() => return false,
                 () = self.closing.cancelled() => return true,
-                // Little may be left of a new session, because it counts from the first attempt to open it.
+                // A new lease may be nearly expired, because it starts at the first attempt to open
+                // the session.
                 () = sleep(RENEW_PERIOD.min(remaining / 4)) => {}
             }
             if !self.claims.borrow().is_empty() {
@@ -329,8 +331,8 @@ impl LockHub {
         Ok(claims)
     }
 
-    /// Releases locks that nobody here wants any more: a request may have arrived after the release that was to end
-    /// it. This takes a task of its own, so that the session is renewed meanwhile.
+    /// Releases stale claims: a request may have arrived after the release that was meant to cancel
+    /// it. Runs in its own task, so that renewals continue.
     fn release_unwanted(self: &Arc<Self>, session: &VoterSession, claims: Vec<(String, u64)>) {
         let wanted = self.claims.borrow();
         let unwanted = claims.into_iter().filter(|(_, ticket)| !wanted.contains_key(ticket));
@@ -346,26 +348,26 @@ impl LockHub {
         }
     }
 
-    /// Lets no recurring job begin another run, and waits until none runs.
+    /// Prevents periodic jobs from starting new runs, and waits for the runs in progress.
     pub(super) async fn end_jobs(&self) {
         self.ending_jobs.cancel();
         self.running_jobs.close();
         self.running_jobs.wait().await;
     }
 
-    /// Ends the session because the node stops, so that others have its locks at once.
+    /// Closes the session at shutdown, so that its locks become available immediately.
     pub(super) async fn close(&self) {
         self.closing.cancel();
         self.closed().await;
     }
 
-    /// Waits until the node does not take locks any more.
+    /// Waits until the node no longer acquires locks.
     pub(super) async fn closed(&self) {
         // The sender lives as long as this call.
         let _ = self.watch().wait_for(|state| matches!(state, SessionState::Closed(_))).await;
     }
 
-    /// Nothing works any more.
+    /// Permanently fails all lock operations.
     pub(super) fn set_closed(&self, reason: LockError) {
         self.closing.cancel();
         if let SessionState::Open(session) = self.state.send_replace(SessionState::Closed(reason)) {
@@ -420,7 +422,7 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
 
 async fn close_session(hub: Arc<LockHub>, node: Option<Node>) -> crate::error::Result<()> {
     if let Some(node) = node {
-        // They may still need their locks.
+        // Other services may still need their locks.
         other_services_stopped(&node).await;
         hub.end_jobs().await;
     }
@@ -454,7 +456,7 @@ mod tests {
             let (waiting, runs) = same_name(&claims, ticket)?;
             Some((ticket, waiting.purpose, runs.purpose))
         });
-        // A job waits for an ordinary lock without a warning: that one is given back.
+        // A job waits for an ordinary lock without a warning, because that lock will be released.
         assert_eq!(
             warned.collect::<Vec<_>>(),
             [(2, Job, Job), (3, Singleton, Job), (4, Lock, Job)]

@@ -1,4 +1,4 @@
-//! Services that run on one node of the cluster: [`Election`].
+//! Leader election for singleton services: [`Election`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,14 +21,15 @@ use crate::service::plugin::{Around, Host, Plugin, Refusal};
 /// The reasons that the status shows.
 const STANDBY: &str = "another node may run this singleton";
 const ELECTED: &str = "this node runs the singleton";
-/// The pause after the service did not start here, or the voters did not answer. Other nodes may run it meanwhile.
+/// Retry delay after the service failed to start here, or the voters did not respond. Other nodes
+/// may run it meanwhile.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The part of a node in the election of who runs a service. Not for programs: they write
+/// A node's candidacy in the leader election for a service. Applications use
 /// [`Service::singleton`].
 ///
-/// While another node runs the service, it is paused here without having been started. So an operator can still
-/// deactivate it, and then this node does not take part.
+/// While another node runs the service, it is paused here without having been started. So an
+/// operator can still deactivate it, which withdraws this node from the election.
 #[derive(Debug)]
 pub(crate) struct Election {
     lock: SingletonLock,
@@ -55,7 +56,7 @@ impl Election {
 
     async fn run(self, node: Node, service: ServiceHandle) {
         if self.is_paused {
-            // An error means that it was stopped, which is seen below.
+            // An error means that the service was stopped, which is handled below.
             let _ = service.deactivate("starts paused").await;
         }
         let (mut status, mut logged) = (service.watch(), None);
@@ -65,7 +66,7 @@ impl Election {
             match admin {
                 DesiredState::Paused => {}
                 DesiredState::Active => stand_by(&service).await,
-                // An operator keeps it from running here, or it was stopped for good.
+                // An operator deactivated the service here, or it was stopped permanently.
                 DesiredState::Inactive => {
                     let served = node.service(service.name());
                     if !served.is_some_and(|served| served.watch().same_channel(&status)) {
@@ -73,7 +74,7 @@ impl Election {
                     }
                     let is_wanted =
                         |status: &Arc<ServiceStatus>| status.admin != DesiredState::Inactive;
-                    // The end of a service is no change of its status, so it is looked for.
+                    // Removing a service does not change its status, so poll for it.
                     let _ = timeout(PAUSE, status.wait_for(is_wanted)).await;
                     continue;
                 }
@@ -86,7 +87,7 @@ impl Election {
                 Ok(lock) => self.run_service(&node, &service, lock).await,
                 Err(LockError::NodeStopped) => return,
                 Err(error) => {
-                    // It is tried again and again, mostly with the same result.
+                    // Retries mostly fail with the same error.
                     if logged.as_ref() != Some(&error) {
                         tracing::warn!(
                             target: "nebula::lock::singleton",
@@ -121,7 +122,7 @@ impl Election {
                 _ = status.wait_for(|status| status.has_ended()) => {}
             }
         }
-        // No call begins any more.
+        // No new calls start from here on.
         self.lock.send_replace(None);
         if service.status().admin != DesiredState::Inactive {
             set_standby(service, true);
@@ -134,7 +135,7 @@ impl Election {
     }
 }
 
-/// Among the extensions of a service that waits until this node may run it.
+/// Marks a service as on standby, in its extensions.
 struct StandbyMarker;
 
 fn set_standby(service: &ServiceHandle, stands_by: bool) {
@@ -150,8 +151,8 @@ pub(crate) fn stands_by(service: &ServiceHandle) -> bool {
     waits && service.is_live() && !cfg!(mutant = "standby_is_not_ready")
 }
 
-/// Stops the service here, until this node may run it. Errors mean that it was stopped for good, or that an operator
-/// wants something else, which is seen afterwards.
+/// Puts the service on standby until this node is elected. Errors mean that it was stopped
+/// permanently or that an operator intervened, which is handled afterwards.
 async fn stand_by(service: &ServiceHandle) {
     let _ = service.deactivate(STANDBY).await;
     if *service.status().reason == *STANDBY {
@@ -159,7 +160,8 @@ async fn stand_by(service: &ServiceHandle) {
     }
 }
 
-/// Runs calls only while this node has the lock, and gives them its [`FencingToken`](super::FencingToken).
+/// Runs calls only while this node holds the lock, and gives them its
+/// [`FencingToken`](super::FencingToken).
 struct Singleton(SingletonLock);
 
 #[plugin]
@@ -167,7 +169,7 @@ impl Plugin for Singleton {
     async fn start(&self, host: &Host) -> crate::error::Result<Children> {
         let token = self.0.borrow().as_ref().map(|lock| lock.token());
         match (token, host.extensions()) {
-            // The other plugins start after this one, and find it there.
+            // The other plugins start after this one, and read the token from the extensions.
             (Some(token), Some(extensions)) => {
                 extensions.insert(token);
                 Ok(Children::new())
@@ -186,7 +188,8 @@ impl Plugin for Singleton {
         };
         call.leave(lock.token());
         if call.is_idempotent() {
-            // Looking at the arguments keeps a copy of them, with which a caller on this node can ask the next one.
+            // Accessing the arguments keeps a copy, with which a local caller can fail over to the
+            // next node.
             call.args::<()>();
         }
         // The handler is dropped at its next await if another node may run the service.

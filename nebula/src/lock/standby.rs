@@ -1,7 +1,8 @@
-//! How recurring jobs wait for their locks: [`Standby`].
+//! How periodic jobs wait for their locks: [`Standby`].
 //!
-//! All nodes but one wait for each of them, for as long as they run. So that they leave room for other locks, a node
-//! queues only a few requests at the voters. For the others it asks with one call which locks are free.
+//! For each job, all nodes but one wait for as long as they run. To leave queue capacity for other
+//! locks, a node queues only a few requests at the voters. For its other jobs, it asks with a
+//! single call which locks are free.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,15 +15,15 @@ use tokio::time::sleep;
 use super::contract::{LEASE_DURATION, MAX_COUNT, MAX_WAITING};
 use super::voters::VoterClient;
 
-/// The number of jobs of a node that wait in the queues of the voters.
+/// Maximum number of a node's jobs that wait in the voters' queues.
 const MAX_QUEUED: usize = 8;
 const _: () = assert!(MAX_QUEUED * MAX_COUNT < MAX_WAITING);
-/// Names that are added within this time are asked for together.
+/// Names that are added within this window are batched into one call.
 const GATHER: Duration = Duration::from_millis(20);
-/// The pause after the voters did not answer.
+/// Retry delay after the voters did not respond.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The jobs of a node that do not have their locks.
+/// The jobs of a node that do not hold their locks.
 pub(super) struct Standby {
     /// One permit for each request that may queue.
     places: Semaphore,
@@ -33,7 +34,8 @@ pub(super) struct Standby {
 
 /// How a lock may be requested now.
 pub(super) enum Turn<'s> {
-    /// The request waits in the queue of the lock. It needs no place with voters that cannot say which locks are free.
+    /// The request joins the lock's queue. It needs no permit if the voters cannot report which
+    /// locks are free.
     Queue { _place: Option<SemaphorePermit<'s>> },
     /// The lock was free a moment ago. The request does not wait if it is taken.
     Try,
@@ -63,7 +65,7 @@ impl Standby {
         }
     }
 
-    /// Asks the voters for the locks of those without a place, and never returns.
+    /// Polls the voters for the locks of jobs without a permit. Never returns.
     pub(super) async fn follow(&self, voters: &VoterClient) {
         loop {
             let names = self.names();
@@ -99,7 +101,8 @@ impl Standby {
         }
     }
 
-    /// Lets the jobs ask again whose locks the voters list for this node: a request that was given up has taken one.
+    /// Wakes the jobs whose locks the voters list for this node: an abandoned request has acquired
+    /// the lock.
     pub(super) fn note_claims(&self, claims: &[(String, u64)]) {
         self.give_turns(claims.iter().map(|(name, _)| name), || Turn::Try);
     }
@@ -121,7 +124,7 @@ impl Standby {
     ) {
         let mut unqueued = self.unqueued.lock();
         for waiting in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
-            // It may have got a place, or have been stopped.
+            // The job may have obtained a permit, or been stopped.
             let _ = waiting.send(turn());
         }
     }

@@ -1,4 +1,4 @@
-//! Sends requests to the voter that leads: [`VoterClient`].
+//! Routes requests to the Raft leader: [`VoterClient`].
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
@@ -15,10 +15,10 @@ use super::contract::{LockVotersClient, NotLeading, SERVICE};
 use crate::client::error::CallError;
 use crate::node::Node;
 
-/// The pause after all voters were asked in vain.
+/// Retry delay after all voters have failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Finds the voter that leads, and remembers it.
+/// Discovers and caches the Raft leader.
 pub(super) struct VoterClient {
     node: Node,
     client: LockVotersClient,
@@ -44,8 +44,8 @@ impl VoterClient {
         voters.iter().all(|voter| voter.method(method).is_some())
     }
 
-    /// Makes a call to the voter that leads. If it does not lead any more or does not answer, looks for another one for
-    /// `limit`. Meanwhile the call may be made several times.
+    /// Calls the Raft leader. If it has lost leadership or does not respond, tries other voters for
+    /// up to `limit`, so the call may be sent several times.
     pub(super) async fn ask<'c, T, C>(
         &'c self,
         limit: Duration,
@@ -55,7 +55,7 @@ impl VoterClient {
         C: IntoFuture<Output = Result<T, CallError<NotLeading>>>,
     {
         let mut failing_since = None;
-        // Those that did not help. They are asked again after all others.
+        // Voters that failed. They are retried after all others.
         let mut asked = BTreeSet::new();
         loop {
             let known = *self.leader.borrow();
@@ -73,7 +73,7 @@ impl VoterClient {
             self.has_known_voters.store(true, Ordering::Relaxed);
             let answer = tokio::select! {
                 answer = call(&self.client, target).into_future() => answer,
-                // Another task knows better. This voter may never answer.
+                // Another task has found the leader. This voter may never respond.
                 () = self.finds_leader_besides(&asked, target) => continue,
             };
             let reason = match answer {
@@ -99,7 +99,8 @@ impl VoterClient {
         }
     }
 
-    /// Why a voter did not help. The usual errors advise on calls that people make themselves.
+    /// Describes why a voter failed. The usual error messages give advice meant for application
+    /// calls.
     fn describe_failure(&self, voter: NodeId, failed: &CallError<NotLeading>) -> String {
         match failed {
             CallError::NoProvider(_) | CallError::Deadline(_) | CallError::Disconnected(_) => {
@@ -115,7 +116,7 @@ impl VoterClient {
         }
     }
 
-    /// A voter that was not asked yet.
+    /// A voter that has not been tried yet.
     fn next(&self, asked: &BTreeSet<NodeId>) -> Option<NodeId> {
         let voters = self.node.cluster().instances(SERVICE).into_iter().map(|voter| voter.node);
         voters.into_iter().find(|voter| !asked.contains(voter))
@@ -127,8 +128,8 @@ impl VoterClient {
         voters.find(|voter| Some(&*voter.node_name) == name).map(|voter| voter.node)
     }
 
-    /// Waits as each call does while no node is known to serve it, and longer if there were voters: a node that is
-    /// cut off takes them for dead after a while.
+    /// Waits for a provider as any call does, and longer if voters were known before: a partitioned
+    /// node eventually considers them dead.
     async fn wait_for_voters(&self, since: Instant, limit: Duration) -> Result<(), LockError> {
         if self.node.mesh().is_draining() {
             return Err(LockError::NodeStopped);
@@ -153,7 +154,7 @@ impl VoterClient {
         self.leader.send_if_modified(|leader| std::mem::replace(leader, new) != new);
     }
 
-    /// Waits until another voter is known to lead than the one that is being asked, and than those that did not help.
+    /// Waits until a leader is known that is neither `target` nor in `asked`.
     async fn finds_leader_besides(&self, asked: &BTreeSet<NodeId>, target: NodeId) {
         let is_new = |leader: &Option<NodeId>| {
             leader.is_some_and(|leader| leader != target && !asked.contains(&leader))

@@ -1,4 +1,4 @@
-//! Makes clients that call through a node, calls by name, and says where such a call could go.
+//! Client construction, dynamic calls by name, and routing queries.
 
 use std::time::Duration;
 
@@ -36,14 +36,16 @@ impl<S: Service> Handle<S> {
 
 #[cfg(feature = "json")]
 impl Node {
-    /// Makes a call by the wire names of the service and the method, with the arguments as a JSON
-    /// array, or as an object with their names. It is meant for tools. When awaited, it calls one node and returns the result of the
-    /// method as JSON. Arguments and result have the JSON format that serde defines for their
-    /// types.
+    /// Calls a method by its wire name and that of its service, with JSON arguments. Intended for
+    /// tools.
     ///
-    /// An `Option` can be left out of the object, or at the end of the array. No stream can be sent.
-    /// The node that serves the method converts the JSON, so without the feature `json` it refuses
-    /// the call and says so.
+    /// The arguments are an array, or an object keyed by argument name. When awaited, the call goes
+    /// to one node and returns the result as JSON. Arguments and result use serde's JSON
+    /// representation of their types.
+    ///
+    /// An `Option` can be omitted from the object, or from the end of the array. Streams cannot be
+    /// sent. The provider converts the JSON, so without the `json` feature it rejects the call with
+    /// an explanation.
     ///
     /// The attributes of the method (selector, policy, timeout, idempotence) apply if this node
     /// serves the service or has a client of it. Otherwise any node that serves the method is
@@ -74,10 +76,10 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. The method's own error is
-    /// [`CallError::App`](crate::CallError::App), as JSON. Arguments that the method does not
-    /// accept give [`CallError::Protocol`](crate::CallError::Protocol) with the reason; the method
-    /// has not run then.
+    /// Returns the usual call errors. The method's own error is
+    /// [`CallError::App`](crate::CallError::App), as JSON. Invalid arguments give
+    /// [`CallError::Protocol`](crate::CallError::Protocol) with the reason, and the method does not
+    /// run.
     pub fn call_raw(
         &self,
         service: impl Into<String>,
@@ -87,8 +89,9 @@ impl Node {
         RawCall::new(self.calls(), &service.into(), &method.into(), args)
     }
 
-    /// Like [`call_raw`](Self::call_raw), with arguments and results as JSON text. It is passed on as it is, while a
-    /// [`Value`] rounds integers of more than 64 bits. It is meant for gateways.
+    /// Like [`call_raw`](Self::call_raw), with arguments and results as raw JSON. Intended for
+    /// gateways: raw JSON is forwarded unchanged, whereas a [`Value`] rounds integers of more than
+    /// 64 bits.
     ///
     /// ```
     /// # async fn example(node: &nebula::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -103,7 +106,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns those of [`call_raw`](Self::call_raw), with the method's own error as JSON text.
+    /// As for [`call_raw`](Self::call_raw), with the method's own error as raw JSON.
     pub fn call_json(
         &self,
         service: impl Into<String>,
@@ -134,13 +137,15 @@ impl Node {
 
 /// These consider what [`Node::why`] considers.
 impl StoredCall {
-    /// Makes the call on one node, and drops the value that it returns. It does not wait for a
-    /// provider. It asks another node only if the method has certainly not run, so one `make`
-    /// never runs it twice.
+    /// Makes the call on one node, and discards the return value.
+    ///
+    /// Does not wait for a provider. Fails over only if the method has certainly not run, so one
+    /// `make` runs it at most once.
     ///
     /// # Errors
     ///
-    /// Those of any call. The method's own error is [`CallError::App`], as text of at most 1 KiB.
+    /// Returns the usual call errors. The method's own error is [`CallError::App`], as a string of
+    /// at most 1 KiB.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
         self.make_through(node.calls(), timeout).await
     }

@@ -23,11 +23,11 @@ use crate::node::Node;
 #[cfg(feature = "json")]
 use crate::service::describe::describe;
 
-/// The cluster as one node sees it: who serves what, who holds which lock, and what has happened.
-/// [`Node::cluster`] returns it.
+/// One node's view of the cluster: service discovery, lock holders and history. Returned by
+/// [`Node::cluster`].
 ///
-/// Methods that are not `async` read what the node knows: they send nothing and do not wait. Names
-/// of services and methods are wire names.
+/// Methods that are not `async` read local state: they send nothing and do not wait. Names of
+/// services and methods are wire names.
 ///
 /// ```no_run
 /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -73,7 +73,7 @@ impl ClusterHandle<'_> {
         names.into_iter().collect()
     }
 
-    /// The live nodes with another topology than this one, sorted by name, as known on this node.
+    /// The live nodes whose topology differs from this node's, sorted by name, as known locally.
     /// Empty if this node has no topology. Nodes without a topology are not listed.
     ///
     /// Each is also logged once as a warning. Give all nodes the same topology, when they start or
@@ -82,8 +82,8 @@ impl ClusterHandle<'_> {
         conflicts(&self.0.mesh().view(), &self.0.id())
     }
 
-    /// Watches what `read` returns. It is read again whenever a node or a service comes, goes or
-    /// changes. The watch keeps a handle of the node.
+    /// Watches the value that `read` returns. It is re-evaluated whenever a node or a service
+    /// appears, disappears or changes. The watch holds a handle of the node.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -105,16 +105,19 @@ impl ClusterHandle<'_> {
         })
     }
 
-    /// Asks each living node what it offers now. Afterwards this node knows every service that had started on
-    /// another node when this was called, and the others know those of this node. Without it, such news takes
-    /// some milliseconds, so that "there is no instance" may mean "not known yet".
+    /// Synchronizes service discovery with every live node.
     ///
-    /// Returns the nodes that did not answer within the timeout, which is at most 24 hours (more is reduced to
-    /// that). Nodes that have crashed and are still listed do not answer; it usually waits half a second for them.
-    /// If this node has not joined its cluster yet, and does not until then, the result contains itself.
+    /// Afterwards, this node knows every service that had started on another node before the call,
+    /// and the other nodes know this node's services. Otherwise, changes take some milliseconds to
+    /// propagate, so "no instance" may mean "not known yet".
     ///
-    /// It costs a ping to each node, and a connection to those without one, so do not call it for each request.
-    /// Calls at the same time are done together.
+    /// Returns the nodes that did not respond within the timeout, which is capped at 24 hours.
+    /// Crashed nodes that are still listed do not respond, and usually delay the result by half a
+    /// second. If this node has not joined its cluster by the timeout, the result contains this
+    /// node.
+    ///
+    /// This costs a ping to each node, and a connection to each unconnected node, so do not call it
+    /// per request. Concurrent calls are coalesced.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -133,9 +136,9 @@ impl ClusterHandle<'_> {
         missing.into_iter().map(|id| NodeRef { id, name: name(id).into() }).collect()
     }
 
-    /// Describes the service of this wire name as its author wrote it: its methods with their
-    /// arguments, types, documentation and timeouts. If this node does not serve it, it asks one that
-    /// does. Nothing runs there.
+    /// Describes the service of this wire name by reflection: its methods with their arguments,
+    /// types, documentation and timeouts. If this node does not serve it, a provider is queried. No
+    /// handler runs.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -161,7 +164,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. A node of a release without descriptions gives
+    /// Returns the usual call errors. A node of a release without descriptions gives
     /// [`CallError::Protocol`](crate::CallError::Protocol).
     #[cfg(feature = "json")]
     pub async fn describe(self, service: &str) -> Result<ServiceDescription, CallError> {

@@ -1,10 +1,11 @@
-//! Work outside of services for which a drain waits.
+//! Makes a drain wait for work outside of services.
 
 use std::sync::Arc;
 
 use crate::node::Node;
 
-/// Work of a bridge for which a [drain](crate::ClusterHandle::drain) of its node waits, until this is dropped.
+/// Marks a bridge's in-flight work. A [drain](crate::ClusterHandle::drain) of the node waits until
+/// the guard is dropped.
 ///
 /// ```
 /// # fn example(node: &nebula::Node) {
@@ -20,7 +21,7 @@ pub struct DrainGuard {
 }
 
 impl DrainGuard {
-    /// Begins such work on this node.
+    /// Registers in-flight work on this node.
     pub fn new(node: &Node) -> Self {
         Self { _counted: Arc::clone(&node.history().drain_guards) }
     }

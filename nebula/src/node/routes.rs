@@ -15,8 +15,8 @@ use crate::error::Result;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
-/// The interval in which a watched map is updated without a change of the cluster: a node that stops
-/// responding is not reported as one.
+/// How often a watched map is refreshed without a cluster change, because a node that becomes
+/// unresponsive is not reported as a change.
 const PERIOD: Duration = Duration::from_secs(1);
 
 impl ClusterHandle<'_> {
@@ -72,8 +72,9 @@ impl ClusterHandle<'_> {
         build::configured(Some(self.0.name()), topology, methods.collect())
     }
 
-    /// Watches the routing map. A new map is available within a second of any change, mostly at
-    /// once. The watch ends when the node has stopped. Must be called inside a tokio runtime.
+    /// Watches the routing map. A new map is available within a second of any change, usually
+    /// immediately. The watch ends when the node has stopped. Must be called inside a tokio
+    /// runtime.
     pub fn watch_routes(self) -> RoutesWatch {
         RoutesWatch::new(maps(self.0.clone()))
     }
@@ -107,7 +108,7 @@ fn maps(node: Node) -> impl Stream<Item = Routes> + Send {
 fn methods(
     node: &Node,
 ) -> impl Iterator<Item = (&'static ServiceInfo, &'static MethodInfo)> + use<> {
-    // Each node serves that one, for operators.
+    // Every node serves the diagnostics service.
     let all = node.contracts().all().into_iter();
     let services = all.filter(|service| service.service_name() != DIAGNOSTICS_SERVICE);
     services.flat_map(|service| service.methods().iter().map(move |method| (service, *method)))
@@ -140,13 +141,12 @@ impl Node {
         self.calls().declared().map(|declared| Arc::clone(&declared.topology))
     }
 
-    /// Replaces the topology, or sets the first one. Calls that are under way keep the previous
-    /// one.
+    /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.
     ///
-    /// It is checked like in [`start`](crate::NodeBuilder::start) and takes effect at once, and its
-    /// hash is announced to all other nodes. While they have another topology, a
-    /// [`majority`](crate::call::majority) over them is refused on this node
-    /// ([`TopologyMismatch`](crate::QuorumError::TopologyMismatch)): reload the same topology on
+    /// The topology is validated as in [`start`](crate::NodeBuilder::start) and takes effect
+    /// immediately, and its hash is announced to all other nodes. While their topology differs, a
+    /// [`majority`](crate::call::majority) over them is rejected on this node
+    /// ([`TopologyMismatch`](crate::QuorumError::TopologyMismatch)), so reload the same topology on
     /// all nodes, in any order. To change the tags of a node, restart it.
     ///
     /// A topology can be replaced but not removed. To read it from a file:

@@ -12,13 +12,13 @@ use crate::error::{Error, Result};
 /// The name of a signal, and the exit status for it.
 type Signal = (&'static str, i32);
 
-/// The first two signals that have come since a node began to watch for them.
+/// The first two signals received since the node started watching.
 #[derive(Default)]
 pub(crate) struct ReceivedSignals(Mutex<Option<watch::Receiver<Vec<Signal>>>>);
 
 impl ReceivedSignals {
-    /// Watches at once if this is the first process of a container, for which the system discards
-    /// signals that have no handler (`pid_namespaces(7)`).
+    /// Starts watching immediately if this is PID 1 of a container, for which the kernel discards
+    /// signals without a handler (`pid_namespaces(7)`).
     pub(crate) fn watch_if_first_process(&self) -> Result<()> {
         if std::process::id() == 1 {
             self.watch()?;
@@ -26,7 +26,7 @@ impl ReceivedSignals {
         Ok(())
     }
 
-    /// Begins to watch, unless a task does.
+    /// Starts the watch task, unless it is already running.
     pub(crate) fn watch(&self) -> Result<watch::Receiver<Vec<Signal>>> {
         let mut watched = self.0.lock();
         // The task may have ended with its runtime.

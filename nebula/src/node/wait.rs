@@ -15,8 +15,8 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 
 impl Node {
-    /// Waits until each of these services has an instance that can be called, at most 24 hours
-    /// (more is reduced to that). With a timeout of zero it checks once.
+    /// Waits until each of these services has a callable instance. The timeout is capped at 24
+    /// hours. With a timeout of zero, it checks once.
     ///
     /// # Errors
     ///
@@ -47,9 +47,11 @@ impl Node {
         }
     }
 
-    /// Waits until this node knows at least `count` nodes, including itself unless it is hidden, and the services of
-    /// each, at most 24 hours (more is reduced to that). Use it before a call to all nodes, which
-    /// goes to the nodes known at that time.
+    /// Waits until this node knows at least `count` nodes and their services, counting itself
+    /// unless it is hidden.
+    ///
+    /// The timeout is capped at 24 hours. Use this before a call to all nodes, which goes to the
+    /// nodes known at that time.
     ///
     /// # Errors
     ///
@@ -82,7 +84,7 @@ impl Node {
 
 /// Says why a view does not have `count` nodes with their services.
 fn lacking_nodes(view: &View, count: usize) -> String {
-    /// The most nodes that are listed.
+    /// Maximum number of nodes listed.
     const LISTED: usize = 20;
     let list = |mut names: Vec<String>| {
         names.sort();

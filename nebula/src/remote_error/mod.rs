@@ -39,7 +39,7 @@ pub use self::as_error::AsError;
 pub(crate) use self::as_error::Boxed;
 use crate::status::{IntoStatus, Status};
 
-/// The most causes that an error keeps. It also ends a chain of sources that is cyclic.
+/// Maximum number of causes kept. Also bounds a cyclic source chain.
 const MAX_CAUSES: usize = 64;
 
 /// A serializable copy of an error: its message, the messages of up to 64 causes, and the kind of
@@ -181,7 +181,7 @@ impl From<RemoteError> for crate::error::Error {
 ///
 /// # Errors
 ///
-/// Only those of the serializer.
+/// Fails only if the serializer fails.
 pub fn serialize<E: AsError<Kind>, Kind, S: Serializer>(
     error: &E,
     serializer: S,

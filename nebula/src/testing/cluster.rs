@@ -21,7 +21,7 @@ use crate::node::Node;
 /// The minimum time for which the clock is observed to check whether it is paused.
 const CLOCK_CHECK: Duration = Duration::from_micros(20);
 
-/// Nodes in this process, on a network in memory and in virtual time.
+/// A simulated cluster: nodes in this process, on an in-memory network and in virtual time.
 ///
 /// If a test panics, the cluster prints its seed when it is dropped. The nodes run until the
 /// runtime of the test ends.
@@ -71,8 +71,8 @@ impl Cluster {
         self.shared.seed
     }
 
-    /// The network below, for features that the cluster does not offer. The address of a node is
-    /// [`Node::local_addr`].
+    /// The underlying network, for features that the cluster does not expose. The address of a node
+    /// is [`Node::local_addr`].
     pub fn network(&self) -> &MemoryNetwork {
         &self.shared.network
     }
@@ -115,7 +115,7 @@ impl Cluster {
         self.shared.notify_fault();
     }
 
-    /// Removes every fault: partitions, cuts, pauses, wrong clocks, and all faults of
+    /// Removes every fault: partitions, cuts, pauses, clock skew, and all faults of
     /// [`link`](Self::link) and similar methods. Killed nodes are not restarted.
     pub fn repair(&self) {
         self.network().heal();
@@ -241,8 +241,8 @@ impl Cluster {
         self.machine(node, |machine| machine.running().is_some())
     }
 
-    /// The running nodes that have an object of this key in a [keyed](crate::keyed) service. There is none before the first
-    /// call, and more than one only while nodes are cut off from each other.
+    /// The running nodes that host an actor for this key of a [keyed](crate::keyed) service. There
+    /// is none before the first call, and more than one only during a partition.
     pub fn nodes_with_object(&self, service: &str, key: &str) -> Vec<TestNode> {
         let machines = self.shared.machines.lock();
         let having = machines.iter().enumerate().filter_map(|(place, machine)| {
@@ -253,8 +253,11 @@ impl Cluster {
         having.collect()
     }
 
-    /// Ends the object of this key as if it had been idle, and returns when its `on_leave` has run. The next call makes it
-    /// anew, so a test sees whether it has saved all that it must. Nothing may call the object meanwhile.
+    /// Deactivates the actor of this key as if it had been idle, and returns when its `on_leave`
+    /// has run.
+    ///
+    /// The next call reactivates it, so a test can check that it saved its state. The actor must
+    /// not be called in the meantime.
     pub async fn end_object(&self, service: &str, key: &str) {
         let nodes = self.nodes_with_object(service, key);
         for objects in nodes.iter().filter_map(|node| objects_of(node, service)) {

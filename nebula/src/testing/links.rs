@@ -7,9 +7,9 @@ use macula::{Faults, MemoryNetwork};
 /// Links between nodes of a [`Cluster`](super::Cluster), for injecting faults: `cluster.link(&db,
 /// &web).loss(0.1).delay(ms(20))`.
 ///
-/// Each method takes effect at once, for packets sent from then on, and replaces its earlier
-/// setting for these links; other faults stay. Shares are of all datagrams, from 0 to 1, and drawn
-/// for each direction independently, from the seed of the cluster. A value outside that range
+/// Each method takes effect immediately for packets sent from then on, and replaces its earlier
+/// setting for these links; other faults remain. A `share` is a fraction of all datagrams, from 0
+/// to 1, drawn independently for each direction from the cluster's seed. A value outside that range
 /// panics.
 #[derive(Clone)]
 pub struct Links<'a> {
@@ -58,7 +58,7 @@ impl<'a> Links<'a> {
         self.each(|faults| faults.delay(delay))
     }
 
-    /// Delays each datagram by an additional random duration of `most` at most.
+    /// Delays each datagram by an additional random duration of up to `most`.
     pub fn jitter(self, most: Duration) -> Self {
         self.each(|faults| faults.jitter(most))
     }

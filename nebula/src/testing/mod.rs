@@ -1,10 +1,10 @@
 //! A cluster for tests: many nodes in one process, with fault injection and virtual time. Needs the
 //! feature `testing`.
 //!
-//! # Promise
-//! The nodes run the same code as in production, with the same QUIC, TLS and membership. They use a
-//! network in memory ([`MemoryNetwork`]) and tokio's paused clock, so that an idle minute takes no
-//! time. Faults take effect at once, between any nodes.
+//! # Guarantee
+//! The nodes run the same code as in production, with the same QUIC, TLS and membership. They use
+//! an in-memory network ([`MemoryNetwork`]) and tokio's paused clock, so that an idle minute takes
+//! no time. Faults take effect immediately, between any nodes.
 //!
 //! ```
 //! use nebula::prelude::*;
@@ -38,25 +38,25 @@
 //! });
 //! ```
 //!
-//! # What a seed repeats
+//! # Determinism
 //! All random choices of this module come from the seed of the cluster: the keys of the nodes, the
 //! random choices of calls, and the fate of each datagram. Under the same faults, the n-th datagram
-//! from one node to another has the same fate in every run. The number of datagrams and their times
-//! are *not* repeated exactly: TLS and QUIC take keys and connection ids from the operating system,
+//! from one node to another has the same fate in every run. The number and timing of datagrams are
+//! *not* exactly reproducible: TLS and QUIC take keys and connection ids from the operating system,
 //! and membership and gossip choose peers and intervals at random. A test must pass for every such
 //! run. A failure prints the seed; a run with that seed is similar, not identical.
 //!
-//! # What is not real
+//! # Differences from a real cluster
 //! - **A pause only affects the network.** [`Cluster::pause`] drops the packets of a node and
 //!   queues packets to it, which is how a stopped process looks to others. The node itself
-//!   continues: its timers and handlers run, and all others seem silent to it. (Stopped processes
-//!   are tested with SIGSTOP.)
+//!   continues: its timers and handlers run, and all other nodes appear unresponsive to it.
+//!   (Stopped processes are tested with SIGSTOP.)
 //! - **A crash only stops tasks of the library**: connections, and handlers at their next await.
 //!   Tasks that a handler has spawned itself belong to the test, and continue.
-//! - **A wrong clock only has an effect at a start.** Calls carry the remaining time, never the
-//!   time of day. A node reads the time of day once, for its incarnation; [`Cluster::clock_ahead`]
-//!   and [`Cluster::clock_behind`] change that number. Clocks that run too fast or too slowly are
-//!   not supported, since there is one virtual clock.
+//! - **Clock skew only has an effect at startup.** Calls carry the remaining time, never wall-clock
+//!   time. A node reads the wall clock once, for its incarnation; [`Cluster::clock_ahead`] and
+//!   [`Cluster::clock_behind`] change that number. Clock drift is not supported, since there is one
+//!   virtual clock.
 //! - **Computations take no virtual time.** The clock only advances when all tasks are idle, and
 //!   not while `spawn_blocking` runs a closure.
 //!

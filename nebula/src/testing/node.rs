@@ -116,10 +116,10 @@ impl TestNodeBuilder {
         self
     }
 
-    /// Changes any other setting of the node: `.with(|node|
-    /// node.topology(topology).policy(Policy::RoundRobin))`. The cluster sets the address and the
-    /// key. Nodes with another realm or cookie cannot connect to the others, and the cluster then
-    /// never [settles](super::Cluster::settle).
+    /// Changes any other setting of the node:
+    /// `.with(|node| node.topology(topology).policy(Policy::RoundRobin))`. The cluster sets the
+    /// address and the key. Nodes with another realm or cluster secret cannot connect to the
+    /// others, and the cluster then never [settles](super::Cluster::settle).
     pub fn with(self, set: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         Self { builder: set(self.builder), ..self }
     }
@@ -128,7 +128,7 @@ impl TestNodeBuilder {
     /// five virtual seconds at most). It receives the records of the others a moment later:
     /// [`Cluster::settle`](super::Cluster::settle) waits for that.
     ///
-    /// If the node does not start, with the reason: its settings are invalid
+    /// Panics with the reason if the node fails to start because its settings are invalid
     /// ([`NodeBuilder::start`]). [`try_start`](Self::try_start) returns the error instead.
     pub async fn start(self) -> TestNode {
         let (shared, place) = (self.shared.clone(), self.place);
@@ -161,8 +161,8 @@ impl fmt::Debug for TestNodeBuilder {
     }
 }
 
-/// The time of day at which a cluster begins, in milliseconds since 1970: in 2030, so that a clock
-/// that is years behind is still after 1970.
+/// The cluster's initial wall-clock time, in milliseconds since the Unix epoch. It is in 2030, so
+/// that a clock that is years behind is still after 1970.
 const BEGIN: u64 = 1_893_456_000_000;
 /// The port of every node; their IP addresses differ.
 const PORT: u16 = 7000;

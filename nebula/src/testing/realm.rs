@@ -3,7 +3,7 @@
 use crate::bootstrap::builder::NodeBuilder;
 use crate::node::Node;
 
-/// A realm with a random name and cookie, for tests with real sockets, threads and time.
+/// A realm with a random name and cluster secret, for tests with real sockets, threads and time.
 ///
 /// Its nodes discover each other as usual, and no other nodes. Nothing is stored in files.
 ///

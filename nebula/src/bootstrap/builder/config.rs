@@ -17,8 +17,7 @@ use super::settings::NodeSettings;
 use crate::cluster::Topology;
 use crate::error::Result;
 
-/// The settings that a file or the environment may contain. Absent ones keep the value from the
-/// code.
+/// Settings from a file or the environment. An absent setting keeps the value set in code.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 struct SettingOverrides {
@@ -108,7 +107,7 @@ fn advertised_addr<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAd
     macula::parse_advertise(&text).map(Some).map_err(de::Error::custom)
 }
 
-/// Takes a number too, so that a port alone gets its advice.
+/// Also accepts a number, so that a bare port gets a helpful error.
 struct AddrTextVisitor;
 
 impl de::Visitor<'_> for AddrTextVisitor {
@@ -203,7 +202,7 @@ impl NodeSettings {
     ///
     /// # Errors
     ///
-    /// Returns an error for an invalid setting, with its key, its place and what was expected.
+    /// Returns an error for an invalid setting, with its key, its origin and the expected value.
     pub(super) fn configured(self) -> Result<Self> {
         self.configured_by(std::env::vars_os())
     }

@@ -1,4 +1,4 @@
-//! The settings of a node, without its services, and their checks before anything starts.
+//! Node settings, excluding services, and their validation before startup.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 
 /// The default grace period of a shutdown.
 const GRACE: Duration = Duration::from_secs(10);
-/// The default time that the start waits for another node.
+/// How long startup waits for another node by default.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All settings of a node except its services.
@@ -36,7 +36,7 @@ pub(crate) struct NodeSettings {
     pub(crate) cookie: Option<Secret>,
     pub(crate) identity: Option<PathBuf>,
     pub(crate) identity_variable: Option<String>,
-    /// The key instead of a key file, and the number of this start of the node.
+    /// A secret key that replaces the key file, and the node's start count.
     pub(crate) key: Option<(SecretKey, u64)>,
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) advertise: Option<SocketAddr>,
@@ -191,10 +191,11 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
 }
 
 impl NodeBuilder {
-    /// Sets which roles this build includes: `.roles(nebula::roles![db, web])`. The roles of a node
-    /// are its tags and its short name. A node does not start if the build leaves out one of its
-    /// roles, or if the build leaves out some roles and the node has none of those included.
-    /// Without this setting, the build is assumed to include everything.
+    /// Sets which roles this build includes: `.roles(nebula::roles![db, web])`.
+    ///
+    /// A node's roles are its tags and its short name. The node fails to start if the build omits
+    /// one of its roles, or if the build omits some roles and the node has none of the included
+    /// ones. Without this setting, the build is assumed to include everything.
     ///
     /// ```
     /// # use nebula::{Node, Roles};
@@ -211,9 +212,11 @@ impl NodeBuilder {
         self
     }
 
-    /// Whether to start a node that [`roles`](Self::roles) would refuse anyway, with a warning.
+    /// Sets whether a node that [`roles`](Self::roles) would reject starts anyway, with a warning.
+    /// Defaults to `false`.
+    ///
     /// Such a node serves nothing: its services are neither announced nor used by its own calls,
-    /// which go to other nodes. False unless set.
+    /// which go to other nodes.
     ///
     /// It is meant for an operator who needs a shell on a machine with another role. The library
     /// reads no environment variable for it, but a program can:

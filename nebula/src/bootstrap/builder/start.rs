@@ -40,7 +40,7 @@ use crate::service::served::ServedService;
 use crate::service::serving_node::{LocalServiceRegistry, ServingNode};
 use crate::service::slot::{ServiceSlot, ServiceSlots};
 
-/// The retry budget: retries per thousand calls, and the burst that an outage may need at once.
+/// The retry budget: retries per thousand calls, and the burst allowance for an outage.
 const RETRY_PERMILLE: u32 = 200;
 const RETRY_RESERVE: u32 = 1000;
 
@@ -49,16 +49,21 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// Returns an error for two services with the same name; two methods of a service with the same
-    /// wire name; an invalid name or tag (see [`Node::builder`] and [`tag`](Self::tag)); more than
-    /// 64 tags; tags that differ from those in the topology; a default timeout of zero or of more
-    /// than 24 hours; an empty cookie; a seed that [`seed`](Self::seed) does not accept; a seed
-    /// file that cannot be read; a selector in an attribute with a name or tag that is not in the
-    /// topology; an address that is in use; a key or cookie file that other users may read; and a
-    /// build that leaves out a role of the node ([`roles`](Self::roles)).
+    /// Returns an error for:
     ///
-    /// Unreachable seeds are no error: the node goes on trying, and the errors of calls list what
-    /// it has tried.
+    /// - two services with the same name, or two methods of a service with the same wire name
+    /// - an invalid name or tag (see [`Node::builder`] and [`tag`](Self::tag)), more than 64 tags,
+    ///   or tags that differ from those in the topology
+    /// - a default timeout of zero or of more than 24 hours
+    /// - an empty cluster secret
+    /// - a seed that [`seed`](Self::seed) rejects, or an unreadable seed file
+    /// - a selector in an attribute with a name or tag that is not in the topology
+    /// - an address that is in use
+    /// - a key or cookie file that other users can read
+    /// - a build that omits one of the node's [`roles`](Self::roles)
+    ///
+    /// Unreachable seeds are not an error: the node keeps retrying, and call errors list what it
+    /// has tried.
     pub async fn start(self) -> Result<Node> {
         self.start_boxed().await
     }
@@ -68,7 +73,7 @@ impl NodeBuilder {
         Box::pin(async move {
             let Self { settings, services, mut managed } = self;
             let signals = ReceivedSignals::default();
-            // On a network in memory, the runtime may lack the driver that signals need.
+            // With an in-memory network, the runtime may lack the signal driver.
             if settings.memory.is_none() {
                 signals.watch_if_first_process()?;
             }
@@ -247,7 +252,7 @@ fn check_ids(info: &'static ServiceInfo) -> Result<()> {
     Ok(())
 }
 
-/// The maximum delay of the announcement of started services while the next one starts.
+/// How long the announcement of started services may be delayed while the next service starts.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(50);
 
 /// Starts the services after the node has started. They are announced to other nodes together,

@@ -12,12 +12,12 @@ impl NodeBuilder {
         Self { settings, services, managed: Vec::new() }
     }
 
-    /// Whether it has services that [`again`](Self::again) cannot copy.
+    /// Whether the builder has services that [`again`](Self::again) cannot copy.
     pub(crate) fn has_managed_services(&self) -> bool {
         !self.managed.is_empty()
     }
 
-    /// Whether it has any seeds.
+    /// Whether the builder has any seeds.
     pub(crate) fn has_seeds(&self) -> bool {
         !self.settings.seeds.is_empty() || !self.settings.seed_files.is_empty()
     }

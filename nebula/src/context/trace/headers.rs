@@ -11,7 +11,7 @@ const LENGTH: usize = 55;
 const SAMPLED: u8 = 1;
 /// The trace id is random.
 const RANDOM: u8 = 2;
-/// Unknown flags are not passed on.
+/// Unknown flags are not propagated.
 const FLAGS: u8 = SAMPLED | RANDOM;
 
 /// The position of a span in a trace: the trace id, the span id, and whether it is sampled.
@@ -91,7 +91,7 @@ impl FromStr for TraceContext {
     }
 }
 
-/// The text is not a valid `traceparent`. The trace is not continued.
+/// The string is not a valid `traceparent`. The trace is not continued.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
     "this is no `traceparent`: write `00-`, 32 hexadecimal digits in lower case, `-`, 16, `-` and \
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(read(&format!("{later}-what comes then")), known);
         assert_eq!(read(&format!("{later}x")), None);
         assert_eq!(read(&later[..54]), None);
-        // Unknown flags are not passed on, and neither is the version.
+        // Neither unknown flags nor the version are propagated.
         let flags = later.replace("-01", "-ff");
         assert_eq!(read(&flags.replacen("ff-", "01-", 1)).unwrap().to_string()[53..], *"03");
         assert!(!read(&TEXT.replace("-01", "-00")).unwrap().is_sampled());

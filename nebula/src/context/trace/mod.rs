@@ -1,9 +1,9 @@
 //! Distributed tracing of calls: the `traceparent` and `tracestate` headers, their propagation to
 //! nested calls, and whether spans are enabled.
 //!
-//! A trace is passed on in the headers `traceparent` and `tracestate` of W3C Trace Context. A call
-//! made inside a handler automatically continues the trace of the call that the handler serves.
-//! Without these headers, nothing is parsed or generated.
+//! Traces propagate in the W3C Trace Context headers `traceparent` and `tracestate`. A call made
+//! inside a handler automatically continues the trace of the call that the handler serves. Without
+//! these headers, nothing is parsed or generated.
 
 mod headers;
 mod tracestate;
@@ -33,12 +33,14 @@ pub(crate) fn random() -> u64 {
 
 /// The key of the header with the parent span of a call.
 pub(crate) const PARENT: &str = "traceparent";
-/// The key of the header with vendor data, which is sent beside it.
+/// The key of the header with vendor data, which accompanies `traceparent`.
 const STATE: &str = "tracestate";
-/// The header with the key of a call to a [keyed](crate::keyed) service. Each call that has it goes to the node of that key,
-/// also one without types. It leaves its cluster only if it names another one, as in `Cart@hq`.
+/// The header with the actor key of a call to a [keyed](crate::keyed) service.
+///
+/// Any call with this header, even an untyped one, is routed to the node that owns the key. The
+/// call leaves its cluster only if it names another cluster, as in `Cart@hq`.
 pub const KEY_HEADER: &str = "nebula-key";
-/// The header with hashes of the objects that wait for a call.
+/// The header with hashes of the actors that are waiting for this call.
 #[doc(hidden)]
 pub const TURNS_HEADER: &str = "nebula-turns";
 
@@ -50,12 +52,12 @@ pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
 /// The headers of a call: those `said` by the caller, and a new span below the one in `outer`, if
 /// there is one. With `own`, the call has that span.
 ///
-/// An explicit `traceparent` wins. If the headers have no room for the trace, the call is sent
-/// without it.
+/// An explicit `traceparent` wins. If the trace would exceed the header size limit, the call is
+/// sent without it.
 #[cold]
 #[inline(never)]
 pub(crate) fn continued(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
-    // Bridges recognise a loop by it, also one that runs through handlers.
+    // Bridges use this header to detect loops, including loops through handlers.
     if let Some(via) = outer.get(VIA_HEADER).filter(|_| said.get(VIA_HEADER).is_none()) {
         said.insert_optional(VIA_HEADER, via);
     }
@@ -79,7 +81,7 @@ pub(crate) fn continued(mut said: Headers, outer: &Headers, own: Option<TraceCon
 #[cold]
 pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
     let mut handed = Headers::new();
-    // There is always room for these two headers.
+    // These two headers always fit.
     let _ = handed.insert(PARENT, &own.to_string());
     if named(headers).is_some()
         && let Some(state) = valid_state(headers)

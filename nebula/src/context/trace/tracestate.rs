@@ -1,5 +1,5 @@
-//! Validates the header `tracestate` of W3C Trace Context, which is passed on unchanged or not at
-//! all.
+//! Validates the W3C Trace Context header `tracestate`, which is either forwarded unchanged or
+//! dropped.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -10,7 +10,7 @@ const MEMBERS: usize = 32;
 const KEY: usize = 256;
 const VALUE: usize = 256;
 
-/// Whether the header is valid and may be passed on.
+/// Whether the header is valid and may be forwarded.
 pub(super) fn is_valid(text: &str) -> bool {
     let (mut keys, mut members) = (BTreeSet::new(), 0);
     for member in text.split(',') {

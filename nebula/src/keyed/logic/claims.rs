@@ -1,12 +1,13 @@
-//! Decides whether a node may make the object of a key.
+//! Distributed mutual exclusion (Ricart-Agrawala) for activating the actor of a key.
 //!
-//! A node enters the key in its table, and then asks each other node. Of two that do so at once, each finds the other's
-//! entry, and the one that comes first for the key wins. So there is one object as long as no living node is taken for
-//! lost, however late the directory is.
+//! A node enters the key in its table, and then queries every peer. If two nodes do so
+//! concurrently, each finds the other's entry, and the node that ranks higher for the key wins. So
+//! a key has a single actor as long as no live node is considered lost, however stale the directory
+//! is.
 //!
-//! An answer may also *cede* all keys for which the asking node comes before the answering one. The question is then left
-//! out for these keys, since the other node could only get one back by asking. So in a cluster that does not change,
-//! objects are made without any message.
+//! An answer may also *cede* all keys for which the requester outranks the responder. Later claims
+//! of these keys skip that peer, since it could only get a key back by claiming it. So in a stable
+//! cluster, activation needs no messages.
 //!
 //! Sources: G. Ricart and A. Agrawala, "An optimal algorithm for mutual exclusion in computer networks" (1981); O. Carvalho
 //! and G. Roucairol, "On mutual exclusion in computer networks" (1983), for permissions that are kept.
@@ -19,13 +20,14 @@ use serde::{Deserialize, Serialize};
 use super::peers::{Listing, Member, PeerLiveness, Source};
 use super::table::{LeaveReason, Table, Waiter};
 
-/// The most keys in one notice of [strays](Table::strays).
+/// Maximum number of keys in one notice of [strays](Table::strays).
 pub(crate) const MAX_STRAYS: usize = 256;
 
-/// How long a claim waits for its lock before it begins anew: a node that it has passed over may be back, and keep the lock.
+/// How long a claim waits for its lock before it restarts: a skipped node may be back and keep
+/// holding the lock.
 pub(crate) const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The next step of a call that has a turn and no object.
+/// The next step of a call that holds the turn of a key without an actor.
 #[derive(Debug)]
 pub(crate) enum Claim<N> {
     /// The other nodes are not known yet.
@@ -41,19 +43,19 @@ pub(crate) enum Claim<N> {
 /// Asks whether a key is free.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Question {
-    /// The life and the epoch of the node that asks.
+    /// The requester's incarnation and epoch.
     life: u64,
     epoch: u64,
-    /// A hash of the nodes that it knows.
+    /// A hash of the nodes that the requester knows.
     digest: u64,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Verdict {
     Free,
-    /// Its object ends here: ask again.
+    /// The actor is being deactivated here: retry.
     Soon,
-    /// This node serves, and comes first.
+    /// This node is serving and ranks higher.
     Mine,
 }
 
@@ -61,18 +63,19 @@ pub(crate) enum Verdict {
 pub(crate) struct Answer<N> {
     pub(crate) verdict: Verdict,
     cedes: bool,
-    /// The nodes that this one knows, with their lives, unless the other one knows the same.
+    /// The responder's peers with their incarnations. Omitted if the requester knows the same set.
     peers: Vec<(N, u64)>,
 }
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
-    /// Takes over which other nodes the directory lists.
+    /// Updates the set of peers that the directory lists.
     pub(crate) fn set_listed(&mut self, listed: &[Listing<N>]) {
         listed.iter().for_each(|listing| self.meet((listing.id, listing.life), Source::Itself));
         self.peers.set_listed(listed);
     }
 
-    /// Allows claims, which wait until then. Before this, the node must have been announced, and have read the directory anew.
+    /// Unblocks claims. Before this, the node must have been announced and must have re-read the
+    /// directory.
     pub(crate) fn peers_are_known(&mut self) {
         self.knows_peers = true;
     }
@@ -104,7 +107,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Claim::Make
     }
 
-    /// Begins the claim of this entry, or begins it anew. Returns its key.
+    /// Starts or restarts the claim of this entry. Returns its key.
     pub(crate) fn begin_claim(&mut self, id: u32) -> Option<Arc<str>> {
         let entry = self.entry(id)?;
         entry.agreed = Some(Vec::new());
@@ -116,7 +119,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.entry(id).is_none_or(|entry| entry.leaving.is_some())
     }
 
-    /// Answers the question of another node. It never waits, so two claims cannot block each other.
+    /// Answers a peer's question. Never waits, so two claims cannot deadlock.
     pub(crate) fn answer(
         &mut self,
         from: N,
@@ -154,7 +157,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Handles a node that has not answered for this time. Returns whether the claim goes on without it.
+    /// Handles a peer that has not answered for this long. Returns whether the claim proceeds
+    /// without it.
     pub(crate) fn unanswered(
         &mut self,
         id: u32,
@@ -169,28 +173,30 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         is_lost
     }
 
-    /// Lets the claim go on without a node that has no object of the key, or does not have the service.
+    /// Skips a peer that has no actor for the key, or does not have the service.
     pub(crate) fn pass_over(&mut self, id: u32, node: N) {
         if let Some(agreed) = self.entry(id).and_then(|entry| entry.agreed.as_mut()) {
             agreed.push(node);
         }
     }
 
-    /// The serving nodes that come before this one for some of its keys. They are new, or were lost.
+    /// The serving peers that outrank this node for some of its keys. They are new, or were lost.
     pub(crate) fn heirs(&self) -> impl Iterator<Item = N> {
         self.peers.0.iter().filter(|peer| peer.serves && peer.keys_ahead > 0).map(|peer| peer.id)
     }
 
-    /// Some of the keys whose objects are here, though the heir comes first. It is [told](Self::had) of them, and they are
-    /// [given up](Self::give_up) if it answers that it serves.
+    /// Some of the keys whose actors are here although `heir` ranks higher. The heir is
+    /// [notified](Self::had), and the keys are [released](Self::give_up) if it replies that it is
+    /// serving.
     pub(crate) fn strays(&self, heir: N) -> Vec<Arc<str>> {
         let made = self.entries().filter(|entry| entry.agreed.is_none() && entry.leaving.is_none());
         let strays = made.filter(|entry| heir.is_ahead(self.me.0, entry.place));
         strays.take(MAX_STRAYS).map(|entry| Arc::clone(&entry.key)).collect()
     }
 
-    /// Handles the notice that another node has objects of these keys. Those of this node end, since the two nodes were
-    /// cut off from each other, and each may lack what the other has saved. Returns whether this node serves.
+    /// Handles the notice that a peer has actors for these keys. The local actors are deactivated,
+    /// since the two nodes were partitioned and each may lack what the other has saved. Returns
+    /// whether this node is serving.
     pub(crate) fn had(&mut self, from: N, keys: &[impl AsRef<str>]) -> bool {
         if let Some(peer) = self.peers.get(from) {
             peer.has_ceded = false;

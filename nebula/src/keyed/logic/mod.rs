@@ -1,4 +1,4 @@
-//! Decides which node has the object of a key, and which call has its turn. It has no clock, task or socket, and
+//! Sans-I/O logic of actor placement and call scheduling. It has no clock, task or socket, and
 //! `tests/sim-keyed` simulates it.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,16 +1,17 @@
-//! The other nodes that may have objects of a service.
+//! The peers that may host actors of a service.
 //!
-//! A node learns of them from the directory, from their questions, and from the answers of third nodes. The last way
-//! lets two nodes that start at the same moment find each other before the directory lists them.
+//! A node learns of peers from the directory, from their questions, and from the answers of third
+//! nodes. The last source lets two nodes that start concurrently find each other before the
+//! directory lists them.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// How long a node is still asked after it was last listed or heard of.
+/// How long a peer is still queried after it was last listed or heard of.
 const REMEMBERED: Duration = Duration::from_secs(10);
 /// How long a claim waits for a node that others have named, and that is not yet a known member of the cluster.
 const NEWS_TIME: Duration = Duration::from_secs(2);
-/// The most nodes that are remembered on the word of others.
+/// Maximum number of peers that are remembered from third-party reports.
 const MAX_PEERS: usize = 4096;
 
 /// The id of a node.
@@ -18,13 +19,13 @@ pub(crate) trait Member: Copy + Ord {
     /// The hash by which a key is assigned to a node.
     type Place: Copy;
 
-    /// The node with the highest weight comes first.
+    /// The rendezvous hashing weight. The node with the highest weight ranks first.
     fn weight(self, place: Self::Place) -> u64;
 
-    /// A hash of the node in one of its lives.
+    /// A hash of the node and one of its incarnations.
     fn digest(self, life: u64) -> u64;
 
-    /// Whether this node comes before the other one for a key.
+    /// Whether this node outranks `other` for a key.
     fn is_ahead(self, other: Self, place: Self::Place) -> bool {
         (Reverse(self.weight(place)), self) < (Reverse(other.weight(place)), other)
     }
@@ -34,20 +35,20 @@ pub(crate) trait Member: Copy + Ord {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Listing<N> {
     pub(crate) id: N,
-    /// Rises with each restart of the node.
+    /// The incarnation, which increases with each restart of the node.
     pub(crate) life: u64,
-    /// Whether it takes calls of the service.
+    /// Whether the node accepts calls of the service.
     pub(crate) serves: bool,
 }
 
 /// What the connections show of a node that has not answered yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PeerLiveness {
-    /// It answers pings, or a connection is being made.
+    /// The peer answers pings, or a connection is being established.
     Alive,
-    /// Its connection has fallen silent, or none could be made.
+    /// The peer's connection is unresponsive, or could not be established.
     Silent,
-    /// It is no known member of the cluster, and has no connection.
+    /// The peer is not a known cluster member, and has no connection.
     NoMember,
 }
 
@@ -62,19 +63,19 @@ pub(super) enum Source {
 pub(super) struct Peer<N> {
     pub(super) id: N,
     life: u64,
-    /// When this life became known.
+    /// When this incarnation became known.
     since: Duration,
-    /// Whether the directory has listed this life.
+    /// Whether the directory has listed this incarnation.
     was_listed: bool,
     is_listed: bool,
     pub(super) serves: bool,
-    /// When it was last listed or has asked.
+    /// When the peer was last listed or last sent a question.
     seen: Option<Duration>,
-    /// When it was last seen or named by another node.
+    /// When the peer was last seen, or named by another node.
     mentioned: Duration,
-    /// It has none of the keys for which this node comes before it, and asks before it takes one.
+    /// The peer holds none of the keys for which this node outranks it, and asks before taking one.
     pub(super) has_ceded: bool,
-    /// The number of keys that this node has, though the peer comes before it.
+    /// Number of keys that this node holds although the peer ranks higher.
     pub(super) keys_ahead: usize,
 }
 
@@ -87,7 +88,7 @@ impl<N: Member> Peers<N> {
         self.0.get_mut(at)
     }
 
-    /// Notes that a node is there. `keys_ahead` is called if it is new.
+    /// Records that a peer exists. `keys_ahead` is called if the peer is new.
     pub(super) fn meet(
         &mut self,
         (id, life): (N, u64),
@@ -122,8 +123,8 @@ impl<N: Member> Peers<N> {
         }
     }
 
-    /// Takes over the directory, all of whose nodes were met. One that it no longer lists is not forgotten at once: it
-    /// may have started again and have made objects already.
+    /// Applies a directory listing, all of whose nodes have been met. A delisted peer is not
+    /// forgotten immediately: it may have restarted and already activated actors.
     pub(super) fn set_listed(&mut self, listed: &[Listing<N>]) {
         self.0.iter_mut().for_each(|peer| (peer.is_listed, peer.serves) = (false, false));
         for listing in listed {
@@ -141,8 +142,9 @@ impl<N: Member> Peers<N> {
         self.0.retain(|peer| now < peer.mentioned + REMEMBERED);
     }
 
-    /// The nodes that this one names to others. What it has only heard is not passed on, or a dead node would never be
-    /// forgotten. Neither is a node that has left the directory, for which a new node would wait in vain.
+    /// The peers that this node reports to others. Second-hand reports are not forwarded, or a dead
+    /// node would never be forgotten. Neither are delisted nodes, for which a new node would wait
+    /// in vain.
     pub(super) fn vouched(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
         let is_new = move |peer: &Peer<N>| {
             !peer.was_listed && peer.seen.is_some_and(|at| now < at + REMEMBERED)
@@ -153,10 +155,10 @@ impl<N: Member> Peers<N> {
             .map(|peer| (peer.id, peer.life))
     }
 
-    /// Whether a node that has not answered for this time is taken to have no object.
+    /// Whether a peer that has not answered for this long is presumed to have no actor.
     ///
-    /// A living node is waited for without a limit, since the first connection to it may take any time. A dead one costs
-    /// no more than the time in which its connection falls silent.
+    /// A live peer is awaited indefinitely, since the first connection to it may take arbitrarily
+    /// long. A dead peer costs only the time until its connection is found unresponsive.
     pub(super) fn is_lost(
         &mut self,
         id: N,

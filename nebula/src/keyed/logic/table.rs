@@ -1,8 +1,8 @@
-//! The objects of one service on one node, and the calls that wait for them.
+//! The actors of one service on one node, and their mailboxes.
 //!
-//! Promise: each key has one turn. Whoever has it has the object too, or the right to make it, until it calls
-//! [`Table::finish`]. A key stays in the table from before its claim until its object has ended, so no other node is told
-//! that it is free meanwhile.
+//! Guarantee: each key has one *turn*, the exclusive right to use or activate its actor, which is
+//! held until [`Table::finish`]. A key stays in the table from before its claim until its actor is
+//! deactivated, so no other node sees it as free in between.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,35 +12,37 @@ use hashlink::LinkedHashSet;
 
 use super::peers::{Member, Peers};
 
-/// The most calls that wait for one object.
+/// Mailbox capacity of an actor.
 pub(crate) const MAX_WAITING: usize = 64;
-/// The most objects beyond the limit of a node that are still ending.
+/// How many actors beyond the node's limit may still be deactivating.
 const MAX_EXCESS: usize = 1024;
 /// The interval of [`Table::tick`]. Calls read no clock, and use the time of the last tick.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
-/// The calls of an object are counted for this time and for the one before it.
+/// Length of a statistics window. An actor's calls are counted for the current and the previous
+/// window.
 const WINDOW_SECONDS: u64 = 10;
 
-/// Its order is never used: lists are made from [`Table::entries`].
+/// Iteration order is never used: lists are built from [`Table::entries`].
 #[allow(clippy::disallowed_types)]
 type KeyIndex = std::collections::HashMap<Arc<str>, u32>;
 
-/// Why an object ends: the argument of `on_leave`.
+/// Why an actor is deactivated: the argument of `on_leave`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum LeaveReason {
-    /// It has had no call for the [idle time](nebula::Service::idle_after).
+    /// The actor received no call within the [idle timeout](nebula::Service::idle_after).
     Idle,
-    /// The node has [too many objects](nebula::Service::max_objects), and this one was idle longest.
+    /// The node has [too many actors](nebula::Service::max_objects), and evicted the one that was
+    /// idle longest.
     Crowded,
-    /// Its key goes to another node, or another node has had an object of this key too.
+    /// The key moves to another node, or another node also had an actor for this key.
     Moved,
-    /// The service takes no more calls on this node.
+    /// The service no longer accepts calls on this node.
     Stopped,
 }
 
 impl LeaveReason {
-    /// Whether the calls that wait must ask again which node has the key.
+    /// Whether queued calls must resolve the owner of the key again.
     #[inline]
     fn gives_up_key(self) -> bool {
         matches!(self, Self::Moved | Self::Stopped)
@@ -60,22 +62,23 @@ impl Settings {
         Self { max_objects: 100_000, idle_after: Duration::from_secs(600), is_exclusive: false };
 }
 
-/// A call that waits for its turn. Dropping it refuses the call.
+/// A call in a mailbox. Dropping it rejects the call.
 pub(crate) trait Waiter {
     fn has_given_up(&self) -> bool;
 }
 
-/// What becomes of a call that has arrived.
+/// The outcome for an incoming call.
 #[derive(Debug)]
 pub(crate) enum Arrival<O> {
-    /// It has the turn of this entry. Without an object, it must [claim](Table::claim) the key and make one.
+    /// The call has the turn of this entry. Without an actor, it must [claim](Table::claim) the key
+    /// and activate one.
     Turn(u32, Option<O>),
     Queued,
     NotServing,
-    /// The key is about to go to another node.
+    /// The key is about to move to another node.
     Moving,
     QueueFull,
-    /// The node has as many objects as it may, and none is idle.
+    /// The node is at its actor limit, and no actor is idle.
     TableFull,
 }
 
@@ -83,13 +86,13 @@ pub(crate) enum Arrival<O> {
 pub(crate) struct Entry<N: Member, O, W> {
     pub(crate) key: Arc<str>,
     pub(super) place: N::Place,
-    /// `None` while somebody has the turn.
+    /// `None` while the turn is taken.
     object: Option<O>,
-    /// The nodes that have agreed to the claim. `None` once the object may be made.
+    /// The nodes that have agreed to the claim. `None` once the actor may be activated.
     pub(super) agreed: Option<Vec<N>>,
     queue: VecDeque<W>,
     pub(super) leaving: Option<LeaveReason>,
-    /// Another node waits for its end.
+    /// Another node is waiting for the deactivation.
     is_wanted: bool,
     used: Duration,
     /// The calls in the window of `used`, and in the one before it.
@@ -97,17 +100,17 @@ pub(crate) struct Entry<N: Member, O, W> {
 }
 
 impl<N: Member, O, W> Entry<N, O, W> {
-    /// The calls that run or wait.
+    /// Number of running and queued calls.
     pub(crate) fn load(&self) -> usize {
         usize::from(self.object.is_none()) + self.queue.len()
     }
 
-    /// The time since a call has last begun or ended.
+    /// Time since a call last started or finished.
     pub(crate) fn unused(&self, now: Duration) -> Duration {
         now.saturating_sub(self.used)
     }
 
-    /// The calls of the last 10 to 20 seconds, and that time.
+    /// Number of calls in the last 10 to 20 seconds, and the length of that window.
     pub(crate) fn recent_calls(&self, now: Duration) -> (u32, Duration) {
         let [present, last] = self.calls_at(now);
         let began = Duration::from_secs(now.as_secs() / WINDOW_SECONDS * WINDOW_SECONDS);
@@ -130,7 +133,7 @@ impl<N: Member, O, W> Entry<N, O, W> {
     }
 }
 
-/// `N` is the id of a node, `O` an object, and `W` a call that waits.
+/// `N` is a node id, `O` an actor, and `W` a queued call.
 pub(crate) struct Table<N: Member, O, W> {
     pub(super) me: (N, u64),
     pub(super) settings: Settings,
@@ -138,22 +141,23 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) serves: bool,
     /// Whether the other nodes that were there at the start are known.
     pub(super) knows_peers: bool,
-    /// Rises when other nodes may have taken keys of this one. Answers to questions of an earlier epoch cede nothing.
+    /// Incremented when other nodes may have taken keys from this node. Answers to questions of an
+    /// earlier epoch cede nothing.
     pub(super) epoch: u64,
     pub(super) peers: Peers<N>,
     ids: KeyIndex,
     pub(super) slots: Vec<Option<Entry<N, O, W>>>,
     vacant: Vec<u32>,
-    /// The idle objects, least recently used first.
+    /// The idle actors, least recently used first.
     idle: LinkedHashSet<u32>,
     /// The number of entries with `leaving`.
     leaving: usize,
-    /// The entries whose objects are to be ended. One may be listed twice.
+    /// Entries whose actors await deactivation. May contain duplicates.
     endings: VecDeque<u32>,
 }
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
-    /// Creates a table that takes no calls yet. `me` is the id and the life of this node.
+    /// Creates a table that accepts no calls yet. `me` is this node's id and incarnation.
     pub(crate) fn new(me: (N, u64)) -> Self {
         Self {
             me,
@@ -172,17 +176,18 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Prepares a start of the service. No object is made before [`peers_are_known`](Self::peers_are_known).
+    /// Prepares a start of the service. No actor is activated before
+    /// [`peers_are_known`](Self::peers_are_known).
     pub(crate) fn start(&mut self, me: (N, u64), settings: Settings) {
         (self.me, self.settings, self.knows_peers) = (me, settings, false);
     }
 
-    /// Sets whether the service takes calls here. If it does not, all objects end.
+    /// Sets whether the service accepts calls here. If not, all actors are deactivated.
     pub(crate) fn set_serves(&mut self, serves: bool) {
         if std::mem::replace(&mut self.serves, serves) == serves {
             return;
         }
-        // Other nodes take the keys of this one while it does not serve.
+        // Other nodes take over this node's keys while it is not serving.
         if !cfg!(mutant = "ceded_keys_outlast_a_pause") {
             self.epoch += 1;
             self.peers.0.iter_mut().for_each(|peer| peer.has_ceded = false);
@@ -192,7 +197,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Sets the time, and ends the objects that have been idle for too long.
+    /// Sets the time, and deactivates actors that have been idle for too long.
     pub(crate) fn tick(&mut self, now: Duration) {
         self.now = now;
         self.peers.forget_old(now);
@@ -237,7 +242,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Arrival::Queued
     }
 
-    /// Ends a turn, with the object unless that has ended. Returns the call that has the turn now, and its object.
+    /// Finishes a turn, handing back the actor unless it was deactivated. Returns the next call to
+    /// have the turn, and its actor.
     pub(crate) fn finish(&mut self, id: u32, object: Option<O>) -> Option<(W, Option<O>)> {
         let now = self.now;
         let entry = self.entry(id)?;
@@ -269,7 +275,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Ends an object after the call that runs in it.
+    /// Deactivates an actor after its current call.
     pub(crate) fn end(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
         let (earlier, is_idle) = (entry.leaving, entry.object.is_some());
@@ -286,7 +292,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Ends an object for which another node waits, ahead of the other objects that are to be ended.
+    /// Deactivates an actor that another node is waiting for, ahead of other pending deactivations.
     pub(super) fn end_first(&mut self, id: u32) {
         self.end(id, LeaveReason::Moved);
         if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_wanted, true)) {
@@ -294,7 +300,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Ends the idle objects for which `has_lost_lock` is true.
+    /// Deactivates the idle actors for which `has_lost_lock` is true.
     pub(crate) fn end_unlocked(&mut self, has_lost_lock: impl Fn(&O) -> bool) {
         for id in 0..self.slots.len() as u32 {
             if self.entry(id).and_then(|entry| entry.object.as_ref()).is_some_and(&has_lost_lock) {
@@ -307,7 +313,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         !self.endings.is_empty()
     }
 
-    /// Takes the turn of an object that is to be ended now. It is [finished](Self::finish) without the object.
+    /// Takes the turn of the next actor to deactivate. The turn is [finished](Self::finish) without
+    /// the actor.
     pub(crate) fn next_ending(&mut self) -> Option<(u32, O, LeaveReason)> {
         loop {
             let id = self.endings.pop_front()?;
@@ -332,7 +339,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.now
     }
 
-    /// The number of keys, also those whose objects are being made or ended.
+    /// Number of keys, including those whose actors are activating or deactivating.
     pub(crate) fn len(&self) -> usize {
         self.ids.len()
     }

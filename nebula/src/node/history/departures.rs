@@ -15,55 +15,57 @@ use crate::contract::{LOCK_SERVICE, is_internal_service};
 
 /// How long a departure is kept.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
-/// The number of departures that are kept, and the bytes of their texts.
+/// Maximum number of retained departures, and maximum total size of their strings in bytes.
 const MAX_COUNT: usize = 1024;
 const MAX_BYTES: usize = 1 << 20;
-/// The bytes of the texts of one departure. The record of a node has no more.
+/// Maximum size of the strings of one departure, in bytes. A node record is never larger.
 const MAX_BYTES_OF_ONE: usize = 65 << 10;
 /// Nodes notice the same departure within this time.
 const SAME_TIME: Duration = Duration::from_secs(60);
 /// A crash is noticed within this time.
 const NOTICE_TIME: Duration = Duration::from_secs(10);
-/// A node that has served nothing and has run for less time may be a program that ends without a shutdown.
+/// A node that served nothing and ran for less than this may be a script that exits without a
+/// shutdown.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
 /// A node that has left or was lost, as it was last seen. It is kept for a day, or until a node of its name joins.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Departure {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// The time since it has gone.
+    /// Time since the departure.
     pub ago: Duration,
-    /// Whether it has shut down in order. Otherwise it has crashed, stands still or is cut off.
+    /// Whether the node shut down gracefully. Otherwise it has crashed, hangs or is partitioned.
     pub has_left: bool,
-    /// Its [address](NodeInfo::addr).
+    /// The node's [address](NodeInfo::addr).
     pub addr: Option<SocketAddr>,
     /// Whether it was behind a NAT.
     pub needed_relay: bool,
     /// The name of its machine, or empty.
     pub machine: String,
-    /// Its tags.
+    /// The node's tags.
     pub tags: Vec<String>,
     /// The services that it served, without those of nebula itself.
     pub services: Vec<String>,
     /// Whether it was a relay.
     pub was_relay: bool,
-    /// Whether it had a voter.
+    /// Whether it ran a Raft voter.
     pub was_voter: bool,
-    /// How long it had run. Zero if that is not known.
+    /// The node's uptime, or zero if unknown.
     pub uptime: Duration,
-    /// A node with a new name that has joined since, and has the same tags and a service of this one. If this one had no
-    /// service, the new one has none either, and has run for a minute.
+    /// The node that replaced it: a node with a new name that has joined since, with the same tags
+    /// and one of its services. If the departed node had no service, the replacement has none
+    /// either and has run for a minute.
     pub replaced_by: Option<String>,
-    /// Whether an operator has said that it is [not expected back](crate::ClusterHandle::forget).
+    /// Whether an operator has marked it as [not expected back](crate::ClusterHandle::forget).
     pub is_forgotten: bool,
 }
 
 impl Departure {
-    /// A node that has gone just now.
+    /// Records a departure that has just happened.
     pub(crate) fn new(node: &NodeInfo, has_left: bool) -> Self {
         Self {
             name: node.name().to_owned(),
@@ -83,15 +85,16 @@ impl Departure {
         }
     }
 
-    /// Whether somebody should look after it: it was lost, and neither replaced nor forgotten. A node that has served
-    /// nothing and has run for less than a minute is not missed.
+    /// Whether the departure needs attention: the node was lost, and neither replaced nor
+    /// forgotten. A node that served nothing and ran for less than a minute is not missed.
     pub fn is_missed(&self) -> bool {
         let had_job = !self.services.is_empty() || self.was_relay || self.was_voter;
         let is_settled = self.has_left || self.is_forgotten || self.replaced_by.is_some();
         !is_settled && (had_job || self.uptime >= SHORT_RUN)
     }
 
-    /// Whether a new node does the job of this one. Only an operator replaces a voter.
+    /// Whether a new node has the same role as the departed node. Only an operator can replace a
+    /// voter.
     fn is_like(&self, node: &NodeInfo) -> bool {
         let does_the_same = match self.services.is_empty() {
             true => {
@@ -114,7 +117,7 @@ fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
     node.services().filter(|name| !is_internal_service(name))
 }
 
-/// The last departure of each name. `now` is the time since some moment that is at least a day ago.
+/// The last departure of each name. `now` is relative to an origin at least a day in the past.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DepartureTable {
     /// Each with its time.
@@ -122,7 +125,7 @@ pub(crate) struct DepartureTable {
 }
 
 impl DepartureTable {
-    /// Adds what this node has seen, or another one has told.
+    /// Merges departures that this node observed or another node reported.
     pub(crate) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
         for new in departures.into_iter().take(MAX_COUNT) {
             if new.ago >= KEPT_FOR || new.bytes() > MAX_BYTES_OF_ONE {
@@ -143,7 +146,7 @@ impl DepartureTable {
         self.shrink();
     }
 
-    /// Removes the oldest ones while there are too many: first those that nobody misses.
+    /// Evicts the oldest departures while over the limits, starting with those that are not missed.
     fn shrink(&mut self) {
         let mut bytes: usize = self.by_name.values().map(|(known, _)| known.bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
@@ -153,7 +156,7 @@ impl DepartureTable {
         }
     }
 
-    /// Removes those that are a day old, and those whose name a living node has.
+    /// Removes departures that are a day old, or whose name belongs to a live node.
     pub(crate) fn prune<'n>(&mut self, living: impl Iterator<Item = &'n str>, now: Duration) {
         self.by_name.retain(|_, (_, at)| now.saturating_sub(*at) < KEPT_FOR);
         if !self.by_name.is_empty() {
@@ -165,7 +168,8 @@ impl DepartureTable {
         self.by_name.contains_key(name)
     }
 
-    /// Notes that the last record of a node has come after its departure, and says that it has shut down.
+    /// Marks a departure as graceful when the node's final record arrives late and shows that it
+    /// shut down.
     pub(crate) fn set_left(&mut self, name: &str, id: NodeId) {
         if let Some((known, _)) = self.by_name.get_mut(name) {
             known.has_left |= known.id == id;
@@ -177,7 +181,8 @@ impl DepartureTable {
         self.by_name.get_mut(name).map(|(known, _)| known.is_forgotten = true).is_some()
     }
 
-    /// Lets a node that came at this time take the place of one that was lost before, if there is one like it.
+    /// Marks a node that joined at `came` as the replacement of a similar node that was lost
+    /// earlier, if any.
     pub(crate) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
         let fits = |(known, at): &&mut (Departure, Duration)| {
             // Nodes that have started together do not replace each other.
@@ -188,13 +193,13 @@ impl DepartureTable {
         lost.map(|(known, _)| known.replaced_by = Some(node.name().to_owned())).is_some()
     }
 
-    /// The number of those that are [missed](Departure::is_missed).
+    /// Number of departures that are [missed](Departure::is_missed).
     #[cfg(any(test, feature = "metrics"))]
     pub(crate) fn missed(&self) -> usize {
         self.by_name.values().filter(|(known, _)| known.is_missed()).count()
     }
 
-    /// All of them, by name.
+    /// All departures, by name.
     pub(crate) fn read(&self, now: Duration) -> Vec<Departure> {
         let aged = |(known, at): &(Departure, Duration)| Departure {
             ago: now.saturating_sub(*at),
@@ -203,7 +208,7 @@ impl DepartureTable {
         self.by_name.values().map(aged).collect()
     }
 
-    /// A number that tables with the same departures have in common. 0 if there are none.
+    /// A hash that is equal for tables with the same departures. 0 if the table is empty.
     pub(crate) fn digest(&self) -> u64 {
         let of_one = |(known, _): &(Departure, Duration)| {
             let id = known.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));

@@ -1,4 +1,4 @@
-//! The figures of a node in the last hours.
+//! A time series of a node's metrics over the last hours.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -12,8 +12,9 @@ use crate::cluster::Runtime;
 /// The number of steps that are kept: four hours.
 const KEPT: u64 = 960;
 
-/// The figures of a node in one [step](Self::STEP) of time: see [`ClusterHandle::figures`](crate::ClusterHandle::figures). All are 0 if the
-/// node stood still.
+/// A node's metrics for one time [step](Self::STEP): see
+/// [`ClusterHandle::figures`](crate::ClusterHandle::figures). All values are 0 if the node was
+/// stalled.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct PastFigures {
@@ -25,12 +26,12 @@ pub struct PastFigures {
     pub p99_us: u32,
     /// The highest [`Runtime::cpu_permille`].
     pub cpu_permille: u16,
-    /// The lowest number of living nodes that the node knew, with itself.
+    /// The lowest number of live nodes that the node knew, including itself.
     pub nodes: u16,
 }
 
 impl PastFigures {
-    /// The time that one value stands for.
+    /// The interval that one value covers.
     pub const STEP: Duration = Duration::from_secs(15);
 }
 
@@ -67,7 +68,7 @@ impl FigureLog {
         last.cpu_permille = last.cpu_permille.max(sample.cpu_permille);
     }
 
-    /// The step that has begun last, and those of this time before it.
+    /// The current step, and the steps within `span` before it.
     pub(crate) fn last(&self, span: Duration) -> Vec<PastFigures> {
         let wanted = (span.as_secs() / PastFigures::STEP.as_secs()).min(KEPT) as usize + 1;
         self.steps.iter().skip(self.steps.len().saturating_sub(wanted)).copied().collect()

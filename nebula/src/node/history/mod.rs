@@ -1,4 +1,5 @@
-//! The departures, figures and failed calls that a node keeps, and the history of the cluster from those of several nodes.
+//! A node's history of departures, metrics and failed calls, and the cluster history merged from
+//! several nodes.
 
 pub(crate) mod departures;
 pub(crate) mod figures;
@@ -16,12 +17,13 @@ use super::history::departures::{Departure, DepartureTable, KEPT_FOR};
 use super::history::figures::FigureLog;
 use crate::cluster::Nodes;
 
-/// The number of incidents that are taken from one node.
+/// Maximum number of incidents taken from one node.
 const MAX_INCIDENTS: usize = 512;
-/// Nodes notice within this time that another one has come or gone.
+/// Nodes notice within this time that another node has joined or left.
 const SAME_TIME: Duration = Duration::from_secs(15);
 
-/// Which nodes came and went in the last day: see [`ClusterHandle::history`](crate::ClusterHandle::history).
+/// Membership changes in the last day: see
+/// [`ClusterHandle::history`](crate::ClusterHandle::history).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHistory {
@@ -30,25 +32,25 @@ pub struct ClusterHistory {
     /// The incidents that are [about members](macula::IncidentKind::is_about_members), in no order. Their detail is the
     /// address of the node.
     pub incidents: Vec<Incident>,
-    /// The number of other nodes that have answered. If it is 0, a hidden node knows nothing.
+    /// Number of other nodes that replied. If it is 0, a hidden node has no history at all.
     #[serde(skip)]
     pub witnesses: usize,
 }
 
-/// The departures, past figures and drain of one node.
+/// The departures, past metrics and drain state of one node.
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
     pub(crate) began: Instant,
     pub(crate) table: Mutex<DepartureTable>,
     pub(crate) figures: Mutex<FigureLog>,
     pub(crate) is_drained: AtomicBool,
-    /// The services that take no calls because of that.
+    /// The services that reject calls because of the drain.
     pub(crate) drained: Mutex<Vec<DrainedService>>,
     /// Each [`DrainGuard`](crate::bridging::DrainGuard) has a clone.
     pub(crate) drain_guards: Arc<()>,
 }
 
-/// A service that takes no calls because its node is drained.
+/// A service that rejects calls because its node is drained.
 #[derive(Clone, Debug)]
 pub(crate) struct DrainedService {
     pub(crate) name: String,
@@ -80,7 +82,7 @@ impl NodeHistory {
         self.table.lock().read(self.now())
     }
 
-    /// What this node knows by itself.
+    /// This node's own observations.
     pub(crate) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());
@@ -88,7 +90,7 @@ impl NodeHistory {
     }
 }
 
-/// Puts together what this node and others know. `living` are the nodes that are there now.
+/// Merges the histories of this node and others. `living` are the current members.
 pub(crate) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
     let (mut table, mut incidents) = (DepartureTable::default(), Vec::<Incident>::new());
     let witnesses = histories.len().saturating_sub(1);

@@ -37,9 +37,9 @@ pub(super) struct MethodFile {
     /// The keys of its signature, without and with optional arguments, in hexadecimal digits.
     pub(super) keys: Vec<String>,
     pub(super) arguments: Samples,
-    /// The items of the stream that it takes, if it takes one.
+    /// The items of the method's input stream, if it has one.
     pub(super) input: Option<Samples>,
-    /// If it returns a stream, these are its items.
+    /// The reply, or its items if the method returns a stream.
     pub(super) reply: Samples,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct MethodFile {
 pub(super) struct Samples {
     /// The paths of the fields that are required to read the samples.
     pub(super) needs: Vec<String>,
-    /// The paths of the maps that refuse unknown entries.
+    /// The paths of the maps that reject unknown entries.
     #[serde(default)]
     pub(super) closed: Vec<String>,
     /// Values in CBOR, in hexadecimal digits.

@@ -147,8 +147,8 @@ fn samples(
             }
         });
         tree.with_one_more(|path, more| {
-            // The text of serde's error. Variants and arguments refuse additional entries for other
-            // reasons.
+            // Matches serde's error message. Variants and arguments reject additional entries for
+            // other reasons.
             let refused = read(&mut *values.empty(), more).err();
             if refused.is_some_and(|error| error.to_string().contains("unknown field")) {
                 closed.insert(path);

@@ -217,7 +217,7 @@ impl CborValueKind {
 
     /// Whether a type that has values of this kind may read one of the other kind.
     fn reads(self, other: Self) -> bool {
-        // A variant without content is a text, and one with content is a map.
+        // A unit variant is a string, and a variant with content is a map.
         let is_variant = |kind| matches!(kind, Self::Text | Self::Map);
         self == other
             || (self, other) == (Self::Fraction, Self::Number)
