@@ -27,9 +27,11 @@ fn imports(source: &str, depth: usize) -> Vec<String> {
     let mut names = Vec::new();
     for line in product {
         for root in &roots {
-            // A log target is a string, and `pub(crate)` has no `::`.
+            // A log target is a string, and a message puts paths between backticks.
             let paths = line.match_indices(root.as_str()).filter(|(at, _)| {
-                !line[..*at].ends_with(|c: char| c.is_alphanumeric() || "_:\"`".contains(c))
+                let before = &line[..*at];
+                before.matches('`').count() % 2 == 0
+                    && !before.ends_with(|c: char| c.is_alphanumeric() || "_:\"".contains(c))
             });
             let name = |(at, _)| {
                 let rest: &str = &line[at + root.len()..];
@@ -70,6 +72,7 @@ use crate::{Node, Service};
 use super::super::client::Call;
 use super::sibling::Item;
 /// See [`crate::Node`].
+const HELP: &str = "add `Call(nebula::CallError)`";
 fn f() { nebula::lock::lock(); warn!(target: "nebula::pubsub", "x"); nebula_util::text::Safe(""); }
 #[cfg(test)]
 mod tests {
