@@ -43,8 +43,7 @@ pub(crate) struct CallPlan {
     pub(crate) started: Instant,
     /// The deadline of the call, and how far its handler may extend it.
     pub(crate) term: DeadlineBudget,
-    /// Cancels the call when the caller of the handler on whose behalf a task makes the call is
-    /// gone.
+    /// The cancellation that a spawned task inherits from the parent request.
     pub(crate) cancellation: Option<CancellationToken>,
     /// How long the call waits while no provider is known.
     pub(crate) wait: ProviderWaitLimit,
