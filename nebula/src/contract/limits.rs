@@ -73,6 +73,7 @@ impl CallTimeLimits {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "the tests work at any start time")]
 mod tests {
     use proptest::prelude::*;
 

@@ -5,6 +5,8 @@
 #![forbid(clippy::manual_async_fn, clippy::unwrap_used, clippy::use_self)]
 #![deny(warnings, clippy::pedantic, clippy::nursery)]
 
+extern crate nebula;
+
 use std::io;
 
 use nebula::{Context, Incoming, Stream, api, service};
@@ -46,7 +48,7 @@ macro_rules! queue {
         trait Queue {
             #[nebula::api]
             async fn length(&self) -> u32;
-            #[$crate::api]
+            #[$crate::nebula::api]
             async fn clear(&self);
         }
     };
