@@ -7,9 +7,9 @@
 //!   compatibility rules of serde apply: unknown fields are ignored, and missing fields get their
 //!   defaults.
 //!
-//! One [`ValueWriter`](write::ValueWriter) writes both formats, and one
-//! [`ValueReader`](read::ValueReader) reads them, so that each type of an application is compiled
-//! once for both. The nesting depth is limited to [`MAX_DEPTH`].
+//! One `ValueWriter` writes both formats, and one
+//! `ValueReader` reads them, so that each type of an application is compiled
+//! once for both. The nesting depth is limited to `MAX_DEPTH`.
 
 pub mod cbor;
 #[cfg(test)]

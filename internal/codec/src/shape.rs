@@ -1,6 +1,6 @@
 //! Determines the shape of a type without a derive macro.
 //!
-//! The type is decoded from the samples of a [`TypeProbe`] until no new types are found. Each
+//! The type is decoded from the samples of a `TypeProbe` until no new types are found. Each
 //! resulting value is round-tripped, because attributes such as `#[serde(skip)]` on a variant can
 //! make serialization and deserialization asymmetric.
 //!

@@ -16,7 +16,7 @@ use crate::logic::snapshot::ConfigChange;
 ///
 /// # Errors
 ///
-/// See [`read_file`] and [`LayerValues::environment`].
+/// See `read_file` and `LayerValues::environment`.
 pub fn read_layers(
     file: Option<&Path>,
     prefix: Option<&str>,

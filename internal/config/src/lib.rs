@@ -6,8 +6,8 @@
 //!
 //! Protocol: each [`SectionDefinition`] (the service, each plugin) defines its type, its defaults
 //! and its validation. Each layer is parsed into a [`LayerValues`], whose values contain their
-//! origins. The [`ConfigCell`] stores the layers separately ([`layers`]). To plan a change, all
-//! layers are merged again and deserialized ([`reader`]); then the change is committed. The plan
+//! origins. The [`ConfigCell`] stores the layers separately (`layers`). To plan a change, all
+//! layers are merged again and deserialized (`reader`); then the change is committed. The plan
 //! lists the changed sections, so that only their plugins are notified, and only those that request
 //! it are restarted.
 //!

@@ -1,17 +1,17 @@
 //! Infers the JSON schema of a type from its `Serialize` and `Deserialize` impls alone. Not a
 //! public API: use `nebula::codec::json_schema`.
 //!
-//! The type deserializes many small samples from a JSON-like deserializer ([`reader`]), which
-//! records the type's requests and errors ([`notes`]). The [`explorer`] offers samples at each
-//! position ([`place`]) in turn, and so infers [`scalars`], [`collections`] and [`objects`].
-//! Finally, the type serializes the samples, and the output must match the schema ([`check`]).
+//! The type deserializes many small samples from a JSON-like deserializer (`reader`), which
+//! records the type's requests and errors (`notes`). The `explorer` offers samples at each
+//! position (`place`) in turn, and so infers `scalars`, `collections` and `objects`.
+//! Finally, the type serializes the samples, and the output must match the schema (`check`).
 //!
 //! Guarantee: steps and memory per type are bounded, and panics in the type's code are caught. A
 //! subschema that cannot be inferred (a gap) accepts more values than the type does, and its
 //! `description` says so.
 //!
 //! Where serde buffers its input, types can be identified only by the wording of their errors, such
-//! as `struct Order` ([`wanted`]). `nebula/tests/codec/schemas.rs` fails if a serde release changes
+//! as `struct Order` (`wanted`). `nebula/tests/codec/schemas.rs` fails if a serde release changes
 //! that wording.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

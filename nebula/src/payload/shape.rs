@@ -22,7 +22,7 @@ use crate::payload::schemas::{ReplyTypes, read_error};
 use crate::status::Status;
 
 /// The shape of a reply that is a `Result` (`true`) or a plain value (`false`). `C` is the
-/// [`ErrorCodec`] of a `Result`.
+/// `ErrorCodec` of a `Result`.
 #[derive(Debug)]
 pub struct Shape<const RESULT: bool, C = PlainError>(PhantomData<fn() -> C>);
 

@@ -28,7 +28,8 @@ pub trait Files {
     }
 }
 
-mod private {
+/// Services that are not public.
+pub mod restricted {
     #[nebula::service(transparent)]
     pub(crate) trait Store {
         #[api]

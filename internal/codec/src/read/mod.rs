@@ -1,11 +1,11 @@
 //! Decodes values in both formats, and determines the shapes of types.
 //!
-//! A [`TypeProbe`] records what a `Deserialize` requests, and supplies samples in postcard for it.
+//! A `TypeProbe` records what a `Deserialize` requests, and supplies samples in postcard for it.
 //! Thus each type of an application is compiled once for all three uses.
 //!
 //! In postcard, a list element takes at least one byte, unless its type has only one value, such as
 //! `()`. A few bytes could declare an arbitrary number of such elements, so the total length of all
-//! lists and maps in a message may exceed the message size by at most [`MAX_EMPTY_ELEMENTS`].
+//! lists and maps in a message may exceed the message size by at most `MAX_EMPTY_ELEMENTS`.
 
 mod deserializer;
 mod entries;

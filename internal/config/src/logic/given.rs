@@ -157,7 +157,7 @@ impl LayerValues {
     ///
     /// # Errors
     ///
-    /// As for [`file`](Self::file).
+    /// As for `file`.
     pub fn start(patch: Patch) -> Result<Self, ConfigError> {
         Self::from_patch(Layer::Start, patch)
     }
@@ -166,7 +166,7 @@ impl LayerValues {
     ///
     /// # Errors
     ///
-    /// As for [`file`](Self::file).
+    /// As for `file`.
     pub fn runtime(patch: Patch) -> Result<Self, ConfigError> {
         Self::from_patch(Layer::Runtime, patch)
     }
@@ -175,7 +175,7 @@ impl LayerValues {
     ///
     /// # Errors
     ///
-    /// As for [`file`](Self::file).
+    /// As for `file`.
     pub fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
         let (layer, part) = (Layer::Start, SectionId::Plugin(name.clone()));
         let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));

@@ -14,7 +14,7 @@
 //! escalates restarts no child but leaves the others running, so that the service can shut down all
 //! plugins in an orderly way.
 //!
-//! Limits: at most [`MOST`] children, and 1000 recorded restarts.
+//! Limits: at most `MOST` children, and 1000 recorded restarts.
 
 mod driver;
 mod restart_limiter;

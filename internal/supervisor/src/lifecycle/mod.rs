@@ -1,9 +1,9 @@
 //! The lifecycle of a service: its desired state, its actual state, and the transitions between
 //! them.
 //!
-//! The state machine in [`reconcile`] decides on transitions; see there for its guarantees. The
-//! [`driver`], one task per service, receives commands from a [`LifecycleHandle`], and uses the
-//! [`runner`] to call the service through the trait in [`managed`].
+//! The state machine in `reconcile` decides on transitions; see there for its guarantees. The
+//! `driver`, one task per service, receives commands from a [`LifecycleHandle`], and uses the
+//! `runner` to call the service through the trait in [`managed`].
 //!
 //! Limits: all hooks have timeouts and their panics are caught. The command queue is bounded. A
 //! hook that waits for its own service gets an error instead of deadlocking.
