@@ -14,7 +14,7 @@ use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::CallingNode;
 use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
 use crate::client::error::CallError;
-use crate::client::error::attempt::AttemptLog;
+use crate::client::error::attempt_log::AttemptLog;
 use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;

@@ -13,7 +13,8 @@ use macula::sync::Mutex;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::reply::NodeRef;
-use crate::client::strategy::timing::{CallBatcher, LatencyEstimate};
+use crate::client::strategy::batching::CallBatcher;
+use crate::client::strategy::latency::LatencyEstimate;
 use crate::payload::types::{NO_KEY, TypesKey};
 
 /// The histories of all methods for which a node has clients, by wire id. Each client holds the

@@ -274,7 +274,7 @@ pub(crate) mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::client::error::attempt::AttemptLog;
+    use crate::client::error::attempt_log::AttemptLog;
 
     /// Returns a node whose name and id follow from a number.
     pub(crate) fn node(number: u8) -> NodeRef {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use super::*;
 use crate::client::error::CallError;
 use crate::client::error::attempt::tests::attempt;
-use crate::client::error::attempt::{AttemptLog, Executed, Outcome};
+use crate::client::error::attempt::{Executed, Outcome};
+use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 
 #[test]

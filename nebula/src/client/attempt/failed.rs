@@ -7,7 +7,8 @@ use std::time::Duration;
 use macula::rpc::{self, DeadlineBudget, RpcError};
 
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, AttemptLog, Executed, Outcome, Phase};
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
+use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use macula::text::Safe;
 
-use crate::client::error::attempt::AttemptLog;
+use crate::client::error::attempt_log::AttemptLog;
 use crate::error::Error;
 
 /// The label of an eligible node.

@@ -3,16 +3,12 @@
 //! `Display` is one sentence that names up to three nodes; `{:#}` adds one line per node and one
 //! per attempt. `Debug` does not require the values to implement `Debug`, so `unwrap` works for all
 //! types.
-//!
-//! Also detects voters that use different topologies, because two such majorities need not overlap.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::convert::Infallible;
 use std::fmt;
 
-use macula::directory::View;
-use macula::identity::NodeId;
 use macula::text::Safe;
 
 use crate::client::error::CallError;
@@ -20,7 +16,6 @@ use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::reply::{Entry, NodeRef, Replies};
 use crate::cluster::TopologyHash;
-use crate::cluster::logic::conflict::hash_of;
 use crate::error::Error;
 
 /// The number of nodes that a sentence names.
@@ -282,64 +277,14 @@ fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
     })
 }
 
-/// The voters' differing topologies.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct TopologyMismatch {
-    ours: Option<TopologyHash>,
-    theirs: Vec<(NodeRef, TopologyHash)>,
-}
-
-impl TopologyMismatch {
-    /// Compares the topologies in a vote that the node `itself` holds under the topology `ours`.
-    /// `None` if that node and all targets that have a topology agree.
-    pub(crate) fn among(
-        ours: Option<TopologyHash>,
-        targets: &[NodeRef],
-        itself: &NodeId,
-        view: &View,
-    ) -> Option<Self> {
-        let others = targets.iter().filter(|target| target.id != *itself);
-        Self::compare(
-            ours,
-            others.filter_map(|node| Some((node.clone(), hash_of(view, &node.id)?))),
-        )
-    }
-
-    fn compare(
-        ours: Option<TopologyHash>,
-        others: impl Iterator<Item = (NodeRef, TopologyHash)>,
-    ) -> Option<Self> {
-        let mut theirs: Vec<_> = others.collect();
-        let (_, first) = theirs.first()?;
-        let one = ours.unwrap_or(*first);
-        if theirs.iter().all(|(_, hash)| *hash == one) {
-            return None;
-        }
-        // Without a topology here, there is none to compare with, so all are listed.
-        theirs.retain(|(_, hash)| Some(*hash) != ours);
-        Some(Self { ours, theirs })
-    }
-}
-
-impl<T, E> From<TopologyMismatch> for QuorumError<T, E> {
-    fn from(TopologyMismatch { ours, theirs }: TopologyMismatch) -> Self {
-        Self::TopologyMismatch { ours, theirs }
-    }
-}
-
-impl fmt::Display for TopologyMismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_mismatch(self.ours, &self.theirs, f)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::client::error::attempt::Executed;
     use crate::client::error::attempt::tests::attempt;
-    use crate::client::error::attempt::{AttemptLog, Executed};
+    use crate::client::error::attempt_log::AttemptLog;
     use crate::client::reply::QuorumTally;
     use crate::client::reply::tests::node;
 
@@ -421,50 +366,5 @@ mod tests {
         fn check<T: std::error::Error>(_: &T) {}
         check(&error);
         check(&FirstError::NoSuccess(replies(None)));
-    }
-
-    fn of(ours: Option<u8>, theirs: &[u8]) -> Option<TopologyMismatch> {
-        let hash = |byte| TopologyHash::from_bytes([byte; 8]);
-        let others = theirs.iter().zip(1..).map(|(byte, number)| (node(number), hash(*byte)));
-        TopologyMismatch::compare(ours.map(hash), others)
-    }
-
-    #[test]
-    fn voters_with_more_than_one_topology_are_a_mismatch() {
-        for (ours, theirs) in
-            [(None, &[][..]), (None, &[1]), (None, &[1, 1]), (Some(1), &[]), (Some(1), &[1, 1])]
-        {
-            assert_eq!(of(ours, theirs), None, "{ours:?} {theirs:?}");
-        }
-        let nodes = |found: Option<TopologyMismatch>| {
-            let theirs = found.unwrap().theirs.into_iter();
-            theirs.map(|(node, _)| node.to_string()).collect::<Vec<_>>()
-        };
-        assert_eq!(nodes(of(Some(1), &[1, 2, 1, 3])), ["n2@h", "n4@h"]);
-        assert_eq!(nodes(of(None, &[1, 2])), ["n1@h", "n2@h"]);
-    }
-
-    #[test]
-    fn topology_mismatch_names_up_to_three_other_topologies_and_the_remedy() {
-        let end = "; give all nodes the same one, when they start or by `Node::reload_topology`";
-        let found = of(Some(1), &[2]).unwrap();
-        let sentence = format!(
-            "a majority was refused before any call: this node counts by the topology \
-             0101010101010101, and n1@h by 0202020202020202{end}"
-        );
-        assert_eq!(found.to_string(), sentence);
-        assert_eq!(format!("{found:#}"), format!("{sentence}\n  n1@h: 0202020202020202"));
-        let error = QuorumError::<()>::from(found);
-        assert_eq!(error.to_string(), sentence);
-
-        let sentence = of(None, &[2, 2, 3, 4, 5, 5]).unwrap().to_string();
-        assert_eq!(
-            sentence,
-            format!(
-                "a majority was refused before any call: the targeted nodes count by different \
-                 topologies, n1@h by 0202020202020202, n3@h by 0303030303030303, n4@h by \
-                 0404040404040404 (3 more nodes){end}"
-            )
-        );
     }
 }

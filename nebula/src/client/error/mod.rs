@@ -6,18 +6,21 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod attempt;
+pub(crate) mod attempt_log;
 pub(crate) mod candidate_report;
 mod convert;
 pub(crate) mod fanout_error;
 mod sentence;
 mod serialized;
 mod status;
+pub(crate) mod topology_mismatch;
 
 use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
-use self::attempt::{Attempt, AttemptLog, Executed, Outcome};
+use self::attempt::{Attempt, Executed, Outcome};
+use self::attempt_log::AttemptLog;
 use self::candidate_report::{CandidateReport, NoTarget};
 use crate::contract::method::SignatureKey;
 use crate::service::plugin::Refusal;

@@ -6,7 +6,8 @@ use macula::rpc::STREAMING_CALLS;
 use macula::text::Safe;
 
 use super::CallError;
-use super::attempt::{Attempt, AttemptLog, Executed, Outcome};
+use super::attempt::{Attempt, Executed, Outcome};
+use super::attempt_log::AttemptLog;
 
 impl<E: fmt::Display> fmt::Display for CallError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -10,7 +10,8 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::CallError;
-use super::attempt::{Attempt, AttemptLog, Executed, Outcome};
+use super::attempt::{Attempt, Executed, Outcome};
+use super::attempt_log::AttemptLog;
 use super::candidate_report::CandidateReport;
 use crate::contract::method::SignatureKey;
 use crate::status::withheld::is_public_reply;

@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
     use crate::client::error::CallError;
-    use crate::client::error::attempt::AttemptLog;
+    use crate::client::error::attempt_log::AttemptLog;
     use crate::client::reply::tests::node;
 
     #[test]

@@ -26,7 +26,8 @@ use self::nearest::nearest;
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, AttemptLog, Outcome};
+use crate::client::error::attempt::{Attempt, Outcome};
+use crate::client::error::attempt_log::AttemptLog;
 use crate::client::future::UnicastState;
 use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
@@ -362,7 +363,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::client::error::attempt::AttemptLog;
+    use crate::client::error::attempt_log::AttemptLog;
     use crate::context::HandlerScope;
     use crate::node::Node;
 

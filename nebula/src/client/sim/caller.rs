@@ -4,8 +4,8 @@ use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use super::world::{SECOND, Time};
+use crate::client::strategy::latency::LatencyEstimate;
 use crate::client::strategy::retry::RetryBudget;
-use crate::client::strategy::timing::LatencyEstimate;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::logic::order::Candidate;
 use crate::cluster::outlier_detector::OutlierDetector;

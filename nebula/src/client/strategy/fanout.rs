@@ -13,7 +13,7 @@ use std::time::Duration;
 use macula::rpc::Headers;
 
 use crate::client::error::CallError;
-use crate::client::error::attempt::AttemptLog;
+use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{

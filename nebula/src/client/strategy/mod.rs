@@ -3,9 +3,10 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub(crate) mod batching;
 pub(crate) mod fanout;
+pub(crate) mod latency;
 pub(crate) mod retry;
 #[cfg(test)]
 mod tests;
 pub(crate) mod threshold;
-pub(crate) mod timing;

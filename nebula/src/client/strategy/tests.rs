@@ -6,7 +6,7 @@ mod harness;
 mod tables;
 
 use crate::client::error::CallError;
-use crate::client::error::attempt::AttemptLog;
+use crate::client::error::attempt_log::AttemptLog;
 
 /// The result of one node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

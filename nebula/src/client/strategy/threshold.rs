@@ -1,6 +1,6 @@
 //! Quorum thresholds: the number of successes that make a quorum.
 //!
-//! Also contains the typestate markers for the source of a call's targets: the targets are set
+//! Typestate markers track the source of a call's targets, because the targets are set
 //! once, and some thresholds apply only to some sources.
 
 /// More than half of the *configured* nodes, live or not.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use crate::client::error::CallError;
+use crate::client::error::attempt::Executed;
 use crate::client::error::attempt::tests::attempt;
-use crate::client::error::attempt::{AttemptLog, Executed};
+use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::tests::node;

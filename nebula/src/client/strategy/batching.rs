@@ -4,11 +4,9 @@
 //! sent alone. But the node runs a batch sequentially while other nodes are idle, so only calls of
 //! fast methods are batched. To find those, the caller periodically requests the method's run time
 //! from the node.
-//!
-//! Also estimates a method's latency, which is the delay before a hedged call's second request.
 
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use macula::identity::NodeId;
@@ -92,57 +90,8 @@ impl CallBatcher {
     }
 }
 
-/// The share of calls, in percent, that take no longer than the estimate.
-const PERCENTILE: u64 = 95;
-/// The estimate before the first observation.
-const UNKNOWN: Duration = Duration::from_millis(50);
-/// The bounds of the estimate.
-const LEAST: Duration = Duration::from_millis(1);
-const MOST: Duration = Duration::from_secs(10);
-
-/// A running estimate of the 95th percentile, in constant space. Each observation moves the
-/// estimate by a proportional step, up by 95 parts if the call took longer and down by 5 if not, so
-/// that it settles where 5 in 100 calls take longer. Concurrent observations may overwrite each
-/// other's step.
-#[derive(Debug)]
-pub(crate) struct LatencyEstimate {
-    /// In nanoseconds.
-    estimate: AtomicU64,
-}
-
-impl LatencyEstimate {
-    pub(crate) fn get(&self) -> Duration {
-        Duration::from_nanos(self.estimate.load(Relaxed))
-    }
-
-    /// Adds the duration of a call.
-    pub(crate) fn observe(&self, took: Duration) {
-        let estimate = self.estimate.load(Relaxed);
-        let step = estimate / 4000;
-        let moved = if nanos(took) > estimate {
-            estimate.saturating_add(step * PERCENTILE)
-        } else {
-            estimate.saturating_sub(step * (100 - PERCENTILE))
-        };
-        self.estimate.store(moved.clamp(nanos(LEAST), nanos(MOST)), Relaxed);
-    }
-}
-
-impl Default for LatencyEstimate {
-    fn default() -> Self {
-        Self { estimate: AtomicU64::new(nanos(UNKNOWN)) }
-    }
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
-    use rand::rngs::SmallRng;
-    use rand::{RngExt, SeedableRng};
-
     use super::*;
 
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
@@ -181,28 +130,5 @@ mod tests {
             batcher.set_run_time(micros);
             assert_eq!(batcher.is_quick(), is_quick, "{micros:?}");
         }
-    }
-
-    #[test]
-    fn latency_estimate_settles_near_the_95th_percentile() {
-        let mut rng = SmallRng::seed_from_u64(1);
-        let usual = LatencyEstimate::default();
-        assert_eq!(usual.get(), UNKNOWN);
-        let mut longer = 0;
-        for call in 0..20_000 {
-            let took = Duration::from_millis(rng.random_range(100..200));
-            longer += usize::from(call >= 10_000 && took > usual.get());
-            usual.observe(took);
-        }
-        assert!((450..=550).contains(&longer), "{longer} of 10 000 took longer");
-    }
-
-    #[test]
-    fn latency_estimate_stays_within_its_bounds() {
-        let usual = LatencyEstimate::default();
-        (0..10_000).for_each(|_| usual.observe(Duration::ZERO));
-        assert!(usual.get() >= LEAST && usual.get() < 2 * LEAST, "{:?}", usual.get());
-        (0..10_000).for_each(|_| usual.observe(Duration::from_secs(3600)));
-        assert_eq!(usual.get(), MOST);
     }
 }

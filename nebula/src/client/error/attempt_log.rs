@@ -1,0 +1,261 @@
+//! The attempts of a failed call.
+
+use std::fmt;
+
+use super::attempt::{Attempt, Executed, Outcome};
+use crate::client::method::CalledMethod;
+
+/// The number of attempts that a log keeps: as many as a call may make, and as many hedges. Later
+/// attempts are counted, and whether they ran the method is kept.
+pub(crate) const MAX_KEPT: usize = 64;
+
+/// The attempts behind a failed call, oldest first; empty when nothing was sent.
+///
+/// One pointer wide, no allocation while empty, at most 64 attempts. `Display` writes one line per
+/// attempt, each preceded by a line break and an indent. Attempts that differ only in their duration
+/// share the line of the first one.
+///
+/// Two logs are equal if their attempts are equal.
+#[derive(Clone, Default)]
+pub struct AttemptLog(Option<Box<KeptAttempts>>);
+
+#[derive(Clone, Default)]
+struct KeptAttempts {
+    attempts: Vec<Attempt>,
+    /// Attempts over the bound.
+    left_out: usize,
+    executed: Executed,
+    /// No retry followed, because the node's retry budget was exhausted.
+    lacks_budget: bool,
+    /// The service and method that were called: `Users.find`.
+    method: Option<Box<str>>,
+    /// The message of an error that was deserialized, and so has lost its attempts.
+    summary: Option<Box<str>>,
+}
+
+impl PartialEq for AttemptLog {
+    fn eq(&self, other: &Self) -> bool {
+        let left_out = |log: &Self| log.0.as_ref().map_or(0, |kept| kept.left_out);
+        self.attempts() == other.attempts()
+            && left_out(self) == left_out(other)
+            && self.executed() == other.executed()
+            && self.lacks_budget() == other.lacks_budget()
+            && self.summary() == other.summary()
+    }
+}
+
+impl Eq for AttemptLog {}
+
+impl AttemptLog {
+    /// The attempts kept, oldest first.
+    pub fn attempts(&self) -> &[Attempt] {
+        self.0.as_ref().map_or(&[], |kept| &kept.attempts)
+    }
+
+    /// Whether the method ran: `Yes` if it ran in any attempt, otherwise `Unknown` if it may have
+    /// run, otherwise `No`. An empty log returns `No`.
+    pub fn executed(&self) -> Executed {
+        self.0.as_ref().map_or(Executed::No, |kept| kept.executed)
+    }
+
+    /// Creates the log of an error that was deserialized.
+    pub(super) fn from_summary(summary: &str, executed: Executed) -> Self {
+        let summary = Some(summary.into());
+        Self(Some(Box::new(KeptAttempts { summary, executed, ..KeptAttempts::default() })))
+    }
+
+    pub(super) fn summary(&self) -> Option<&str> {
+        self.0.as_ref()?.summary.as_deref()
+    }
+
+    /// Adds an attempt after the existing ones.
+    pub(crate) fn push(&mut self, attempt: Attempt) {
+        let kept = self.0.get_or_insert_default();
+        kept.executed = kept.executed.or(attempt.executed);
+        if kept.attempts.len() < MAX_KEPT {
+            kept.attempts.push(attempt);
+        } else {
+            kept.left_out = kept.left_out.saturating_add(1);
+        }
+    }
+
+    /// Records that no retry follows, because the node's retry budget is exhausted.
+    pub(crate) fn set_lacks_budget(&mut self) {
+        self.0.get_or_insert_default().lacks_budget = true;
+    }
+
+    pub(crate) fn lacks_budget(&self) -> bool {
+        self.0.as_ref().is_some_and(|kept| kept.lacks_budget)
+    }
+
+    /// Takes the log of a call of this method. Errors name the method.
+    #[cold]
+    pub(crate) fn take(&mut self, method: &CalledMethod) -> Self {
+        let (service, method) = method.names();
+        let mut log = std::mem::take(self);
+        log.0.get_or_insert_default().method = Some(format!("{service}.{method}").into());
+        log
+    }
+
+    /// The service and method of the call, if they are known: `Users.find`.
+    pub(crate) fn method(&self) -> Option<&str> {
+        self.0.as_ref()?.method.as_deref()
+    }
+
+    /// Puts the attempts of `earlier` before the existing ones.
+    pub(crate) fn prepend(&mut self, mut earlier: Self) {
+        if let Some(later) = self.0.take() {
+            let kept = earlier.0.get_or_insert_default();
+            kept.executed = kept.executed.or(later.executed);
+            kept.left_out = kept.left_out.saturating_add(later.left_out);
+            for attempt in later.attempts {
+                earlier.push(attempt);
+            }
+        }
+        *self = earlier;
+    }
+
+    /// Whether the last attempt has this outcome.
+    pub(crate) fn ends_with(&self, outcome: &Outcome) -> bool {
+        self.attempts().last().is_some_and(|attempt| attempt.outcome == *outcome)
+    }
+
+    /// The name of the last node tried.
+    pub(crate) fn last_name(&self) -> Option<&str> {
+        self.attempts().last().map(|attempt| &*attempt.name)
+    }
+}
+
+impl From<Attempt> for AttemptLog {
+    fn from(attempt: Attempt) -> Self {
+        let mut log = Self::default();
+        log.push(attempt);
+        log
+    }
+}
+
+impl fmt::Display for AttemptLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(kept) = &self.0 else { return Ok(()) };
+        for (index, attempt) in kept.attempts.iter().enumerate() {
+            let is_alike =
+                |other: &&Attempt| **other == Attempt { elapsed: other.elapsed, ..attempt.clone() };
+            if kept.attempts.iter().take(index).any(|earlier| is_alike(&earlier)) {
+                continue;
+            }
+            write!(f, "\n  {}. {attempt}", index + 1)?;
+            if let times @ 2.. = kept.attempts.iter().filter(is_alike).count() {
+                write!(f, " ({times} times)")?;
+            }
+        }
+        match kept.left_out {
+            0 => Ok(()),
+            more => write!(f, "\n  and {more} more"),
+        }
+    }
+}
+
+impl fmt::Debug for AttemptLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.summary()).entries(self.attempts()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::client::error::attempt::tests::attempt;
+
+    #[test]
+    fn log_is_one_pointer_wide() {
+        assert_eq!(size_of::<AttemptLog>(), size_of::<usize>());
+    }
+
+    #[test]
+    fn log_combines_the_execution_of_all_attempts() {
+        use Executed::{No, Unknown, Yes};
+        let table: [(&[Executed], Executed); 7] = [
+            (&[], No),
+            (&[No, No], No),
+            (&[No, Unknown], Unknown),
+            (&[Unknown, No], Unknown),
+            (&[Unknown, Yes, No], Yes),
+            (&[Yes, Unknown], Yes),
+            (&[Unknown, Unknown], Unknown),
+        ];
+        for (attempts, expected) in table {
+            let mut log = AttemptLog::default();
+            for executed in attempts {
+                log.push(attempt("a", *executed));
+            }
+            assert_eq!(log.executed(), expected, "{attempts:?}");
+        }
+    }
+
+    #[test]
+    fn log_counts_attempts_over_its_bound() {
+        let mut log = AttemptLog::default();
+        for _ in 0..MAX_KEPT {
+            log.push(attempt("a", Executed::No));
+        }
+        log.push(attempt("late", Executed::Unknown));
+        assert_eq!(log.attempts().len(), MAX_KEPT);
+        assert_eq!(log.executed(), Executed::Unknown);
+        assert!(log.to_string().ends_with("\n  and 1 more"), "{log}");
+
+        let mut last = AttemptLog::from(attempt("b", Executed::Yes));
+        last.prepend(log);
+        assert_eq!(last.executed(), Executed::Yes);
+        assert!(last.to_string().ends_with("\n  and 2 more"), "{last}");
+    }
+
+    #[test]
+    fn prepend_to_a_full_log_adds_to_the_count_of_attempts_left_out() {
+        let mut log = AttemptLog::default();
+        for _ in 0..MAX_KEPT {
+            log.push(attempt("a", Executed::No));
+        }
+        log.push(attempt("left out", Executed::Yes));
+        log.prepend(AttemptLog::from(attempt("first", Executed::No)));
+        assert_eq!(log.executed(), Executed::Yes);
+        assert!(log.to_string().ends_with("\n  and 2 more"), "{log}");
+    }
+
+    #[test]
+    fn earlier_attempts_come_first() {
+        let mut log = AttemptLog::from(attempt("second", Executed::No));
+        log.prepend(AttemptLog::from(attempt("first", Executed::Unknown)));
+        assert_eq!(
+            log.to_string(),
+            "\n  1. first (direct), run phase, after 12.0ms: timed out; may have run\
+             \n  2. second (direct), dial phase, after 12.0ms: unreachable: no route to host; \
+             did not run"
+        );
+        let mut empty = AttemptLog::default();
+        empty.prepend(log.clone());
+        assert_eq!(empty, log);
+        log.prepend(AttemptLog::default());
+        assert_eq!(empty, log);
+    }
+
+    #[test]
+    fn log_prints_attempts_once_when_they_differ_only_in_duration() {
+        let mut log = AttemptLog::default();
+        for (millis, name) in (1..).zip(["a", "b", "a", "a", "b"]) {
+            let elapsed = Duration::from_millis(millis);
+            log.push(Attempt { elapsed, ..attempt(name, Executed::No) });
+        }
+        log.push(attempt("a", Executed::Unknown));
+        assert_eq!(
+            log.to_string(),
+            "\n  1. a (direct), dial phase, after 1.0ms: unreachable: no route to host; did not run \
+             (3 times)\
+             \n  2. b (direct), dial phase, after 2.0ms: unreachable: no route to host; did not run \
+             (2 times)\
+             \n  6. a (direct), run phase, after 12.0ms: timed out; may have run"
+        );
+        assert_eq!(log.attempts().len(), 6);
+    }
+}
