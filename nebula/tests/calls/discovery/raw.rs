@@ -47,7 +47,7 @@ async fn calls_by_name_have_arguments_and_results_in_json() {
         assert_eq!(found, Some(user(id, "Ada")));
     }
     assert_eq!(store.users(), 2);
-    // A local-only service can be called on its own node.
+    // A local-only service can be called on the node that serves it.
     db.serve(Lines::default()).await.unwrap();
     cluster.settle().await;
     assert_eq!(db.call_raw("Diary", "write", json!(["x"])).await.unwrap(), json!(1));

@@ -67,7 +67,7 @@ async fn way_of_boxing_is_no_change_on_the_wire() {
     assert_eq!(above.find("ada").await.unwrap(), Some(1));
     let by_hand: Box<dyn BoxedByHand> = Box::new(BoxedByHandClient::new(&nodes.caller));
     let found = by_hand.find("ada");
-    assert!(by_hand.count().await.is_err(), "nobody serves it");
+    assert!(by_hand.count().await.is_err(), "no node serves it");
     drop(by_hand);
     assert_eq!(found.await.unwrap(), Some(1));
     assert_eq!(AboveClient::INFO.methods()[0].signature(), "(String)->anyhow::Result<Option<u64>>");
