@@ -35,14 +35,14 @@ impl CargoFeatures {
     pub(crate) fn fault(&self, name: &str) -> Option<String> {
         if !is_feature(name) {
             return Some(format!(
-                "a role is a Cargo feature, and none can be called `{name}`: letters, digits, `-`, \
-                 `_`, `+` and `.` only"
+                "invalid role `{name}`: a role is a Cargo feature, so its name may contain only \
+                 letters, digits, `-`, `_`, `+` and `.`"
             ));
         }
         if name == "default" {
             return Some(
-                "`default` is no role: it is the list of the features that a build has unless it \
-                 is told otherwise"
+                "invalid role `default`: this name is reserved for Cargo's list of default \
+                 features"
                     .to_owned(),
             );
         }
@@ -50,8 +50,8 @@ impl CargoFeatures {
         let known: Vec<_> = known.iter().filter(|name| *name != "default").cloned().collect();
         let hint = suggestion(name, "features", &known).replace("none are configured", "none");
         Some(format!(
-            "this crate has no feature `{name}`{hint}; a role is a feature: write `{name} = []` \
-             under `[features]` of its `Cargo.toml`, and add it to `default`"
+            "unknown feature `{name}`{hint}; a role must be a Cargo feature of this crate: add \
+             `{name} = []` under `[features]` in `Cargo.toml`, and list it in `default`"
         ))
     }
 

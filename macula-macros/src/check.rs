@@ -51,10 +51,10 @@ pub(crate) fn the_method(sig: &Signature, is_keyed: bool, errors: &mut CompileEr
 
 fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut CompileErrors) {
     if let Some(word) = item.unsafety {
-        errors.at(word, "a service is not `unsafe`: any node may call it");
+        errors.at(word, "a service trait cannot be `unsafe`, because any node may call it");
     }
     if let Some(word) = item.modifiers.auto_token {
-        errors.at(word, "a service is not an `auto` trait: it has methods");
+        errors.at(word, "a service trait cannot be an `auto` trait, because it has methods");
     }
 }
 
@@ -63,7 +63,7 @@ fn futures_are_send(item: &ItemTrait, errors: &mut CompileErrors) {
         if let Some(list) = attr.meta.require_list().ok().filter(|list| !list.tokens.is_empty()) {
             errors.at(
                 &list.tokens,
-                "a service runs on any thread: remove `(?Send)` here and on the implementations",
+                "service futures must be `Send`; remove `(?Send)` here and on the implementations",
             );
         }
     }
@@ -74,11 +74,11 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Comp
     if marked == 0 {
         errors.at(
             &item.ident,
-            format!("`{}` has no `#[api]` method, so nothing could be called", item.ident),
+            format!("service trait `{}` must have at least one `#[api]` method", item.ident),
         );
     }
     if marked > usize::from(u16::MAX) {
-        errors.at(&item.ident, format!("a service has at most {} `#[api]` methods", u16::MAX));
+        errors.at(&item.ident, format!("a service cannot have more than {} `#[api]` methods", u16::MAX));
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn few_global_methods(methods: &[ApiMethod]) -> Option<TokenStream> {
     let method = methods.iter().filter(|method| method.cfgs.is_empty()).nth(MAX_GLOBAL_METHODS)?;
     let note = format!(
         "a node cannot serve a `global` service with more than {MAX_GLOBAL_METHODS} `#[api]` \
-         methods: move some to another trait"
+         methods; move some to another trait"
     );
     // On stable Rust, a macro can emit a warning only by using a deprecated item.
     Some(quote_spanned! {method.ident.span()=>
@@ -106,8 +106,8 @@ fn name_is_free(sig: &Signature, errors: &mut CompileErrors) {
         errors.at(
             &sig.ident,
             format!(
-                "`{name}` is a method of every client: choose another name, and keep this one on \
-                 the wire with `#[api(name = \"{name}\")]` if you need to"
+                "method name `{name}` is reserved by the generated client; rename the method, \
+                 and add `#[api(name = \"{name}\")]` to keep its wire name if needed"
             ),
         );
     }
@@ -126,8 +126,8 @@ pub(crate) fn distinct_wire_name(
         errors.at(
             &method.named_by,
             format!(
-                "another method is already called `{0}` on the wire: give one of them a name of \
-                 its own, like `#[api(name = \"{0}_2\")]`",
+                "the wire name `{0}` is used by more than one method; give one of them a \
+                 different name, such as `#[api(name = \"{0}_2\")]`",
                 method.wire_name
             ),
         );
@@ -137,16 +137,16 @@ pub(crate) fn distinct_wire_name(
 
 fn no_qualifiers(sig: &Signature, errors: &mut CompileErrors) {
     if let Some(word) = sig.constness {
-        errors.at(word, "an `#[api]` method is not `const`");
+        errors.at(word, "an `#[api]` method cannot be `const`");
     }
     if let Safety::Unsafe(word) = sig.safety {
-        errors.at(word, "an `#[api]` method is not `unsafe`: any node may call it");
+        errors.at(word, "an `#[api]` method cannot be `unsafe`, because any node may call it");
     }
     if let Some(abi) = &sig.abi {
-        errors.at(abi, "an `#[api]` method is not `extern`");
+        errors.at(abi, "an `#[api]` method cannot be `extern`");
     }
     if let Some(variadic) = &sig.variadic {
-        errors.at(variadic, "an `#[api]` method has a fixed number of arguments");
+        errors.at(variadic, "an `#[api]` method cannot be variadic");
     }
 }
 
@@ -162,7 +162,7 @@ fn is_generic(sig: &Signature, errors: &mut CompileErrors) -> bool {
             name,
             format!(
                 "an `#[api]` method cannot be generic, because the server is compiled without its \
-                 callers: replace `{name}` by {instead}, or remove `#[api]` to keep the method local"
+                 callers; replace `{name}` with {instead}, or remove `#[api]` to keep the method local"
             ),
         );
     }
@@ -186,19 +186,19 @@ pub(crate) fn takes_arc(sig: &Signature) -> bool {
 }
 
 fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
-    const WHY: &str = "calls run concurrently, so an `#[api]` method takes `&self`";
+    const WHY: &str = "calls run concurrently, so an `#[api]` method must take `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
             ReceiverKind::Reference(_, _, None) => {}
             ReceiverKind::Reference(_, _, Some(_)) => {
-                const ADVICE: &str = "keep what changes behind a `Mutex`, or write `#[service(keyed)]` for one \
-                                      object for each key, which runs one call at a time";
-                errors.at(receiver, format!("{WHY}: {ADVICE}"));
+                const ADVICE: &str = "put mutable state behind a `Mutex`, or use `#[service(keyed)]` \
+                 for one actor per key, which handles one call at a time";
+                errors.at(receiver, format!("{WHY}; {ADVICE}"));
             }
             _ if takes_arc(sig) => {}
             _ => errors.at(receiver, WHY),
         },
-        _ => errors.at(&sig.ident, format!("{WHY} first: write `{}(&self, ..)`", sig.ident)),
+        _ => errors.at(&sig.ident, format!("{WHY} as its first parameter; write `{}(&self, ..)`", sig.ident)),
     }
 }
 
@@ -209,23 +209,24 @@ fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
             FnArg::Typed(typed) => (&typed.attrs, Some(&*typed.pat)),
         };
         for attr in attrs.iter().filter(|attr| attr.path().is_ident("cfg")) {
-            errors.at(attr, "a parameter cannot be conditional: put `#[cfg]` on the method");
+            errors.at(attr, "`#[cfg]` is not supported on parameters; put `#[cfg]` on the method");
         }
         match pat {
             None => {}
             Some(Pat::Ident(pat)) => {
                 if let Some(word) = pat.by_ref {
-                    errors.at(word, format!("an argument is a plain name: write `{}`", pat.ident));
+                    errors.at(word, format!("`ref` is not allowed on `#[api]` parameters; write `{}`", pat.ident));
                 }
                 if let Some((at, sub)) = &pat.subpat {
-                    errors.at(quote!(#at #sub), "an argument is a plain name, without a pattern");
+                    errors.at(quote!(#at #sub), "patterns are not allowed in `#[api]` parameters; use a plain name");
                 }
             }
             Some(Pat::Wild(pat)) => {
-                errors.at(pat, "an argument needs a name: the client's method takes it too");
+                errors.at(pat, "an `#[api]` parameter must have a name, because the client method uses it too");
             }
             Some(pat) => errors
-                .at(pat, "an argument is a plain name: take the value apart in the implementation"),
+                .at(pat, "patterns are not allowed in `#[api]` parameters; destructure the value in \
+                 the implementation"),
         }
     }
 }
@@ -239,14 +240,14 @@ fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
         if place > 0 {
             errors.at(
                 ty,
-                "nebula's `&Context` comes first, right after `&self`; if this is another type, \
-                 write it here with an alias",
+                "nebula's `&Context` must be the first parameter after `&self`; if this is a \
+                 different type, refer to it through a type alias",
             );
         } else if let Some(word) = reference.mutability {
-            errors.at(word, "the context is shared: write `&Context`");
+            errors.at(word, "the context must be a shared reference; write `&Context`");
         } else if let Some(lifetime) = reference.lifetime.as_ref().filter(|it| it.ident == "static")
         {
-            errors.at(lifetime, "the context lives as long as the call: write `&Context`");
+            errors.at(lifetime, "the context lives only as long as the call; write `&Context`");
         }
     }
 }
@@ -257,19 +258,21 @@ pub(crate) fn the_arguments(method: &Ident, args: &[Argument], errors: &mut Comp
         let count = args.len();
         errors.at(
             method,
-            format!("`{method}` takes {count} arguments, at most {MAX_ARGS} are possible: put them in a struct"),
+            format!("`{method}` takes {count} arguments, but at most {MAX_ARGS} are supported; \
+             group them in a struct"),
         );
     }
     if let Some(second) = args.iter().filter(|argument| argument.is_stream).nth(1) {
         errors.at(
             &second.declared,
-            format!("`{method}` takes more than one stream: merge them into one, whose items are an enum"),
+            format!("`{method}` cannot take more than one stream; merge them into one stream \
+             of an enum"),
         );
     }
 }
 
 pub(crate) const IDLE_NEEDS_STREAM: &str =
-    "`idle` is for methods that take or return a stream: write `timeout` for others";
+    "`idle` requires a method that takes or returns a stream; use `timeout` instead";
 
 /// Checks that only streaming methods have an idle timeout, as far as the syntax reveals.
 pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
@@ -286,23 +289,25 @@ pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
     if reply.copy.is_some() {
         errors.at(
             &reply.declared,
-            format!("a client cannot lend what it receives: return `{spelling}`"),
+            format!("a `transparent` method cannot return borrowed data; return `{spelling}`"),
         );
     } else if reply.is_plain() {
         errors.at(
             &reply.declared,
             format!(
-                "a call can fail in transport, so a `transparent` method returns a `Result`: write \
-                 `nebula::Result<{spelling}>`, or leave out `transparent`"
+                "a `transparent` method must return a `Result`, because a call can fail in \
+                 transport; write `nebula::Result<{spelling}>`, or remove `transparent`"
             ),
         );
     } else if reply.style == Style::Stream && result_arguments(&reply.declared).is_some() {
-        errors.at(name, format!("a client must wait for this `Result`: write `async fn {name}`"));
+        errors.at(name, format!("a `transparent` method that returns a `Result` must be `async`; \
+         write `async fn {name}`"));
     }
     if method.context.is_some() {
         errors.at(
             name,
-            format!("a client has no `&Context` to give: remove it from `{name}`, or leave out `transparent`"),
+            format!("a `transparent` method cannot take `&Context`, because a client has none \
+             to pass; remove it from `{name}`, or remove `transparent`"),
         );
     }
 }

@@ -20,7 +20,7 @@ const NAME_BYTES: usize = 100;
 struct EventArgs {
     name: Option<LitStr>,
     version: Option<u32>,
-    /// Its value is read together with the fields.
+    /// The `key` option, whose value is parsed together with the fields.
     key: Option<AttrOption>,
     keep_last: bool,
     idempotent: bool,
@@ -35,11 +35,11 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
         Ok(Item::Struct(item)) => Some(item.into()),
         Ok(Item::Enum(item)) => Some(item.into()),
         Ok(Item::Union(item)) => {
-            errors.at(item.union_token, "a union cannot be an event: write a struct or an enum");
+            errors.at(item.union_token, "`#[event]` cannot be applied to a union; use a struct or an enum");
             None
         }
         Ok(other) => {
-            errors.at_span(recover::start(&other), "put `#[event]` on a struct or an enum");
+            errors.at_span(recover::start(&other), "`#[event]` can only be applied to a struct or an enum");
             None
         }
         Err(error) => return recover::unread(item, error, errors),
@@ -53,7 +53,7 @@ fn read(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
     let mut args = EventArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
-            // Its rules are checked together with those of the name of the type.
+            // Validated later, by the same rules as the type's name.
             "name" => args.name = option.text("users", |_| None, errors),
             "version" => args.version = option.positive(errors),
             "key" => args.key = Some(option),
@@ -99,8 +99,8 @@ fn implement(
         errors.at(
             &input.generics.params,
             format!(
-                "an event has no {what} parameters, since its type is a topic: write one type for \
-                 each topic"
+                "an event cannot have {what} parameters, because its type is the topic; define \
+                 one type per topic"
             ),
         );
         return None;
@@ -130,9 +130,9 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> S
     let name = syntax::on_wire(option, ident);
     let fault = fault_of_name(&name, NAME_BYTES).or_else(|| {
         if name.contains('@') {
-            Some("the name of an event may not hold `@`: it parts an event from a group".to_owned())
+            Some("an event name must not contain `@`, which separates the event from a group".to_owned())
         } else if name.contains(':') {
-            Some("the name of an event may not hold `:`".to_owned())
+            Some("an event name must not contain `:`".to_owned())
         } else {
             None
         }
@@ -140,7 +140,7 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> S
     match (fault, option) {
         (Some(fault), Some(text)) => errors.at(text, fault),
         (Some(fault), None) => {
-            errors.at(ident, format!("{fault}: write `#[event(name = \"..\")]`"))
+            errors.at(ident, format!("{fault}; add `#[event(name = \"..\")]`"))
         }
         (None, _) => {}
     }
@@ -156,7 +156,8 @@ fn key<'i>(
     let Data::Struct(data) = &input.data else {
         errors.at(
             &option.name,
-            "an enum has no field that all variants share: use a struct with the enum in a field",
+            "`key` is not supported on enums, whose variants share no field; wrap the enum in \
+             a struct",
         );
         return None;
     };
@@ -177,11 +178,11 @@ fn text(member: &Member) -> String {
 
 fn no_field(ident: &Ident, member: &Member, fields: &Fields) -> String {
     if fields.is_empty() {
-        return format!("`{ident}` has no fields: leave `key` out");
+        return format!("`{ident}` has no fields; remove `key`");
     }
     let known: Vec<_> = fields.members().map(|member| text(&member)).collect();
     let member = text(member);
-    format!("`{ident}` has no field `{member}`{}", suggestion(&member, "fields", &known))
+    format!("no field `{member}` on type `{ident}`{}", suggestion(&member, "fields", &known))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub(crate) fn expand() -> TokenStream {
     // A packaged crate contains a copy of the manual, because Cargo follows the `docs` symlink.
     let root = if package.join(INDEX).is_file() { package } else { package.join("..") };
     modules(&root).unwrap_or_else(|error| {
-        let message = format!("the manual in `docs` cannot be read: {error}");
+        let message = format!("cannot read the manual in `docs`: {error}");
         quote!(compile_error!(#message);)
     })
 }

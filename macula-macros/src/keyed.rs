@@ -18,12 +18,14 @@ pub(crate) fn check(
     if args.singleton {
         errors.at(
             word,
-            "a `keyed` service runs on many nodes: leave out `singleton`, and write `.exclusive()` on the service \
-             for one object of a key at any time",
+            "`keyed` cannot be combined with `singleton`, because a keyed service runs on many \
+             nodes; remove `singleton`, and call `.exclusive()` on the service to allow only \
+             one actor per key at a time",
         );
     }
     if args.transparent {
-        errors.at(word, "the client of a `keyed` service needs a key, so it cannot implement the trait: leave out `transparent`");
+        errors.at(word, "`keyed` cannot be combined with `transparent`, because the client needs a \
+         key and so cannot implement the trait; remove `transparent`");
     }
     chooses_no_nodes(word, &args.calls, errors);
     for method in methods {
@@ -32,15 +34,15 @@ pub(crate) fn check(
     if let Some(method) = methods.iter().find(|method| method.ident == "key") {
         errors.at(
             &method.ident,
-            "`key` is a method of the client of a `keyed` service: choose another name, and keep this one on the \
-             wire with `#[api(name = \"key\")]` if you need to",
+            "method name `key` is reserved by the client of a `keyed` service; rename the \
+             method, and add `#[api(name = \"key\")]` to keep its wire name if needed",
         );
     }
     if let Some(name) = own_on_leave(item) {
         errors.at(
             name,
-            "a `keyed` service has `on_leave` already: remove it here, and write `async fn on_leave(&mut self, \
-             reason: LeaveReason)` in the implementation",
+            "`on_leave` is already defined for a `keyed` service; remove it here, and write \
+             `async fn on_leave(&mut self, reason: LeaveReason)` in the implementation",
         );
     }
 }
@@ -55,7 +57,7 @@ fn chooses_no_nodes(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors
         errors.at(
             at,
             format!(
-                "the key of a call chooses its node in a `keyed` service: leave out `{option}`"
+                "a `keyed` service routes each call by its key; remove `{option}`"
             ),
         );
     }
@@ -63,13 +65,13 @@ fn chooses_no_nodes(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors
 
 pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
     const WHY: &str =
-        "the object stays for the next call, so an `#[api]` method takes `&mut self` or `&self`";
+        "the actor outlives the call, so an `#[api]` method must take `&mut self` or `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
             ReceiverKind::Reference(..) => {}
             _ => errors.at(receiver, WHY),
         },
-        _ => errors.at(&sig.ident, format!("{WHY} first: write `{}(&mut self, ..)`", sig.ident)),
+        _ => errors.at(&sig.ident, format!("{WHY} as its first parameter; write `{}(&mut self, ..)`", sig.ident)),
     }
 }
 

@@ -39,7 +39,7 @@ use proc_macro::TokenStream;
 /// Turns a trait into a service contract, which any node can serve or call.
 ///
 /// ```text
-/// /// Finds and keeps users.
+/// /// Finds and stores users.
 /// #[service(global)]
 /// pub trait Users {
 ///     #[api(idempotent)]
@@ -164,7 +164,7 @@ pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
 /// - `key = room`: the field that is the event's key, on which subscribers can filter. For a tuple
 ///   struct, use the index, as in `key = 0`. By default events have no key.
 /// - `keep_last`: a new subscriber first receives the last event for each key, or the last event if
-///   there is no key.
+///   the type is not keyed.
 /// - `idempotent`: the event may be delivered twice within a group, so that another worker can take
 ///   over when the first one fails.
 /// - `name = "orders"`: the wire name; defaults to the type's name. At most 100 bytes, without `/`,
@@ -336,7 +336,7 @@ pub fn roles(input: TokenStream) -> TokenStream {
 /// ```text
 /// #[derive(Debug, thiserror::Error, IntoStatus)]
 /// enum OrderError {
-///     #[error("there is no order {id}")]
+///     #[error("order {id} not found")]
 ///     #[status(code = 404, name = "not_found", public)]
 ///     NoOrder { #[status(data)] id: u64 },
 ///     #[error("sold out")]

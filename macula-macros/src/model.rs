@@ -20,9 +20,9 @@ pub(crate) struct ServiceTrait {
     pub(crate) concrete: Concrete,
     /// The attribute `#[async_trait]`, if it is below `#[service]`.
     pub(crate) async_trait: Option<Attribute>,
-    /// Its valid `#[api]` methods.
+    /// The valid `#[api]` methods.
     pub(crate) methods: Vec<ApiMethod>,
-    /// Its invalid `#[api]` methods.
+    /// The invalid `#[api]` methods.
     pub(crate) rejected: Vec<RejectedMethod>,
     pub(crate) args: ServiceArgs,
     pub(crate) wire_name: String,
@@ -69,14 +69,14 @@ pub(crate) struct ApiMethod {
     pub(crate) wire_name: String,
     /// The tokens that set the wire name, for errors about it.
     pub(crate) named_by: TokenStream,
-    /// Its position among all `#[api]` methods in the source, independent of `#[cfg]`.
+    /// The method's position among all `#[api]` methods in the source, independent of `#[cfg]`.
     pub(crate) index: u16,
     /// `#[cfg(..)]`: copied to everything that is generated for the method.
     pub(crate) cfgs: Vec<Attribute>,
     /// `#[doc]`, `#[cfg]` and `#[deprecated]`: copied to the client's method.
     pub(crate) client_attrs: Vec<Attribute>,
     pub(crate) documented: bool,
-    /// The `Context` of its parameter `&Context`.
+    /// The `Context` type of the `&Context` parameter, if any.
     pub(crate) context: Option<Type>,
     pub(crate) args: Vec<Argument>,
     pub(crate) reply: Reply,

@@ -19,7 +19,7 @@ use crate::recover::CompileErrors;
 use crate::selector::{self, SpannedSelector};
 
 const FORM: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and \
-                    `on_nodes!(if &db { .. } else { .. })` in a body";
+                    `on_nodes!(if &db { .. } else { .. })` in a function body";
 
 /// `on_nodes!(tokens)`.
 pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
@@ -44,7 +44,8 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
 fn fault(role: &str, features: &CargoFeatures) -> Option<String> {
     match role.split_once('@') {
         Some((short, _)) => Some(format!(
-            "a build is for roles, not for one machine: write `@{short}`, a feature of that name"
+            "a role cannot be a full node name, because a build is not specific to one \
+             machine; write `@{short}`, which refers to the feature of that name"
         )),
         None => features.fault(role),
     }
@@ -53,9 +54,9 @@ fn fault(role: &str, features: &CargoFeatures) -> Option<String> {
 /// The branches of `on_nodes!`.
 #[derive(Default)]
 struct RoleChoice {
-    /// Whether it is used in a function body.
+    /// Whether the macro is used in a function body.
     body: bool,
-    /// In order: a build contains the first branch that matches.
+    /// In source order: a build contains the first branch that matches.
     arms: Vec<RoleBranch>,
 }
 
@@ -83,7 +84,7 @@ impl RoleChoice {
             self.arms.push(arm(tokens)?);
             let Some(word) = tokens.next() else { return Ok(()) };
             if !is("else")(&word) {
-                return Err(Error::new(word.span(), format!("`else` or the end expected: {FORM}")));
+                return Err(Error::new(word.span(), format!("expected `else` or end of input; {FORM}")));
             }
             if tokens.next_if(is("if")).is_some() {
                 continue;
@@ -92,13 +93,13 @@ impl RoleChoice {
                 Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Brace => group,
                 other => {
                     let at = other.map_or(word.span(), |token| token.span());
-                    return Err(Error::new(at, "`{ .. }` or `if` expected after `else`"));
+                    return Err(Error::new(at, "expected `{ .. }` or `if` after `else`"));
                 }
             };
             self.arms.push(RoleBranch { selector: None, braces });
             return match tokens.next() {
                 None => Ok(()),
-                Some(stray) => Err(Error::new(stray.span(), "nothing may follow the `else`")),
+                Some(stray) => Err(Error::new(stray.span(), "unexpected token after the `else` block")),
             };
         }
     }
@@ -151,7 +152,7 @@ impl RoleChoice {
                 Ok(items) => arms.push(items),
                 Err(error) => {
                     arms.push(Vec::new());
-                    let fault = format!("no item begins here ({error}): {FORM}");
+                    let fault = format!("expected an item ({error}); {FORM}");
                     errors.at_span(error.span(), fault);
                 }
             }
@@ -177,7 +178,7 @@ fn arm(
         match token {
             TokenTree::Group(braces) if braces.delimiter() == Delimiter::Brace => {
                 if written.is_empty() {
-                    let fault = format!("a selector is missing before the `{{`: {FORM}");
+                    let fault = format!("expected a selector before `{{`; {FORM}");
                     return Err(Error::new(braces.span_open(), fault));
                 }
                 let selector = Some(selector::from_tokens(written.into_iter().collect())?);
@@ -187,7 +188,7 @@ fn arm(
         }
     }
     let last = written.last().map_or_else(Span::call_site, TokenTree::span);
-    Err(Error::new(last, format!("`{{ .. }}` is missing behind the selector: {FORM}")))
+    Err(Error::new(last, format!("expected `{{ .. }}` after the selector; {FORM}")))
 }
 
 /// Parses items in braces, in modules and in `impl` blocks.

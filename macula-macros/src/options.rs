@@ -21,7 +21,7 @@ const POLICIES: [(&str, &str); 5] = [
     ("least_loaded", "LeastLoaded"),
     ("closest", "Closest"),
 ];
-const STICKY: &str = "`sticky` needs a key, which differs from call to call: write \
+const STICKY: &str = "`sticky` cannot be set in an attribute, because it needs a per-call key; write \
                       `.policy(Policy::sticky(key))` on the call";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The maximum number of extensions of a call; the same as in `macula::rpc`.
@@ -42,7 +42,7 @@ pub(crate) fn options(tokens: TokenStream, errors: &mut CompileErrors) -> Vec<At
             let mut reported = false;
             match option(input) {
                 Ok(option) if found.iter().any(|known| known.name == option.name) => {
-                    let message = format!("`{}` is written twice", option.name);
+                    let message = format!("duplicate option `{}`", option.name);
                     errors.at(option.name, message);
                 }
                 Ok(option) => found.push(option),
@@ -55,7 +55,7 @@ pub(crate) fn options(tokens: TokenStream, errors: &mut CompileErrors) -> Vec<At
             while !input.is_empty() && !input.peek(Token![,]) {
                 let token: TokenTree = input.parse()?;
                 if !std::mem::replace(&mut reported, true) {
-                    errors.at(token, "`,` is expected between options");
+                    errors.at(token, "expected `,` between options");
                 }
             }
             input.parse::<Option<Token![,]>>()?;
@@ -70,16 +70,16 @@ pub(crate) fn options(tokens: TokenStream, errors: &mut CompileErrors) -> Vec<At
 
 fn option(input: ParseStream<'_>) -> syn::Result<AttrOption> {
     if !input.peek(syn::Ident::peek_any) {
-        return Err(input.error("an option is expected here, like `name = \"..\"`"));
+        return Err(input.error("expected an option, such as `name = \"..\"`"));
     }
     let name = input.call(Ident::parse_any)?;
     if input.peek(syn::token::Paren) {
-        let message = format!("`{name}` takes no parentheses: write `{name} = ..`");
+        let message = format!("unexpected parentheses after `{name}`; write `{name} = ..`");
         return Err(input.error(message));
     }
     let value = match input.parse::<Option<Token![=]>>()? {
         Some(_) if input.is_empty() || input.peek(Token![,]) => {
-            return Err(syn::Error::new(name.span(), format!("`{name} =` lacks its value")));
+            return Err(syn::Error::new(name.span(), format!("expected a value after `{name} =`")));
         }
         Some(_) => Some(input.parse()?),
         None => None,
@@ -90,7 +90,7 @@ fn option(input: ParseStream<'_>) -> syn::Result<AttrOption> {
 impl AttrOption {
     pub(crate) fn flag(&self, errors: &mut CompileErrors) -> bool {
         if let Some(value) = &self.value {
-            errors.at(value, format!("`{0}` takes no value: write just `{0}`", self.name));
+            errors.at(value, format!("`{0}` does not take a value; write `{0}`", self.name));
         }
         true
     }
@@ -115,7 +115,7 @@ impl AttrOption {
         errors: &mut CompileErrors,
     ) -> Option<T> {
         let Some(Lit::Str(text)) = self.literal() else {
-            self.lacks(&format!("a text: write `{} = \"{example}\"`", self.name), errors);
+            self.lacks(&format!("a string literal; write `{} = \"{example}\"`", self.name), errors);
             return None;
         };
         parse(text).map_err(|fault| errors.at(text, fault)).ok()
@@ -138,16 +138,16 @@ impl AttrOption {
         errors: &mut CompileErrors,
     ) -> Option<u32> {
         let Some(Lit::Int(number)) = self.literal() else {
-            self.lacks(&format!("a whole number: write `{} = 2`", self.name), errors);
+            self.lacks(&format!("an unsigned integer; write `{} = 2`", self.name), errors);
             return None;
         };
-        let value = number.base10_parse().map_err(|_| format!("may be at most {}", u32::MAX));
+        let value = number.base10_parse().map_err(|_| format!("must be at most {}", u32::MAX));
         let value = value.and_then(rule);
         value.map_err(|rule| errors.at(number, format!("`{}` {rule}", self.name))).ok()
     }
 
     pub(crate) fn lacks(&self, what: &str, errors: &mut CompileErrors) {
-        let message = format!("`{}` takes {what}", self.name);
+        let message = format!("`{}` expects {what}", self.name);
         match &self.value {
             Some(value) => errors.at(value, message),
             None => errors.at(&self.name, message),
@@ -159,7 +159,7 @@ impl AttrOption {
     }
 
     pub(crate) fn positive(&self, errors: &mut CompileErrors) -> Option<u32> {
-        let rule = |value| if value > 0 { Ok(value) } else { Err("must be more than zero".into()) };
+        let rule = |value| if value > 0 { Ok(value) } else { Err("must be greater than zero".into()) };
         self.number_with(rule, errors)
     }
 
@@ -167,7 +167,7 @@ impl AttrOption {
         let rule = |value| match value {
             ..=MAX_EXTENSIONS => Ok(value),
             _ => Err(format!(
-                "may be at most {MAX_EXTENSIONS}: for a call that takes longer, raise its timeout"
+                "must be at most {MAX_EXTENSIONS}; raise the timeout for longer calls"
             )),
         };
         self.number_with(rule, errors)
@@ -181,7 +181,7 @@ impl AttrOption {
     pub(crate) fn field(&self, errors: &mut CompileErrors) -> Option<Member> {
         let field = syn::parse2(self.value.to_token_stream()).ok();
         if field.is_none() {
-            self.lacks(&format!("the name of a field: write `{} = room`", self.name), errors);
+            self.lacks(&format!("a field name; write `{} = room`", self.name), errors);
         }
         field
     }
@@ -192,7 +192,7 @@ impl AttrOption {
     }
 
     pub(crate) fn path(&self, errors: &mut CompileErrors) -> Option<Path> {
-        const FORM: &str = "`crate` takes a path: write `crate = \"my::nebula\"`";
+        const FORM: &str = "`crate` expects a path; write `crate = \"my::nebula\"`";
         // The path has the span of the literal, so that errors about it are shown there.
         let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| FORM);
         self.parsed("my::nebula", parse, errors)
@@ -205,7 +205,7 @@ impl AttrOption {
             _ => syn::parse2(self.value.to_token_stream()).ok(),
         };
         if name.is_none() {
-            self.lacks(&format!("a name: write `{} = RemoteUsers`", self.name), errors);
+            self.lacks(&format!("a type name; write `{} = RemoteUsers`", self.name), errors);
         }
         name
     }
@@ -216,7 +216,7 @@ impl AttrOption {
             let bindings = text.parse_with(Punctuated::<Binding, Token![,]>::parse_terminated);
             bindings
                 .map(Vec::from_iter)
-                .map_err(|_| format!("invalid types: write `\"{EXAMPLE}\"`"))
+                .map_err(|_| format!("invalid `types`: expected a list such as `\"{EXAMPLE}\"`"))
         };
         self.parsed(EXAMPLE, parse, errors)
     }
@@ -225,7 +225,7 @@ impl AttrOption {
     pub(crate) fn stragglers(&self, errors: &mut CompileErrors) -> Option<Ident> {
         let parse = |text: &LitStr| match text.value().as_str() {
             choice @ ("cancel" | "finish") => Ok(format_ident!("stragglers_{choice}")),
-            _ => Err("`stragglers` is `\"cancel\"` or `\"finish\"`"),
+            _ => Err("`stragglers` must be `\"cancel\"` or `\"finish\"`"),
         };
         self.parsed("finish", parse, errors)
     }
@@ -235,7 +235,7 @@ impl AttrOption {
     pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut CompileErrors) -> Option<Ident> {
         self.flag(errors);
         if said.is_some() {
-            errors.at(&self.name, "`wait_for_provider` and `no_wait` exclude each other");
+            errors.at(&self.name, "`wait_for_provider` and `no_wait` are mutually exclusive");
         }
         said.or(Some(format_ident!("{}", self.name.unraw().to_string())))
     }
@@ -260,7 +260,7 @@ impl AttrOption {
         let name = self.name.to_string();
         let belongs = elsewhere.iter().find(|(list, _)| list.split(", ").any(|it| it == name));
         let hint = belongs.map(|(_, place)| format!(" (`{name}` belongs {place})"));
-        let message = format!("unknown option `{name}` of {of}; supported are: {known}");
+        let message = format!("unknown option `{name}` for {of}; expected one of: {known}");
         errors.at(&self.name, message + &hint.unwrap_or_default());
     }
 }
@@ -268,13 +268,13 @@ impl AttrOption {
 /// Returns why `name` is not a valid wire name of at most `most` bytes, or `None` if it is valid.
 pub(crate) fn fault_of_name(name: &str, most: usize) -> Option<String> {
     if name.is_empty() {
-        Some("a name may not be empty".to_owned())
+        Some("a name must not be empty".to_owned())
     } else if name.len() > most {
-        Some(format!("a name may be {most} bytes long, this one is {}", name.len()))
+        Some(format!("a name must be at most {most} bytes long, found {}", name.len()))
     } else if let Some(bad) = name.chars().find(|c| c.is_whitespace() || is_hidden(*c)) {
-        Some(format!("a name may not hold {bad:?}"))
+        Some(format!("a name must not contain {bad:?}"))
     } else if name.contains('/') {
-        Some("a name may not hold `/`: it parts service and method on the wire".to_owned())
+        Some("a name must not contain `/`, which separates service and method on the wire".to_owned())
     } else {
         None
     }
@@ -287,13 +287,14 @@ fn policy_variant(text: &LitStr) -> Result<Ident, String> {
         None if name == "sticky" => Err(STICKY.to_owned()),
         None => {
             let known = POLICIES.map(|(known, _)| format!("`\"{known}\"`")).join(", ");
-            Err(format!("there is no policy `{name}`; known are {known}"))
+            Err(format!("unknown policy `{name}`; expected one of {known}"))
         }
     }
 }
 
 fn milliseconds(text: &str) -> Result<u64, &'static str> {
-    const FORM: &str = "a time is a whole number and `ms`, `s`, `m` or `h`, like `\"2s\"`";
+    const FORM: &str = "invalid duration: expected an integer followed by `ms`, `s`, `m` or `h`, \
+     such as `\"2s\"`";
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let unit = match unit {
@@ -307,9 +308,9 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
         return Err(FORM);
     }
     match number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit)) {
-        Some(0) => Err("a timeout of zero would fail every call"),
+        Some(0) => Err("a timeout must be greater than zero, or every call would fail"),
         Some(time) if time <= DAY_MS => Ok(time),
-        _ => Err("a timeout may be at most 24 hours"),
+        _ => Err("a timeout must be at most 24 hours"),
     }
 }
 
@@ -319,7 +320,7 @@ pub(crate) fn fault_of_version(text: &str) -> Option<String> {
     let parts = numbers.split('.').collect::<Vec<_>>();
     let fine = parts.len() == 3
         && parts.iter().all(|part| part.parse::<u32>().is_ok_and(|n| n.to_string() == **part));
-    (!fine).then(|| "a version has three numbers, like `\"1.2.0\"`".to_owned())
+    (!fine).then(|| "invalid version: expected three numbers, such as `\"1.2.0\"`".to_owned())
 }
 
 #[cfg(test)]

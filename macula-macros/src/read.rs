@@ -97,18 +97,18 @@ fn take_api(
             paths.push(meta.path().clone());
         }
         if !is_method {
-            errors.at(meta, "`#[api]` goes on a method that is written in the trait itself");
+            errors.at(meta, "`#[api]` can only be applied to a method declared directly in the trait");
             continue;
         }
         if apis.iter().any(|api| api.cfgs.is_empty() || predicates.is_empty()) {
-            errors.at(meta, "`#[api]` is written twice: put all options into one");
+            errors.at(meta, "duplicate `#[api]` attribute; merge the options into one");
             continue;
         }
         let tokens = match meta {
             Meta::List(list) => list.tokens,
             Meta::Path(_) => TokenStream::new(),
             Meta::NameValue(pair) => {
-                errors.at(pair, "options go in parentheses: `#[api(idempotent)]`");
+                errors.at(pair, "expected options in parentheses, such as `#[api(idempotent)]`");
                 TokenStream::new()
             }
         };

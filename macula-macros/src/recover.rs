@@ -82,7 +82,7 @@ pub(crate) fn ends(tokens: &impl ToTokens) -> (Span, Span) {
     (first, spans.last().unwrap_or(first))
 }
 
-const MOCK_ORDER: &str = "`#[service]` goes on the trait, above `#[automock]`";
+const MOCK_ORDER: &str = "`#[service]` must be placed on the trait, above `#[automock]`";
 
 /// Expands `#[service]` on an item that is not a trait: the unchanged item and an error.
 pub(crate) fn not_a_trait(
@@ -107,12 +107,12 @@ pub(crate) fn not_a_trait(
             }
             errors.at_span(
                 item.impl_token.span,
-                "`#[service]` goes on the trait; its implementation is plain Rust, without \
-                 `#[service]` and `#[api]`",
+                "`#[service]` must be applied to the trait, not to its `impl`; remove \
+                 `#[service]` and `#[api]` here",
             );
         }
         other => {
-            errors.at_span(start(other), "`#[service]` goes on a trait: `pub trait Users { .. }`");
+            errors.at_span(start(other), "`#[service]` can only be applied to a trait, such as `pub trait Users { .. }`");
         }
     }
     let errors = errors.into_tokens();
@@ -160,8 +160,8 @@ pub(crate) fn unread(item: TokenStream, error: Error, mut errors: CompileErrors)
 pub(crate) fn api_alone(item: TokenStream) -> TokenStream {
     let error = Error::new(
         Span::call_site(),
-        "`#[api]` marks a method of a `#[service]` trait: write `#[service]` above the trait, \
-         and nothing in its `impl`",
+        "`#[api]` can only be used in a `#[service]` trait; add `#[service]` to the trait, \
+         and use neither attribute in its `impl`",
     )
     .to_compile_error();
     // Inside a trait or an impl, the error replaces an associated item.

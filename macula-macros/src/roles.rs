@@ -28,7 +28,7 @@ fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
     };
     let names = names(tokens, features, &mut errors);
     if names.is_empty() && errors.count() == 0 {
-        errors.at_span(Span::call_site(), "name the roles of this program: `roles![db, web]`");
+        errors.at_span(Span::call_site(), "expected at least one role, such as `roles![db, web]`");
     }
     let roles = names.iter().map(|name| quote!((#name, ::core::cfg!(feature = #name))));
     let roles = quote!(#krate::Roles::new(&[#(#roles),*]));
@@ -50,7 +50,7 @@ fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErro
     while let Some(entry) = entries.next() {
         let (Some(first), Some(last)) = (entry.first(), entry.last()) else {
             if entries.peek().is_some() {
-                errors.at_span(Span::call_site(), "a role is missing between two commas");
+                errors.at_span(Span::call_site(), "expected a role between two commas");
             }
             continue;
         };
@@ -61,8 +61,8 @@ fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErro
         let bare = || Some(SourceText::new(entry).ok()?.text).filter(|it| it.chars().all(is_bare));
         let text = text.or_else(bare).unwrap_or_default();
         let fault = match text.as_str() {
-            "" => Some("roles are names, parted by commas: `roles![db, \"web-1\"]`".to_owned()),
-            text if !seen.insert(text.to_owned()) => Some(format!("`{text}` is named twice")),
+            "" => Some("expected comma-separated role names, such as `roles![db, \"web-1\"]`".to_owned()),
+            text if !seen.insert(text.to_owned()) => Some(format!("duplicate role `{text}`")),
             text => features.fault(text),
         };
         match fault {

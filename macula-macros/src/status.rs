@@ -39,7 +39,7 @@ struct StatusCase {
 enum StatusSource {
     /// The variant itself.
     Own { code: String, http: u16, public: bool, message: Option<LitStr>, data: Vec<DataField> },
-    /// Its only field.
+    /// The variant's only field.
     Field(Member, Box<Type>),
 }
 
@@ -74,7 +74,7 @@ fn read(
             vec![StatusCase { path: quote!(Self), status }]
         }
         Data::Union(data) => {
-            errors.at(data.union_token, "a union has no status: derive it for an enum or a struct");
+            errors.at(data.union_token, "`IntoStatus` cannot be derived for unions; use an enum or a struct");
             return None;
         }
     };
@@ -94,7 +94,7 @@ fn status_source(
             (Some((member, field)), None) => {
                 return StatusSource::Field(member, Box::new(field.ty.clone()));
             }
-            _ => errors.at(word, "`transparent` takes the status of the only field: have just one"),
+            _ => errors.at(word, "`transparent` requires exactly one field"),
         }
     }
     let code = match options.name {
@@ -102,7 +102,7 @@ fn status_source(
         None => {
             let code = syntax::snake(name);
             if let Some(fault) = fault_of_code(&code) {
-                errors.at(name, format!("{fault}: write `#[status(name = \"..\")]`"));
+                errors.at(name, format!("{fault}; add `#[status(name = \"..\")]`"));
             }
             code
         }
@@ -110,8 +110,8 @@ fn status_source(
     if let (Some(word), WITHHELD) = (&options.public, code.as_str()) {
         errors.at(
             word,
-            "an `internal_error` is never public: it is what strangers get for all that is \
-             withheld; give it another `name`",
+            "`internal_error` cannot be `public`, because external clients receive this \
+             code for every withheld status; choose another `name`",
         );
     }
     let (http, public) = (options.http.unwrap_or(500), options.public.is_some());
@@ -129,19 +129,19 @@ fn data(
             continue;
         };
         if transparent.is_some() {
-            errors.at(word, "with `transparent`, all comes from the status of the field");
+            errors.at(word, "`data` cannot be combined with `transparent`, which forwards the field's status");
             continue;
         }
         let key = match (key, &field.ident) {
             (Some(key), _) => key.value(),
             (None, Some(name)) => name.unraw().to_string(),
             (None, None) => {
-                errors.at(word, "this field has no name: write `data = \"id\"`");
+                errors.at(word, "`data` on an unnamed field requires a key; write `data = \"id\"`");
                 continue;
             }
         };
         if data.iter().any(|other| other.key == key) {
-            errors.at(word, format!("another field is already called `{key}` in the data"));
+            errors.at(word, format!("duplicate data key `{key}`"));
             continue;
         }
         data.push(DataField { key, member, ty: field.ty.clone() });

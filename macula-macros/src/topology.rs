@@ -100,7 +100,7 @@ struct TopologyInput {
 
 impl Parse for TopologyInput {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        const FORM: &str = "write `topology!(mod cluster = \"nebula.toml\")`, or the path alone";
+        const FORM: &str = "expected `topology!(mod cluster = \"nebula.toml\")`, or only the path";
         let attrs = input.call(Attribute::parse_outer)?;
         let vis: Visibility = input.parse()?;
         let name = match input.peek(Token![mod]) {
@@ -127,7 +127,7 @@ fn absolute(krate: &TokenStream) -> syn::Result<()> {
     match krate.clone().into_iter().next() {
         Some(TokenTree::Ident(first)) if first != "crate" => Err(Error::new(
             first.span(),
-            "a path from the root is needed here: begin it with `crate::` or `::`",
+            "expected an absolute path; start it with `crate::` or `::`",
         )),
         _ => Ok(()),
     }
@@ -136,12 +136,12 @@ fn absolute(krate: &TokenStream) -> syn::Result<()> {
 fn nodes(path: &str) -> Result<NodeTags, String> {
     if path.starts_with(['/', '\\']) || Path::new(path).is_absolute() {
         return Err(format!(
-            "`{path}` begins at the root of one machine: write the path from the folder of the \
-             `Cargo.toml`"
+            "invalid path `{path}`: an absolute path is specific to one machine; use a path \
+             relative to the directory of `Cargo.toml`"
         ));
     }
     let Some(base) = std::env::var_os("CARGO_MANIFEST_DIR") else {
-        return Err("only Cargo says from where paths count: build with it".to_owned());
+        return Err("cannot resolve the path: `CARGO_MANIFEST_DIR` is not set; build with Cargo".to_owned());
     };
     let read = || -> io::Result<String> {
         let mut text = String::new();
@@ -152,11 +152,11 @@ fn nodes(path: &str) -> Result<NodeTags, String> {
     };
     let text = read().map_err(|error| {
         let what = match error.kind() {
-            io::ErrorKind::NotFound => format!("there is no file `{path}`"),
-            _ => format!("`{path}` cannot be read: {error}"),
+            io::ErrorKind::NotFound => format!("file `{path}` not found"),
+            _ => format!("cannot read `{path}`: {error}"),
         };
         let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "this crate".into());
-        format!("{what}; the path counts from the folder of the `Cargo.toml` of `{package}`")
+        format!("{what}; the path is relative to the directory of the `Cargo.toml` of `{package}`")
     })?;
     from_toml(&text).map_err(|fault| format!("`{path}`, {fault}"))
 }
@@ -178,7 +178,7 @@ fn module(
             const _: &[u8] = ::core::include_bytes!(#included);
         )
     });
-    let about = format!(" The nodes of `{text}`, known when this is compiled.");
+    let about = format!(" The nodes declared in `{text}`, loaded at compile time.");
     let compact = compact(known);
 
     let tags: BTreeSet<_> = known.values().flatten().map(String::as_str).collect();
@@ -186,7 +186,7 @@ fn module(
     clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the tags {clash}")));
     let tags = tags.into_iter().map(|(constant, tag)| {
         let carriers = known.iter().filter(|(_, tags)| tags.contains(tag));
-        let doc = format!(" The tag `{tag}`, of {}.", list(carriers.map(|(node, _)| node)));
+        let doc = format!(" The tag `{tag}`, set on {}.", list(carriers.map(|(node, _)| node)));
         let constant = ident(&constant);
         quote! {
             #[doc = #doc]
@@ -220,7 +220,7 @@ fn module(
             pub fn topology() -> #krate::Topology {
                 #krate::__private::topology(#compact)
             }
-            #[doc = " A selector whose tags and nodes must be among these."]
+            #[doc = " Creates a selector whose tags and nodes must exist in this topology."]
             macro_rules! sel {
                 ($($tokens:tt)*) => {
                     #krate::__private::sel_of! { [#krate] #compact $($tokens)* }
@@ -268,7 +268,7 @@ pub(crate) fn constants<'a>(
         match constants.get(&constant) {
             Some(first) if *first != name => {
                 clashes.push(format!(
-                    "`{first}` and `{name}` would both be the constant `{constant}`: rename one"
+                    "`{first}` and `{name}` both map to the constant `{constant}`; rename one of them"
                 ));
             }
             _ => drop(constants.insert(constant, name)),

@@ -93,57 +93,57 @@ impl SelectorParseError {
 #[non_exhaustive]
 pub enum SelectorFault {
     /// The input is empty or only white space.
-    #[error("a selector is empty: leave it out to mean every node, or write `*`")]
+    #[error("a selector must not be empty; omit it or write `*` to match every node")]
     Empty,
     /// The input is longer than 4 KiB.
-    #[error("a selector may be {MAX_BYTES} bytes long, this one is {bytes}")]
+    #[error("a selector must be at most {MAX_BYTES} bytes long, found {bytes}")]
     TooLong {
         /// The length of the input.
         bytes: usize,
     },
     /// Parentheses are nested more than 32 levels deep.
-    #[error("at most {MAX_DEPTH} parentheses may be inside each other")]
+    #[error("parentheses must be nested at most {MAX_DEPTH} levels deep")]
     TooDeep,
     /// A word without `&` or `@`.
-    #[error("a bare word: write `&{word}` for a tag or `@{word}` for a node")]
+    #[error("unexpected bare word; write `&{word}` for a tag or `@{word}` for a node")]
     BareWord {
         /// The word, or its first 40 characters.
         word: Box<str>,
     },
     /// The input, or a group, ends where a clause should begin.
-    #[error("`&tag`, `@node` or `(` is expected here")]
+    #[error("expected `&tag`, `@node` or `(`")]
     ClauseExpected,
     /// A `,` or `;` between clauses.
-    #[error("no `{found}` here: clauses side by side must all hold, and `|` is or")]
+    #[error("unexpected `{found}`; separate clauses with a space for AND, or `|` for OR")]
     Separator {
         /// `,` or `;`.
         found: char,
     },
     /// `&` or `@` without a name after it.
     #[error(
-        "a name is expected right after `{sigil}` (clauses side by side must all hold, and `|` is or)"
+        "expected a name directly after `{sigil}`; separate clauses with a space for AND, or `|` for OR"
     )]
     NameExpected {
         /// `&` or `@`.
         sigil: char,
     },
     /// `@name@host` without quotes.
-    #[error("a full name needs quotes: write `@\"{name}\"`")]
+    #[error("a full node name must be quoted; write `@\"{name}\"`")]
     FullNameUnquoted {
         /// The full name, or its first 40 characters.
         name: Box<str>,
     },
     /// A `"` or `'` that does not start a name.
-    #[error("a quote is out of place: names are quoted right after `&` or `@`, with `\"`")]
+    #[error("unexpected quote; a quoted name must start with `\"` directly after `&` or `@`")]
     QuoteMisplaced,
     /// A `"` that is never closed.
-    #[error("a closing quote is missing")]
+    #[error("unterminated quoted name")]
     QuoteOpen,
     /// A `(` that is never closed.
-    #[error("a closing `)` is missing")]
+    #[error("unclosed `(`")]
     ParenthesisOpen,
     /// A `)` without a `(`.
-    #[error("this `)` closes nothing")]
+    #[error("unmatched `)`")]
     ParenthesisStray,
 }
 

@@ -127,13 +127,13 @@ pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelec
 #[non_exhaustive]
 pub enum TopologyError {
     /// A name is declared twice.
-    #[error("the node `{name}` is declared twice")]
+    #[error("duplicate node `{name}`")]
     Duplicate {
         /// The full name.
         name: String,
     },
     /// The name of a node is invalid.
-    #[error("a node cannot be called `{}`: {why}", safe(name))]
+    #[error("invalid node name `{}`: {why}", safe(name))]
     Name {
         /// The name.
         name: String,
@@ -141,7 +141,7 @@ pub enum TopologyError {
         why: &'static str,
     },
     /// A tag is invalid.
-    #[error("the node `{node}` cannot have the tag `{}`: {why}", safe(tag))]
+    #[error("invalid tag `{}` on node `{node}`: {why}", safe(tag))]
     Tag {
         /// The full name of the node.
         node: String,
@@ -151,7 +151,7 @@ pub enum TopologyError {
         why: &'static str,
     },
     /// A node has too many tags.
-    #[error("the node `{node}` has {count} tags, and a node has at most {MAX_TAGS}")]
+    #[error("too many tags on node `{node}`: the limit is {MAX_TAGS}, found {count}")]
     TooManyTags {
         /// The full name of the node.
         node: String,
@@ -167,13 +167,13 @@ pub enum TopologyError {
         found: &'static str,
     },
     /// A key other than `nodes`.
-    #[error("the key `{key}` is not known: the nodes are in the table `[nodes]`")]
+    #[error("unknown key `{key}`; declare nodes in the `[nodes]` table")]
     UnknownKey {
         /// The key.
         key: String,
     },
     /// `nodes` is not a table.
-    #[error("`nodes` must be a table with a line for each node, such as `\"db-1@h1\" = [\"db\"]`")]
+    #[error("`nodes` must be a table with one entry per node, such as `\"db-1@h1\" = [\"db\"]`")]
     NotATable,
     /// The input is not valid TOML, or has a duplicate key.
     #[error("{reason}")]
@@ -182,10 +182,10 @@ pub enum TopologyError {
         reason: String,
     },
     /// The file is larger than 1 MiB.
-    #[error("a topology may be 1 MiB at most")]
+    #[error("a topology must be at most 1 MiB")]
     TooLarge,
     /// The file cannot be read.
-    #[error("`{}` cannot be read: {source}", path.display())]
+    #[error("cannot read `{}`: {source}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -209,7 +209,7 @@ pub enum TopologyError {
         error: Box<TopologyError>,
     },
     /// The file declares no node.
-    #[error("it declares no node: write a line such as `\"db-1@h1\" = [\"db\"]` below `[nodes]`")]
+    #[error("no nodes are declared; add a line such as `\"db-1@h1\" = [\"db\"]` under `[nodes]`")]
     Empty,
 }
 
@@ -232,11 +232,11 @@ fn read_tags(node: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, To
 /// Returns why this is not a valid name of a node, or `None` if it is valid.
 pub fn name_fault(name: &str) -> Option<&'static str> {
     if name.len() > MAX_NODE_NAME_BYTES {
-        return Some("it is longer than 255 bytes");
+        return Some("must be at most 255 bytes long");
     }
     match name.split_once('@') {
         None => word_fault(name),
-        Some((_, host)) if host.contains('@') => Some("it has more than one `@`"),
+        Some((_, host)) if host.contains('@') => Some("must not contain more than one `@`"),
         Some((short, host)) => word_fault(short).or_else(|| word_fault(host)),
     }
 }
@@ -244,7 +244,7 @@ pub fn name_fault(name: &str) -> Option<&'static str> {
 /// Returns why this is not a valid tag, or `None` if it is valid.
 pub fn tag_fault(tag: &str) -> Option<&'static str> {
     if tag.len() > MAX_TAG_BYTES {
-        return Some("it is longer than 64 bytes");
+        return Some("must be at most 64 bytes long");
     }
     word_fault(tag)
 }
@@ -252,10 +252,10 @@ pub fn tag_fault(tag: &str) -> Option<&'static str> {
 /// Returns why the word cannot be written in a selector without quotes, or `None` if it can.
 fn word_fault(word: &str) -> Option<&'static str> {
     if word.is_empty() {
-        return Some("a part of it is empty");
+        return Some("must not be empty or have an empty part");
     }
     if !word.chars().all(|c| is_bare(c) && !is_hidden(c)) {
-        return Some("white space, quotes, hidden characters and any of `&|!@(),;` are kept out");
+        return Some("must not contain white space, quotes, hidden characters or any of `&|!@(),;`");
     }
     None
 }

@@ -17,7 +17,7 @@ pub enum UnknownInSelector {
         known: Vec<String>,
     },
     /// No configured node has the name.
-    #[error("no configured node is called `{name}`{}", hint(close, "nodes", known))]
+    #[error("no configured node is named `{name}`{}", hint(close, "nodes", known))]
     Node {
         /// The name.
         name: String,

@@ -58,7 +58,7 @@ pub fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a text string, including its head.
+/// Appends a CBOR string (major type 3), including its head.
 pub fn put_text(text: &str, out: &mut Vec<u8>) {
     put_head(TEXT, text.len() as u64, out);
     out.extend_from_slice(text.as_bytes());
@@ -116,7 +116,7 @@ pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
         BYTES => CborToken::Bytes(take_slice(bytes, number)?),
         TEXT => {
             let text = std::str::from_utf8(take_slice(bytes, number)?);
-            CborToken::Text(text.map_err(|_| ReadError::new("a text is not UTF-8"))?)
+            CborToken::Text(text.map_err(|_| ReadError::new("invalid UTF-8 in string"))?)
         }
         // Each element has at least one byte.
         ARRAY | MAP if number > bytes.len() as u64 => return Err(ReadError::end()),
@@ -161,7 +161,7 @@ fn big(bytes: &mut &[u8]) -> Result<u128, ReadError> {
             let big = take_slice(bytes, length.into())?;
             Ok(big.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)))
         }
-        _ => Err(ReadError::new("a number is too large")),
+        _ => Err(ReadError::new("integer out of range")),
     }
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], R
 }
 
 fn unknown(first: u8) -> ReadError {
-    ReadError::new(format!("no value begins with the byte {first:#04x}"))
+    ReadError::new(format!("invalid CBOR initial byte {first:#04x}"))
 }
 
 /// Describes an unexpected item for an error.

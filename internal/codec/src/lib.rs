@@ -63,14 +63,14 @@ pub fn drop_deep(value: Box<dyn Any + Send>) {
         Err(error) => tracing::warn!(
             target: "nebula::service::values",
             %error,
-            "a value that nests too deep stays in memory"
+            "cannot spawn a thread to drop a deeply nested value; leaking the value"
         ),
     }
 }
 
 /// Returns the error message for a value that is nested too deeply.
 fn too_deep() -> String {
-    format!("it nests deeper than {MAX_DEPTH} levels")
+    format!("value is nested deeper than {MAX_DEPTH} levels")
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub(super) struct TypeProbe {
 
 /// A value that is being read.
 struct ProbeFrame {
-    /// The position of the next value inside it.
+    /// The position of the next nested value.
     next: TypePosition,
     /// Whether the value is empty, and so reveals nothing about its inner types.
     is_empty: bool,
@@ -122,17 +122,17 @@ impl TypeProbe {
                 return Some(self.graph.hash());
             }
             if self.newly_read == 0 {
-                return Some(Err(format!("{name} hides a part of itself")));
+                return Some(Err(format!("{name} has parts that probing cannot reach")));
             }
         } else if self.newly_read == 0 || self.last.is_some() {
             let Some(LastSample { key, samples, kind, position }) = self.last else {
-                return Some(Err(format!("{name} refuses a variant")));
+                return Some(Err(format!("{name} rejects a variant")));
             };
             let refused = self.refused.entry(key).or_default();
             *refused += 1;
             if *refused >= samples {
                 let place = self.graph.describe(position);
-                return Some(Err(format!("{place} refuses every sample of {kind:?}")));
+                return Some(Err(format!("{place} rejects every sample of {kind:?}")));
             }
         }
         None
@@ -165,10 +165,10 @@ impl TypeProbe {
     ) -> Result<(usize, TypePosition), ReadError> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
-            return Err(self.give_up("it has too many fields"));
+            return Err(self.give_up("type has too many fields"));
         }
         if self.frames.len() > MAX_LEVELS {
-            return Err(self.give_up("it nests too deep"));
+            return Err(self.give_up("type is nested too deeply"));
         }
         let number = self.graph.number_of(kind, types, names, (length, alternatives));
         let position = self.next_position();
@@ -178,7 +178,7 @@ impl TypeProbe {
         }
         let is_same = children.get(position.child) == Some(&number);
         if !is_same || self.graph.node(number).names != names {
-            return Err(self.give_up("it depends on the values before it"));
+            return Err(self.give_up("type depends on the preceding values"));
         }
         Ok((number, position))
     }
@@ -301,5 +301,5 @@ impl TypeProbe {
 const ALIAS: &str = "alias";
 
 fn refused() -> ReadError {
-    ReadError::new("the sample is refused")
+    ReadError::new("sample rejected")
 }

@@ -113,7 +113,7 @@ fn find_shape(
         if let Some(found) = probe.end_pass(result.is_some()) {
             let hash = found.map_err(ShapeError::Unknown)?;
             if needs_names {
-                return Err(ShapeError::Unknown(format!("{name} leaves out what has its default")));
+                return Err(ShapeError::Unknown(format!("{name} omits default values when serialized")));
             }
             return Ok((hash, probe));
         }
@@ -135,5 +135,5 @@ fn random_values_come_back(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'
 }
 
 fn asymmetric(name: &str) -> ShapeError {
-    ShapeError::Asymmetric(format!("{name} is written otherwise than it is read"))
+    ShapeError::Asymmetric(format!("{name} serializes differently than it deserializes"))
 }

@@ -69,11 +69,11 @@ mod tests {
         assert!(shares(&body, &long) && long == body[3..]);
         assert!(
             !shares(&body, &read(&body, |bytes| share_or_copy(&bytes[..MIN_SHARED]))),
-            "a third"
+            "a third of the body must be copied"
         );
-        assert!(!shares(&body, &share_or_copy(&body)), "it is not being read any more");
+        assert!(!shares(&body, &share_or_copy(&body)), "the body is no longer being decoded");
         let other = Bytes::from(vec![9; MIN_SHARED]);
-        assert!(!shares(&other, &read(&body, |_| share_or_copy(&other))), "of another one");
+        assert!(!shares(&other, &read(&body, |_| share_or_copy(&other))), "bytes of another body must be copied");
         let short = Bytes::from(vec![1; MIN_SHARED - 1]);
         assert!(!shares(&short, &read(&short, share_or_copy)));
     }

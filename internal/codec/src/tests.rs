@@ -192,9 +192,9 @@ fn decode_error_names_the_path_of_a_field_whose_type_changed() {
     let order = Order { lines: vec![Line { net: 1, gross: 2 }] };
     let error = changed::<_, NewOrder>(&order).unwrap_err();
     assert_eq!(error, "in `lines.net`: invalid type: integer `1`, expected a string");
-    assert!(changed::<_, Price>(&order.lines[0]).is_err(), "names are no places");
-    assert!(changed::<_, Line>(&Price(1, 2)).is_err(), "places are no names");
-    assert!(changed::<_, (u32,)>(&(1_u32, 2_u32)).is_err(), "one would be lost");
+    assert!(changed::<_, Price>(&order.lines[0]).is_err(), "a struct must not decode as a tuple");
+    assert!(changed::<_, Line>(&Price(1, 2)).is_err(), "a tuple must not decode as a struct");
+    assert!(changed::<_, (u32,)>(&(1_u32, 2_u32)).is_err(), "an element would be lost");
 }
 
 #[test]

@@ -176,7 +176,7 @@ impl TypeGraph {
             TypeGraphHasher { graph: self, above: Vec::new(), hashes: BTreeMap::new(), steps: 0 };
         let (hash, _) = walk.hash(0);
         match walk.steps > MAX_STEPS {
-            true => Err("it has too many fields".to_owned()),
+            true => Err("type has too many fields".to_owned()),
             false => Ok(hash),
         }
     }

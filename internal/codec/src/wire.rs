@@ -27,8 +27,8 @@ use crate::{Format, shared_body};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be sent to another node",
     label = "not serializable",
-    note = "derive `Serialize` and `Deserialize` for it",
-    note = "nebula's `&Context` and `Incoming<T>` must be written with these names, as whole arguments"
+    note = "consider deriving `Serialize` and `Deserialize` for the type",
+    note = "nebula's `&Context` and `Incoming<T>` are recognized only under these names, as the whole type of an argument"
 )]
 pub trait Wire: Serialize + DeserializeOwned + Send + 'static {}
 
@@ -75,12 +75,12 @@ impl Unencodable {
 
     /// The value has already been taken.
     pub fn taken() -> Self {
-        Self::new("the value was given away")
+        Self::new("the value has already been taken")
     }
 
     /// The value is a stream. Its items are sent one by one, by the method that returns it.
     pub fn stream() -> Self {
-        Self::new("it is a stream, which no plugin can keep or replace")
+        Self::new("the value is a stream, which a plugin cannot store or replace")
     }
 
     /// Whether the value can be encoded with names.
@@ -220,7 +220,7 @@ pub fn take<T: DeserializeOwned + 'static>(
 pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
     match rest.len() {
         0 => Ok(()),
-        left => Err(Malformed::of(format!("{left} bytes are left over"))),
+        left => Err(Malformed::of(format!("{left} trailing bytes"))),
     }
 }
 
@@ -289,7 +289,7 @@ pub fn split_result(bytes: &[u8], format: Format) -> Result<Result<&[u8], &[u8]>
     }
     match bytes.strip_prefix(variant(false, format)) {
         Some(error) => Ok(Err(error)),
-        None => Err(Malformed::of("it is neither `Ok` nor `Err`")),
+        None => Err(Malformed::of("invalid `Result`: expected `Ok` or `Err`")),
     }
 }
 
@@ -301,7 +301,7 @@ pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Une
     let mut named = Vec::new();
     write(value, Format::Cbor, &mut named)?;
     if cbor::has_infinite(&named) {
-        return Err(Unencodable::new("JSON has no form for NaN and infinite numbers"));
+        return Err(Unencodable::new("JSON cannot represent NaN or infinite numbers"));
     }
     let before = out.len();
     serde_json::to_writer(&mut *out, value).map_err(|error| {

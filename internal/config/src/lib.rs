@@ -8,8 +8,8 @@
 //! and its validation. Each layer is parsed into a [`LayerValues`], whose values contain their
 //! origins. The [`ConfigCell`] stores the layers separately (`layers`). To plan a change, all
 //! layers are merged again and deserialized (`reader`); then the change is committed. The plan
-//! lists the changed sections, so that only their plugins are notified, and only those that request
-//! it are restarted.
+//! lists the changed sections, so that only their plugins are notified. A notified plugin is
+//! restarted only if it requests a restart.
 //!
 //! Limits: 1 MiB per document, 32 levels of nested keys, 10 000 values per layer. Integers have
 //! TOML's range, from `i64::MIN` to `i64::MAX`.

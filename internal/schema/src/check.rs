@@ -39,7 +39,7 @@ impl Misfit {
 
 /// Replaces the subschemas that the value does not match.
 pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, value: &Value) {
-    let why = "the type writes another form than it reads";
+    let why = "the type serializes differently than it deserializes";
     for _ in 0..MAX_REPAIRS {
         let mut check = Check { definitions, steps: 0 };
         let Err(misfit) = check.fit(schema, value, 0) else { return };

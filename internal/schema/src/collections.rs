@@ -66,7 +66,7 @@ impl Explorer<'_, '_> {
         };
         if !is_complete {
             let schema = json!({ "type": "array" });
-            return Found::new(with_gap(schema, "an item of the tuple accepts no sample"), None);
+            return Found::new(with_gap(schema, "a tuple element rejects all sample values"), None);
         }
         let bounds = [("minItems", count.clone()), ("maxItems", count)];
         let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
@@ -84,7 +84,7 @@ impl Explorer<'_, '_> {
         let key = self.explore(keys, &probed);
         let value = match key.least.clone() {
             Some(key) => self.part(place, Step::Value(Vec::new(), key), ""),
-            None => Found::gap("the keys of the map accept no sample"),
+            None => Found::gap("the map's key type rejects all sample values"),
         };
         let entry = |value: &Sample| Some(Sample::map([(key.least.clone()?, value.clone())]));
         let maps = [Some(Sample::map([])), value.least.as_ref().and_then(entry)];
@@ -98,7 +98,7 @@ impl Explorer<'_, '_> {
             (Some("integer"), _) => Some(json!({ "pattern": "^(0|-?[1-9][0-9]*)$" })),
             (Some("boolean"), _) => Some(json!({ "enum": ["true", "false"] })),
             (_, Some(Sample::List(_) | Sample::Map(_))) => {
-                return Found::new(gap("JSON has no form for the keys of this map"), least);
+                return Found::new(gap("JSON cannot represent the keys of this map"), least);
             }
             (_, Some(Sample::Text(_))) if key.schema != json!({ "type": "string" }) => {
                 Some(key.schema)

@@ -19,7 +19,7 @@ const MAX_COMPARED: i64 = 64;
 /// The maximum number of samples kept per type.
 pub(super) const MAX_SAMPLES: usize = 256;
 
-/// What is known about the type at a place.
+/// The inferred schema and sample values of the type at one position.
 #[derive(Clone, Default)]
 pub(super) struct Found {
     pub(super) schema: Value,
@@ -101,7 +101,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
         self.steps >= MAX_STEPS
     }
 
-    /// Once the step budget is exhausted, no sample is accepted.
+    /// Offers a sample to the type at `place`. Once the step budget is exhausted, no sample is
+    /// accepted.
     pub(super) fn offer(&mut self, place: &Place, sample: Sample) -> Watch {
         if self.is_exhausted() {
             return Watch::default();
@@ -126,7 +127,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
         answers.find(|(watch, _)| watch.is_accepted).map(|(_, sample)| sample)
     }
 
-    /// Offers the probe. Returns `place`, adjusted to watch the right value.
+    /// Offers [`Sample::Probe`], to discover what the type expects. Returns `place`, adjusted to
+    /// watch the right value.
     pub(super) fn probe(&mut self, place: Place) -> (Place, Watch) {
         if let Some(watched) = place.watched() {
             let watch = self.offer(&watched, Sample::Probe);
@@ -147,7 +149,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     pub(super) fn explore(&mut self, mut place: Place, probed: &Watch) -> Found {
         if place.depth() > MAX_LEVELS {
-            return Found::gap("the type nests too deep");
+            return Found::gap("the type is nested too deeply");
         }
         let found = match probed.notes.first() {
             Some(Note::Stated(schema)) => self.stated(&place, schema),
@@ -361,7 +363,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
     fn stated(&mut self, place: &Place, schema: &str) -> Found {
         let schema = serde_json::from_str(schema).ok().filter(crate::definitions::stands_alone);
         let Some(mut schema) = schema else {
-            return Found::gap("the stated schema is no JSON object, or has a `$ref`");
+            return Found::gap("the declared schema is not a JSON object, or contains a `$ref`");
         };
         let examples = schema.get("examples").and_then(Value::as_array).into_iter().flatten();
         let least = self.first_accepted(place, &mut examples.map(Sample::of));

@@ -138,7 +138,7 @@ pub struct Refusal;
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the sample with which nebula looks for the schema of this type does not fit")
+        f.write_str("the type rejected a sample value during nebula's schema inference")
     }
 }
 

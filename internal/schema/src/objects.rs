@@ -214,7 +214,7 @@ impl Explorer<'_, '_> {
         }
         let found = Rc::new(self.explore(field, &probed));
         if found.least.is_none() {
-            let gap = format!("which fields are required, since `{name}` accepts no sample");
+            let gap = format!("which fields are required, because `{name}` rejects all sample values");
             return vec![Form { gap: Some(gap), ..form.with_required(name, &found, None) }];
         }
         let choices = found.samples.iter().take(if is_union { MAX_CHOICES } else { 0 });

@@ -122,7 +122,7 @@ impl Explorer<'_, '_> {
         if known.is_empty() && !object.is_accepted && !object.notes.iter().any(judges_type) {
             // The type may accept an object that resembles no sample.
             return Found {
-                schema: Found::gap("the type checks any value by itself").schema,
+                schema: Found::gap("the type deserializes any value and validates it with custom code").schema,
                 ..text
             };
         }
@@ -150,7 +150,7 @@ impl Explorer<'_, '_> {
             found.extend(Some(object).filter(|object| object.least.is_some()));
         }
         match found.is_empty() {
-            true => Found::gap("the type accepts none of the samples"),
+            true => Found::gap("the type rejects all sample values"),
             false => Found::union("anyOf", found),
         }
     }

@@ -44,7 +44,8 @@ pub(super) struct Wanted {
     pub(super) name: String,
     /// A string that distinguishes the type from others; empty if there is none.
     pub(super) identity: String,
-    /// Whether no other type has this identity. Behind a buffer, `Page<A>` and `Page<B>` share one.
+    /// Whether no other type has this identity. In serde's buffer, `Page<A>` and `Page<B>` have the
+    /// same identity.
     pub(super) is_unique: bool,
 }
 

@@ -13,13 +13,13 @@ const MESSAGE_MAX: usize = 1024;
 pub fn catch_panic<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(done) => done.map_err(|error| error.to_string()),
-        Err(panic) => Err(format!("the code for it panicked: {}", panic_message(panic))),
+        Err(panic) => Err(format!("application code panicked: {}", panic_message(panic))),
     }
 }
 
 /// Describes a panic as the reason why a hook or a task has failed.
 pub fn panicked(panic: Box<dyn Any + Send>) -> String {
-    format!("it panicked: {}", panic_message(panic))
+    format!("panicked: {}", panic_message(panic))
 }
 
 /// The message of a panic, truncated so that it can be sent and logged.

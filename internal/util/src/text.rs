@@ -49,8 +49,8 @@ pub fn is_hidden(c: char) -> bool {
         )
 }
 
-/// Decodes a text file: UTF-8 with or without a byte order mark, or UTF-16 with one, as PowerShell
-/// writes. All line endings are accepted.
+/// Decodes the contents of a file: UTF-8 with or without a byte order mark (BOM), or UTF-16 with a
+/// BOM, as PowerShell writes. All line endings are accepted.
 ///
 /// ```
 /// # extern crate nebula_util as macula;

@@ -20,8 +20,8 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
     let hidden = service.item.attrs.iter().filter(|attr| is_doc_hidden(attr));
     let deprecated = attributes::select(&service.item.attrs, "deprecated");
     let about = [
-        format!(" Calls [`{ident}`], wherever it is provided: one method for each of its"),
-        " `#[api]` methods, whose calls are set up before they are awaited. Cheap to clone.".into(),
+        format!(" A client for [`{ident}`] on any provider, with one method per `#[api]` method."),
+        " A call can be configured before it is awaited. Cheap to clone.".into(),
     ];
     // Errors about the client point at the trait's name, and errors about a method at the method's
     // name.

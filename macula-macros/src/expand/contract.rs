@@ -28,7 +28,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     });
     let docs = service.usable.then(|| {
         let link =
-            format!(" - [`{0}`]: calls this service, wherever it is provided.", service.client);
+            format!(" - [`{0}`]: the client, which calls this service on any provider.", service.client);
         quote!(#[doc = ""] #[doc = " # Generated items"] #[doc = ""] #[doc = #link])
     });
     let hint = transparent_hint(service);

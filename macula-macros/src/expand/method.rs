@@ -36,7 +36,7 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let name = marker.span();
     let idempotent = method.options.idempotent.then(|| {
         let idempotent = quote_spanned!(name=> impl #krate::Idempotent for #module::#marker {});
-        // A library may have contracts that programs should not see, in the messages of the compiler too.
+        // A library's `#[doc(hidden)]` contracts must also be hidden from compiler diagnostics.
         let is_hidden = service.item.attrs.iter().any(is_doc_hidden);
         let hide = is_hidden.then(|| quote!(#[diagnostic::do_not_recommend]));
         quote!(#(#cfgs)* #hide #idempotent)

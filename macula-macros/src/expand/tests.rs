@@ -27,7 +27,7 @@ fn snapshot(name: &str, text: &str) {
     let known = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(
         known == text,
-        "the expansion is not the one in {}; run with UPDATE_SNAPSHOTS=1 and read the diff:\n{text}",
+        "the expansion differs from {}; run with UPDATE_SNAPSHOTS=1 and review the diff:\n{text}",
         file.display()
     );
 }
@@ -138,7 +138,7 @@ fn generated_code_stays_small() {
     };
     let per_method = (lines.1 - lines.0, tokens.1 - tokens.0);
     let fixed = (lines.0 - per_method.0, tokens.0 - per_method.1);
-    println!("lines, tokens: {fixed:?} a trait, {per_method:?} a method");
+    println!("lines, tokens: {fixed:?} per trait, {per_method:?} per method");
     assert!(fixed.0 <= 60 && fixed.1 <= 640, "a trait costs {fixed:?} lines and tokens");
     assert!(per_method.0 <= 36 && per_method.1 <= 230, "a method costs {per_method:?}");
 }
@@ -307,6 +307,6 @@ fn a_service_may_have_methods_called_as_those_of_clients() {
     };
     assert!(of("tick").contains("-> ::core::result::Result<Self, ::nebula::BadVersion>"));
     assert!(of("version").contains("-> ::core::result::Result<Self, ::nebula::BadServiceName>"));
-    assert!(!of("version").contains("BadVersion"), "its own takes the place of the client's");
-    assert!(!of("named").contains("BadServiceName"), "its own takes the place of the client's");
+    assert!(!of("version").contains("BadVersion"), "the service's method should replace the built-in one");
+    assert!(!of("named").contains("BadServiceName"), "the service's method should replace the built-in one");
 }

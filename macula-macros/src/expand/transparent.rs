@@ -41,7 +41,7 @@ fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
     let is_fixed = |name: &Ident| service.concrete.associated.iter().any(|it| it.name == *name);
     let error = |name: &Ident, advice: &str| {
         let message =
-            format!("a client cannot provide `{name}`: {advice}, or leave out `transparent`");
+            format!("the client cannot implement `{name}`; {advice}, or remove `transparent`");
         Error::new(name.span(), message).to_compile_error()
     };
     let (attrs, definition) = match member {
@@ -57,7 +57,7 @@ fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
         }
         TraitItem::Type(it) if !is_fixed(&it.ident) => {
             let (name, generics) = (&it.ident, &it.generics);
-            let error = error(name, &format!("fix it, as in `types = \"{name} = ()\"`"));
+            let error = error(name, &format!("specify it with `types = \"{name} = ()\"`"));
             (&it.attrs, quote!(type #name #generics = [(); #error];))
         }
         _ => return None,

@@ -116,8 +116,8 @@ fn rejects_mutable(ty: &Type, errors: &mut CompileErrors) -> bool {
         errors.at(
             ty,
             format!(
-                "changes through `&mut` would stay on the other node: take `{owned}` by value and \
-                 return it"
+                "an argument cannot be `&mut`, because changes would stay on the remote node; \
+                 take `{owned}` by value and return it"
             ),
         );
         Some(ty.clone())

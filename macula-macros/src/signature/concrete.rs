@@ -1,5 +1,5 @@
-//! The option `types`, which fixes the type parameters and associated types of a trait for its
-//! service.
+//! The option `types`, which specifies the concrete types for a service trait's type parameters and
+//! associated types.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
@@ -53,8 +53,8 @@ impl Concrete {
             let Some(index) = bindings.iter().position(|binding| binding.name == *name) else {
                 let all = item.generics.type_params().map(|it| format!("{} = String", it.ident));
                 let all = all.collect::<Vec<_>>().join(", ");
-                let advice = format!("fix each one, as in `#[service(types = \"{all}\")]`");
-                errors.at(name, format!("a service has no open type parameters: {advice}"));
+                let advice = format!("specify each with `#[service(types = \"{all}\")]`");
+                errors.at(name, format!("the type parameters of a service must have concrete types; {advice}"));
                 return None;
             };
             parameters.push((bindings.remove(index), first_bound(item, name)));
@@ -63,7 +63,7 @@ impl Concrete {
             let is_it = |member: &_| matches!(member, TraitItem::Type(it) if it.ident == *name);
             let is_known = item.items.iter().any(is_it);
             if !is_known {
-                errors.at(name, format!("`{}` has no type `{name}` left to fix", item.ident));
+                errors.at(name, format!("`{}` has no unspecified type parameter or associated type `{name}`", item.ident));
             }
             is_known
         });

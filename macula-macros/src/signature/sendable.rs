@@ -7,27 +7,27 @@ use super::walk::{associated_type, bound};
 use crate::recover::CompileErrors;
 use crate::syntax::{self, bare};
 
-/// Checks an owned type and the types inside it. `what` is its role: `an argument`. Unless `sized`,
-/// it is behind a pointer, as in `Box<str>`.
+/// Checks an owned type and the types inside it. `what` names the type's role in messages, such as
+/// `an argument`. If `sized` is false, the type is behind a pointer, as in `Box<str>`.
 pub(super) fn check(ty: &Type, what: &str, sized: bool, errors: &mut CompileErrors) {
     match bare(ty) {
         Type::Reference(_) => must_be_owned(ty, what, errors),
         Type::ImplTrait(opaque) => opaque_type(opaque, what, errors),
         Type::TraitObject(object) if bound(&object.bounds, "Stream").is_some() => {
-            errors.at(object, format!("{what} cannot contain a stream: {STREAM_PLACES}"));
+            errors.at(object, format!("{what} cannot contain a stream; {STREAM_PLACES}"));
         }
-        // It may be the error of an alias of `Result`.
+        // A `dyn Error` may be the error type of a `Result` alias.
         Type::TraitObject(object) if bound(&object.bounds, "Error").is_some() => {}
         Type::TraitObject(object) => errors
-            .at(object, format!("{what} cannot be a trait object: use a concrete type or an enum")),
-        Type::Infer(ty) => errors.at(ty, format!("{what} needs a type: name it")),
-        Type::FnPtr(ty) => errors.at(ty, format!("{what} is data: a function cannot be sent")),
-        Type::Ptr(ty) => errors.at(ty, format!("{what} is data: a pointer cannot be sent")),
-        Type::Never(ty) => errors.at(ty, format!("{what} has values, `!` has none")),
+            .at(object, format!("{what} cannot be a trait object; use a concrete type or an enum")),
+        Type::Infer(ty) => errors.at(ty, format!("{what} cannot use the placeholder `_`; specify the type")),
+        Type::FnPtr(ty) => errors.at(ty, format!("{what} cannot be a function pointer, which is not serializable")),
+        Type::Ptr(ty) => errors.at(ty, format!("{what} cannot be a raw pointer, which is not serializable")),
+        Type::Never(ty) => errors.at(ty, format!("{what} cannot have the type `!`, which has no values")),
         Type::Slice(slice) if !sized => check(&slice.elem, what, true, errors),
         Type::Slice(slice) => {
             let item = syntax::readable(&slice.elem);
-            errors.at(slice, format!("{what} has a known size: write `Vec<{item}>`"));
+            errors.at(slice, format!("{what} must have a size known at compile time; write `Vec<{item}>`"));
         }
         Type::Array(array) => check(&array.elem, what, true, errors),
         Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| check(ty, what, true, errors)),
@@ -36,25 +36,26 @@ pub(super) fn check(ty: &Type, what: &str, sized: bool, errors: &mut CompileErro
     }
 }
 
-const STREAM_PLACES: &str = "a stream is a whole argument, the return type, or the value of a \
-                             returned `Result`";
+const STREAM_PLACES: &str = "a stream is only allowed as a whole argument, as the return type, \
+ or as the `Ok` type of a returned `Result`";
 
 pub(super) fn must_be_owned(ty: &Type, what: &str, errors: &mut CompileErrors) {
     let owned = syntax::readable(&borrowed::spelling(ty));
-    errors.at(ty, format!("{what} of this type cannot be borrowed: write `{owned}`"));
+    errors.at(ty, format!("{what} of this type cannot be borrowed; write `{owned}`"));
 }
 
 fn opaque_type(opaque: &TypeImplTrait, what: &str, errors: &mut CompileErrors) {
     match bound(&opaque.bounds, "Stream") {
         Some(stream) if associated_type(stream).is_none() => {
             errors
-                .at(stream, "a stream names the type of its items: write `impl Stream<Item = T>`");
+                .at(stream, "the item type of a stream must be specified; write `impl Stream<Item = T>`");
         }
-        Some(_) => errors.at(opaque, format!("{what} cannot contain a stream: {STREAM_PLACES}")),
+        Some(_) => errors.at(opaque, format!("{what} cannot contain a stream; {STREAM_PLACES}")),
         None => errors.at(
             opaque,
             format!(
-                "{what} needs a type that both nodes know: replace `impl Trait` by a concrete type"
+                "{what} must have a type known to both nodes; replace `impl Trait` with a \
+                 concrete type"
             ),
         ),
     }
@@ -68,11 +69,11 @@ pub(super) fn rejects_self(path: &TypePath, what: &str, errors: &mut CompileErro
     }
     let advice = match segments.next().map(|segment| &segment.ident) {
         Some(name) => {
-            format!("fix `{name}` for the service, as in `#[service(types = \"{name} = String\")]`")
+            format!("specify `{name}` with `#[service(types = \"{name} = String\")]`")
         }
-        None => "replace `Self` by a concrete type".to_owned(),
+        None => "replace `Self` with a concrete type".to_owned(),
     };
-    errors.at(path, format!("{what} needs a type that both nodes know: {advice}"));
+    errors.at(path, format!("{what} must have a type known to both nodes; {advice}"));
     true
 }
 
@@ -81,7 +82,7 @@ fn check_path(path: &TypePath, what: &str, sized: bool, errors: &mut CompileErro
         return;
     }
     if sized && path.path.is_ident("str") {
-        errors.at(path, format!("{what} has a known size: write `String`"));
+        errors.at(path, format!("{what} must have a size known at compile time; write `String`"));
     }
     for segment in &path.path.segments {
         let PathArguments::AngleBracketed(arguments) = &segment.arguments else { continue };
@@ -92,7 +93,7 @@ fn check_path(path: &TypePath, what: &str, sized: bool, errors: &mut CompileErro
                 GenericArgument::Lifetime(lifetime) if lifetime.ident != "static" => errors.at(
                     lifetime,
                     format!(
-                        "{what} is deserialized on another node, so `{}` cannot borrow: use a type \
+                        "{what} is deserialized on another node, so `{}` cannot borrow; use a type \
                          that owns its fields",
                         segment.ident
                     ),

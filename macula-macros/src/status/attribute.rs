@@ -30,13 +30,13 @@ pub(super) fn status_options(attrs: &[Attribute], errors: &mut CompileErrors) ->
     let mut found = None;
     for attr in attrs.iter().filter(|attr| attr.path().is_ident("status")) {
         if found.is_some() {
-            errors.at(attr, "`#[status]` is written twice: put all options into one");
+            errors.at(attr, "duplicate `#[status]` attribute; merge the options into one");
             continue;
         }
         found = Some(match &attr.meta {
             Meta::List(list) => options(list.tokens.clone(), errors),
             other => {
-                errors.at(other, "options go in parentheses: `#[status(code = 404, public)]`");
+                errors.at(other, "expected options in parentheses, such as `#[status(code = 404, public)]`");
                 Vec::new()
             }
         });
@@ -81,10 +81,11 @@ pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> Ca
     match (&case.transparent, &case.public) {
         (Some(word), _) if all > 1 => errors.at(
             word,
-            "`transparent` stands alone: code, number and sentence are those of the field",
+            "`transparent` cannot be combined with other options, because the name, HTTP code \
+             and message come from the field",
         ),
         (None, Some(word)) if case.http.is_none() && !bad_code => {
-            errors.at(word, "what is public says its HTTP number: write `code = 404, public`")
+            errors.at(word, "`public` requires an HTTP status code; write `code = 404, public`")
         }
         _ => {}
     }
@@ -115,26 +116,26 @@ pub(super) fn fault_of_code(text: &str) -> Option<String> {
     let is_code = (1..=CODE_BYTES).contains(&text.len()) && text.chars().all(fine);
     (!is_code).then(|| {
         format!(
-            "a code has 1 to {CODE_BYTES} letters `a` to `z`, digits, `_`, `-` and `.`, and \
-             {text:?} is none"
+            "invalid status name {text:?}: expected 1 to {CODE_BYTES} characters from `a` to \
+             `z`, digits, `_`, `-` and `.`"
         )
     })
 }
 
 fn fault_of_message(text: &str) -> Option<String> {
     if text.trim().is_empty() {
-        return Some("a message may not be empty: leave it out, and `Display` says it".to_owned());
+        return Some("`message` must not be empty; omit it to use the `Display` output".to_owned());
     }
     text.contains(['{', '}']).then(|| {
-        "a message is taken as it is, and nothing is put into braces: leave it out, and `Display` \
-         says it"
+        "`message` is not a format string and must not contain braces; omit it to use the \
+         `Display` output"
             .to_owned()
     })
 }
 
 fn fault_of_key(text: &str) -> Option<String> {
     let fine = (1..=KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
-    (!fine).then(|| format!("a key of the data has 1 to {KEY_BYTES} bytes that can be seen"))
+    (!fine).then(|| format!("a data key must be 1 to {KEY_BYTES} bytes long, without control characters"))
 }
 
 fn word(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> {
@@ -146,20 +147,20 @@ fn http(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
         Some(Lit::Int(number)) => {
             let http = number.base10_parse().ok().filter(|http| (300..=599).contains(http));
             if http.is_none() {
-                errors.at(number, "an error has an HTTP number from 300 to 599");
+                errors.at(number, "`code` must be an HTTP status code from 300 to 599");
             }
             http
         }
         Some(Lit::Str(text)) => {
             errors.at(
                 text,
-                "`code` takes the HTTP number: write `code = 404`; the code for machines is \
-                 `name = \"..\"`",
+                "`code` expects an HTTP status code; write `code = 404`, and set the \
+                 machine-readable code with `name = \"..\"`",
             );
             None
         }
         _ => {
-            option.lacks("the HTTP number: write `code = 404`", errors);
+            option.lacks("an HTTP status code; write `code = 404`", errors);
             None
         }
     }

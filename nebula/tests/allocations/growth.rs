@@ -45,7 +45,7 @@ async fn node_joins_through_the_last_of_many_seeds_if_the_others_are_silent() {
     assert!(began.elapsed().as_millis() < 500, "{:?}", began.elapsed());
 }
 
-/// A service without work.
+/// A no-op service.
 #[service(global)]
 pub(crate) trait Idle {
     /// Does nothing.

@@ -48,7 +48,7 @@ fn judge_with(schema: &Value, again: &dyn Fn(&str) -> Option<Value>, values: &st
         assert_eq!(written.is_some(), verdict == "+", "serde: {line}");
         let value = serde_json::from_str(json).unwrap();
         assert_eq!(accepts(&value), verdict != "-", "{line} in {schema:#}");
-        assert!(written.iter().all(&accepts), "{written:?} is written, but not in {schema:#}");
+        assert!(written.iter().all(&accepts), "serialized value {written:?} does not match {schema:#}");
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn has_gap(schema: &Value) -> bool {
     schema.to_string().contains("Not described")
 }
 
-/// A row whose schema has no gap.
+/// Like [`judge`], and also asserts that the schema has no gap (a part that could not be inferred).
 #[track_caller]
 pub(super) fn row<T: Wire>(values: &str) -> Value {
     let schema = judge::<T>(values);

@@ -126,9 +126,9 @@ fn every_feature_and_every_case_has_one_row() {
         let features = (1..=table.features).map(|number| format!("F{number}"));
         let pains = (1..=table.pains).map(|number| format!("G{number}"));
         for id in cases.chain(features).chain(pains) {
-            assert_eq!(rows.remove(&id), Some(1), "{id} has one row in {file}");
+            assert_eq!(rows.remove(&id), Some(1), "{id} must have exactly one row in {file}");
         }
-        assert!(rows.is_empty(), "rows of nothing that is known in {file}: {rows:?}");
+        assert!(rows.is_empty(), "rows with unknown ids in {file}: {rows:?}");
     }
 }
 
@@ -143,7 +143,7 @@ fn every_row_has_a_proof_and_names_existing_tests() {
                 proof.split('`').skip(1).step_by(2).filter(|code| code.contains(".rs")).collect();
             let reason = ["type: ", "differs: ", "not ours: "];
             let reason = reason.iter().any(|word| proof.contains(word));
-            assert!(!tests.is_empty() || reason, "{id} says neither a test nor a reason: {proof}");
+            assert!(!tests.is_empty() || reason, "{id} must name a test or give a reason: {proof}");
             for test in tests {
                 named += 1;
                 let (file, function) = test.split_once("::").unwrap_or((test, ""));
@@ -152,7 +152,7 @@ fn every_row_has_a_proof_and_names_existing_tests() {
                     let function = format!("fn {function}(");
                     text.is_ok_and(|text| !test.contains("::") || text.contains(&function))
                 });
-                assert!(is_there, "{id}: there is no {test}");
+                assert!(is_there, "{id}: test {test} not found");
             }
         }
         assert!(named > enough, "only {named} tests are named in {}", table.file);

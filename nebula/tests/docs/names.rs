@@ -14,12 +14,12 @@ fn assert_same(place: &str, documented: &Names, real: &Names) {
     let unknown = Vec::from_iter(documented.difference(real));
     assert!(
         missing.is_empty() && unknown.is_empty(),
-        "{place} lacks {missing:?}, and has {unknown:?}, which the code has not"
+        "{place} is missing {missing:?}, and lists {unknown:?}, which are not in the code"
     );
 }
 
 fn between<'a>(text: &'a str, from: &str, to: &str) -> &'a str {
-    let (_, rest) = text.split_once(from).unwrap_or_else(|| panic!("there is no `{from}`"));
+    let (_, rest) = text.split_once(from).unwrap_or_else(|| panic!("`{from}` not found"));
     rest.split(to).next().unwrap()
 }
 
@@ -41,7 +41,7 @@ fn first_column(table: &Table) -> Names {
 /// The first table that has `title` in its heading or in its first header.
 fn table(page: &Page, title: &str) -> Table {
     let is_it = |table: &Table| table.heading.contains(title) || table.header[0].contains(title);
-    page.tables().into_iter().find(is_it).unwrap_or_else(|| panic!("no table is about {title}"))
+    page.tables().into_iter().find(is_it).unwrap_or_else(|| panic!("no table found for {title}"))
 }
 
 /// Returns the options that a macro's error messages list, read from these constants in its source

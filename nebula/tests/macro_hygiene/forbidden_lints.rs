@@ -17,7 +17,7 @@ pub trait Files {
     /// Takes a stream.
     #[api]
     async fn import(&self, cx: &Context, ids: Incoming<u64>, tags: &[&str]) -> io::Result<u64>;
-    /// Returns one.
+    /// Returns a stream.
     #[api]
     async fn list(&self, prefix: Option<&str>) -> impl Stream<Item = io::Result<String>>;
     /// Has a body that diverges.

@@ -5,10 +5,10 @@
 /// Users.
 #[::nebula::service(global)]
 pub trait Users {
-    /// Finds one.
+    /// Finds a user.
     #[::nebula::api(idempotent)]
     async fn find(&self, id: u64) -> ::core::option::Option<u64>;
-    /// Keeps one.
+    /// Stores a user.
     #[::nebula::api]
     async fn put(&self, id: u64) -> ::core::result::Result<(), ::std::string::String>;
 }

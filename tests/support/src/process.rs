@@ -58,7 +58,7 @@ pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
         if let Some(answer) = ask() {
             return answer;
         }
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -99,9 +99,9 @@ impl Process {
     #[track_caller]
     pub fn stop(&mut self) {
         let pid = self.child.id().to_string();
-        eventually("a handler of SIGTERM", || handles_sigterm(&pid).then_some(()));
+        eventually("a SIGTERM handler", || handles_sigterm(&pid).then_some(()));
         signal(self.child.id(), Signal::TERM);
-        let status = eventually("the end of the process", || self.child.try_wait().unwrap());
+        let status = eventually("the process to exit", || self.child.try_wait().unwrap());
         let rest: Vec<_> = self.lines.try_iter().collect();
         assert_eq!(status.code(), Some(0), "{rest:#?}");
     }

@@ -32,7 +32,7 @@ pub fn rerun_isolated() {
 /// the test's own thread, which libtest names after the test.
 pub fn rerun_args() -> [String; 5] {
     let program = env::current_exe().unwrap().display().to_string();
-    let test = thread::current().name().expect("the thread of a test").to_owned();
+    let test = thread::current().name().expect("must be called on a test's thread").to_owned();
     [program, "--exact".into(), test, "--include-ignored".into(), "--nocapture".into()]
 }
 

@@ -116,7 +116,7 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
 
     fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
         let RandomTypeKind::Option(inner) = &self.0.1 else {
-            return Err(D::Error::custom("no option"));
+            return Err(D::Error::custom("unexpected option"));
         };
         Ok(RandomValue::Option(Some(Box::new(inner.deserialize(from)?))))
     }
@@ -137,13 +137,13 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
                 };
                 Ok(RandomValue::Struct(fields.iter().map(&mut field).collect::<Result<_, _>>()?))
             }
-            _ => Err(A::Error::custom("no list")),
+            _ => Err(A::Error::custom("unexpected list")),
         }
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<RandomValue, A::Error> {
         let RandomTypeKind::Struct(names, fields) = &self.0.1 else {
-            return Err(A::Error::custom("no map"));
+            return Err(A::Error::custom("unexpected map"));
         };
         let mut values = vec![None; names.len()];
         while let Some(at) = from.next_key_seed(NameIndexVisitor(names))? {
@@ -165,7 +165,7 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
 
     fn visit_enum<A: EnumAccess<'de>>(self, from: A) -> Result<RandomValue, A::Error> {
         let RandomTypeKind::Enum(names, contents) = &self.0.1 else {
-            return Err(A::Error::custom("no enum"));
+            return Err(A::Error::custom("unexpected enum"));
         };
         let (at, content) = from.variant_seed(NameIndexVisitor(names))?;
         let at = at.ok_or_else(|| A::Error::custom("unknown variant"))?;

@@ -29,7 +29,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if self.is_postcard() {
-            let reason = "its type can be read only with names";
+            let reason = "type requires a self-describing format";
             if let Some(probe) = &mut self.probe {
                 probe.give_up(reason);
             }
@@ -44,7 +44,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             CborToken::Big(number) => visitor.visit_u128(number),
             CborToken::BigNegative(number) => match i128::try_from(number) {
                 Ok(number) => visitor.visit_i128(!number),
-                Err(_) => Err(ReadError::new("a number is too large")),
+                Err(_) => Err(ReadError::new("integer out of range")),
             },
             CborToken::Float32(number) => visitor.visit_f32(number),
             CborToken::Float64(number) => visitor.visit_f64(number),
@@ -114,7 +114,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             (Format::Cbor, Some(_)) => true,
             (Format::Postcard, Some(0 | 1)) => self.byte()? == 1,
             (Format::Postcard, Some(_)) => {
-                return Err(ReadError::new("a byte is neither none nor some"));
+                return Err(ReadError::new("invalid `Option` tag: expected 0 or 1"));
             }
         };
         let value = match is_some {
@@ -236,7 +236,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             (Format::Cbor, Some(first)) if first >> 5 == cbor::TEXT => false,
             (Format::Cbor, _) => match cbor::take(&mut self.bytes)? {
                 CborToken::Map(Some(1)) => true,
-                CborToken::Map(Some(0)) => return Err(ReadError::new("it names no variant")),
+                CborToken::Map(Some(0)) => return Err(ReadError::new("missing enum variant")),
                 item => return Err(ReadError::invalid_type(unexpected(item), &visitor)),
             },
         };
@@ -283,7 +283,7 @@ pub(super) fn exact_f64(item: CborToken<'_>) -> Result<f64> {
     };
     match is_exact {
         true => Ok(number),
-        false => Err(ReadError::new("a number has more digits than its type takes")),
+        false => Err(ReadError::new("cannot convert number to `f64` without loss of precision")),
     }
 }
 
@@ -296,6 +296,6 @@ pub(super) fn exact_f32(item: CborToken<'_>) -> Result<f32> {
     let short = number as f32;
     match f64::from(short) == number || number.is_nan() {
         true => Ok(short),
-        false => Err(ReadError::new("a number has more digits than its type takes")),
+        false => Err(ReadError::new("cannot convert number to `f32` without loss of precision")),
     }
 }

@@ -47,7 +47,7 @@ impl<'r, 'de> EntryReader<'r, 'de> {
     pub(super) fn finish(&mut self) -> Result<()> {
         match self.has_next()? {
             false => Ok(()),
-            true => Err(ReadError::new("there are more elements than its type takes")),
+            true => Err(ReadError::new("too many elements for the expected type")),
         }
     }
 }

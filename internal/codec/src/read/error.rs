@@ -40,7 +40,7 @@ impl ReadError {
 
     /// Unexpected end of input.
     pub(crate) fn end() -> Self {
-        Self::new("the bytes end too early")
+        Self::new("unexpected end of input")
     }
 
     /// Adds the enclosing field to the path.

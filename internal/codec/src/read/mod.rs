@@ -65,7 +65,7 @@ pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u
 pub fn take_map_head(mut bytes: &[u8]) -> Result<(usize, &[u8])> {
     match cbor::take(&mut bytes)? {
         CborToken::Map(Some(entries)) => Ok((entries, bytes)),
-        _ => Err(ReadError::new("the arguments are no map")),
+        _ => Err(ReadError::new("invalid arguments: expected a map")),
     }
 }
 
@@ -170,7 +170,7 @@ impl<'de> ValueReader<'de> {
             let byte = self.byte()?;
             let part = u128::from(byte & 0x7f);
             if shift + 7 > bits && part >> (bits - shift) != 0 {
-                return Err(ReadError::new("a number is too large"));
+                return Err(ReadError::new("integer out of range"));
             }
             number |= part << shift;
             shift += 7;
@@ -178,7 +178,7 @@ impl<'de> ValueReader<'de> {
                 return Ok(number);
             }
             if shift >= bits {
-                return Err(ReadError::new("a number is too long"));
+                return Err(ReadError::new("invalid varint: too many bytes"));
             }
         }
     }
@@ -197,7 +197,7 @@ impl<'de> ValueReader<'de> {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(ReadError::new("a byte is neither true nor false")),
+            _ => Err(ReadError::new("invalid boolean: expected 0 or 1")),
         }
     }
 
@@ -227,7 +227,7 @@ impl<'de> ValueReader<'de> {
         let mut chars = self.text()?.chars();
         match (chars.next(), chars.next()) {
             (Some(one), None) => Ok(one),
-            _ => Err(ReadError::new("a text is not one character")),
+            _ => Err(ReadError::new("invalid `char`: expected exactly one character")),
         }
     }
 
@@ -244,7 +244,7 @@ impl<'de> ValueReader<'de> {
                 item => Err(ReadError::invalid_type(unexpected(item), &"a string")),
             };
         }
-        std::str::from_utf8(self.slice()?).map_err(|_| ReadError::new("a text is not UTF-8"))
+        std::str::from_utf8(self.slice()?).map_err(|_| ReadError::new("invalid UTF-8 in string"))
     }
 
     /// Decodes the length of a list or a map in postcard.
@@ -255,7 +255,7 @@ impl<'de> ValueReader<'de> {
                 self.elements = left;
                 Ok(length)
             }
-            None => Err(ReadError::new("a list is longer than its bytes")),
+            None => Err(ReadError::new("invalid list length: exceeds the input size")),
         }
     }
 

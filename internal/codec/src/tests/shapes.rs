@@ -38,7 +38,7 @@ fn value_that_skips_a_field_can_only_be_encoded_with_names() {
 
 #[test]
 fn shape_is_found_only_if_values_are_read_as_they_are_written() {
-    assert!(shape_of::<SkippedOption>().is_ok(), "it says itself when it needs names");
+    assert!(shape_of::<SkippedOption>().is_ok(), "the type reports skipped fields when encoded");
     for refused in [
         shape_of::<SkippedVariant>(),
         shape_of::<WriteSkippedField>(),

@@ -27,7 +27,7 @@ impl EntryWriter<'_, '_> {
     fn skip(&self, name: &str) -> Result {
         match self.writer.format {
             Format::Postcard => Err(WriteError::NeedsNames(format!(
-                "the field `{name}` is left out, by an attribute such as `skip_serializing_if`"
+                "field `{name}` is skipped by an attribute such as `skip_serializing_if`"
             ))),
             Format::Cbor => Ok(()),
         }
@@ -46,7 +46,7 @@ impl EntryWriter<'_, '_> {
 }
 
 fn wrong_entry_count() -> WriteError {
-    WriteError::Refused("its `Serialize` announces another number of entries than it writes".into())
+    WriteError::Refused("the `Serialize` impl wrote a different number of entries than it declared".into())
 }
 
 macro_rules! lists {

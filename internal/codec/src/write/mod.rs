@@ -115,7 +115,7 @@ impl<'w, 'o> ValueWriter<'o> {
         match (self.format, entries) {
             (Format::Postcard, Some(entries)) => self.varint(entries as u64),
             (Format::Postcard, None) => {
-                let reason = "a list or a map does not say how long it is";
+                let reason = "the length of a list or map is unknown";
                 return Err(WriteError::NeedsNames(reason.to_owned()));
             }
             (Format::Cbor, Some(entries)) => put_head(kind, entries as u64, self.out),

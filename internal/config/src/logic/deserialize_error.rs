@@ -25,12 +25,12 @@ enum DeserializeErrorKind {
     /// The value has the wrong type or range. `found` describes the kind of value that serde found.
     #[error("expected {expected}")]
     Expected { expected: String, found: &'static str },
-    #[error("a key is not known")]
+    #[error("unknown key")]
     Unknown { known: &'static [&'static str] },
-    #[error("`{0}` is missing")]
+    #[error("missing key `{0}`")]
     Missing(&'static str),
     /// A field is set under two of its names.
-    #[error("`{0}` is given twice")]
+    #[error("duplicate key `{0}`")]
     Duplicate(&'static str),
     #[error("{0}")]
     Other(String),
@@ -89,7 +89,7 @@ impl DeserializeError {
             {
                 // With `flatten`, serde buffers the table before it reads the fields, so the key is
                 // lost.
-                let reason = format!("there is {found} in it where {expected} is expected");
+                let reason = format!("the table contains {found} where {expected} is expected");
                 ConfigError::Invalid { key, origin, value: shown, reason }
             }
             DeserializeErrorKind::Expected { mut expected, found } => {
@@ -110,11 +110,11 @@ impl DeserializeError {
                 ConfigError::Missing { key, reason: None }
             }
             DeserializeErrorKind::Duplicate(field) => {
-                let reason = format!("`{field}` is given by two of its names");
+                let reason = format!("`{field}` is set twice, under two of its names");
                 ConfigError::Invalid { key, origin, value: shown, reason }
             }
             DeserializeErrorKind::Other(_) if secret => {
-                let expected = "another value".to_owned();
+                let expected = "a different value".to_owned();
                 ConfigError::Value { key, origin, value: shown, expected }
             }
             DeserializeErrorKind::Other(reason) => {
@@ -146,7 +146,7 @@ impl de::Error for DeserializeError {
     fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {
         let names: Vec<String> = known.iter().map(|name| format!("`{name}`")).collect();
         let expected = match names.as_slice() {
-            [] => "nothing, as there is no name to choose from".to_owned(),
+            [] => "no value, because the enum has no variants".to_owned(),
             [one] => one.clone(),
             _ => format!("one of {}", names.join(", ")),
         };
@@ -181,12 +181,12 @@ fn words(expected: &str) -> String {
         "a sequence" => "an array",
         "a map" => "a table",
         other if other.starts_with("struct ") => "a table",
-        other if other.starts_with("enum ") => "a name, or a table with one",
+        other if other.starts_with("enum ") => "a variant name, or a table with a variant name as its key",
         other => other,
     };
     plain
         .replace("a tuple of size", "an array of length")
-        .replace("a nonzero", "another number than 0, of type")
+        .replace("a nonzero", "a nonzero number of type")
 }
 
 fn kind(found: &Unexpected<'_>) -> &'static str {

@@ -13,7 +13,8 @@ use super::location::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
 /// `Display` is one sentence with the key, the value, its origin, and what was expected:
 ///
 /// ```text
-/// `rate_limit.per_second` is "many" in the environment (USERS__RATE_LIMIT__PER_SECOND): expected an unsigned integer
+/// invalid value for `rate_limit.per_second` in the environment (USERS__RATE_LIMIT__PER_SECOND):
+/// expected an unsigned integer, found "many"
 /// ```
 ///
 /// Values are truncated to 64 characters, and redacted if they may be secrets. A value is redacted
@@ -24,7 +25,7 @@ use super::location::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
 #[non_exhaustive]
 pub enum ConfigError {
     /// A value has the wrong type or is out of range.
-    #[error("{} is {value} {origin}: expected {expected}", subject(key))]
+    #[error("invalid value for {} {origin}: expected {expected}, found {value}", subject(key))]
     Value {
         /// The path of the key.
         key: String,
@@ -36,7 +37,7 @@ pub enum ConfigError {
         expected: String,
     },
     /// The configuration type, or its `validate`, rejected a value.
-    #[error("{} is {value} {origin}: {reason}", subject(key))]
+    #[error("invalid value for {} {origin}: {reason} (found {value})", subject(key))]
     Invalid {
         /// The path of the key.
         key: String,
@@ -48,7 +49,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// No layer contains a required value.
-    #[error("{} is in no layer{}", subject(key), after(reason))]
+    #[error("missing value for {}{}", subject(key), after(reason))]
     Missing {
         /// The path of the key.
         key: String,
@@ -60,8 +61,8 @@ pub enum ConfigError {
     /// This is an error at startup, in an update and when adding a plugin. In a file or in the
     /// environment, which several services may share, it only logs a warning.
     #[error(
-        "`{key}` {origin} is for an unknown plugin: the service has none of this name that is \
-         configured{}",
+        "unknown plugin `{key}` {origin}: the service has no configurable plugin with this \
+         name{}",
         hint(close, "plugins", known)
     )]
     UnknownPlugin {
@@ -75,7 +76,7 @@ pub enum ConfigError {
         known: Vec<String>,
     },
     /// The configuration type does not allow this key.
-    #[error("`{key}` {origin} is not known{}", hint(close, "keys", known))]
+    #[error("unknown key `{key}` {origin}{}", hint(close, "keys", known))]
     Unknown {
         /// The path of the key.
         key: String,
@@ -88,7 +89,7 @@ pub enum ConfigError {
     },
     /// A top-level key, or a field of the configuration type, has a name that is reserved for the
     /// service's identity.
-    #[error("`{key}` {origin} cannot be configured: {}", reserved(key, origin))]
+    #[error("reserved key `{key}` {origin}: {}", reserved(key, origin))]
     Reserved {
         /// The key.
         key: String,
@@ -96,7 +97,7 @@ pub enum ConfigError {
         origin: Box<Origin>,
     },
     /// The input is not valid TOML, or contains a duplicate key.
-    #[error("there is no TOML {origin}, column {column}: {reason}")]
+    #[error("invalid TOML {origin}, column {column}: {reason}")]
     Syntax {
         /// The origin of the input, including the line.
         origin: Box<Origin>,
@@ -106,13 +107,13 @@ pub enum ConfigError {
         reason: String,
     },
     /// A file, TOML string or environment variable exceeds 1 MiB.
-    #[error("{} is too long: 1 MiB at most is read", origin.source())]
+    #[error("{} is too long: the limit is 1 MiB", origin.source())]
     TooLong {
         /// The origin of the input.
         origin: Box<Origin>,
     },
     /// Tables and arrays are nested more than 32 levels deep.
-    #[error("`{key}` {origin} is nested too deep: at most {MAX_DEPTH} keys lead to a value")]
+    #[error("`{key}` {origin} is nested too deeply: the limit is {MAX_DEPTH} levels")]
     TooDeep {
         /// The path of the key.
         key: String,
@@ -120,13 +121,13 @@ pub enum ConfigError {
         origin: Box<Origin>,
     },
     /// A layer has more than 10 000 values.
-    #[error("there are too many values in {layer}: it may have {MAX_VALUES}")]
+    #[error("too many values in {layer}: the limit is {MAX_VALUES}")]
     TooMany {
         /// The layer.
         layer: Layer,
     },
     /// The file cannot be read.
-    #[error("the file `{}` cannot be read: {source}", Safe(&path.to_string_lossy()))]
+    #[error("cannot read file `{}`: {source}", Safe(&path.to_string_lossy()))]
     Read {
         /// The absolute path of the file.
         path: PathBuf,
@@ -135,8 +136,8 @@ pub enum ConfigError {
     },
     /// The environment variable prefix is invalid.
     #[error(
-        "`{}` is no prefix for variables: it has letters, digits and single `_`, and neither \
-         begins nor ends with `_`",
+        "invalid environment variable prefix `{}`: must consist of letters, digits and \
+         single `_`, and must not start or end with `_`",
         Safe(prefix)
     )]
     Prefix {
@@ -145,7 +146,7 @@ pub enum ConfigError {
     },
     /// An environment variable's name is not a valid key path, or the variable is not valid
     /// Unicode.
-    #[error("the variable `{}` cannot be read: {reason}", Safe(variable))]
+    #[error("invalid environment variable `{}`: {reason}", Safe(variable))]
     Variable {
         /// The name. Invalid Unicode is replaced.
         variable: String,
@@ -153,7 +154,7 @@ pub enum ConfigError {
         reason: &'static str,
     },
     /// Two environment variables set the same key.
-    #[error("`{key}` is given by two variables, {} and {}", Safe(first), Safe(second))]
+    #[error("`{key}` is set by two environment variables, {} and {}", Safe(first), Safe(second))]
     Twice {
         /// The path of the key.
         key: String,
@@ -163,7 +164,7 @@ pub enum ConfigError {
         second: String,
     },
     /// A value from code has no representation in TOML.
-    #[error("{what} cannot be written in TOML: {reason}")]
+    #[error("cannot serialize {what} as TOML: {reason}")]
     Unwritable {
         /// A description of the value.
         what: String,
@@ -185,8 +186,8 @@ pub enum ConfigError {
     /// custom-serialized strings that look like masks: those that are empty, start with a symbol
     /// such as `[`, or contain `*`, `xxx` or `redacted`.
     #[error(
-        "`{key}` {origin} would be lost, since its type leaves it out or masks it when it is \
-         written: {}",
+        "`{key}` {origin} would be lost, because its type skips or masks it when \
+         serialized; {}",
         not_written(origin)
     )]
     NotWritten {
@@ -196,7 +197,7 @@ pub enum ConfigError {
         origin: Box<Origin>,
     },
     /// A plugin's custom merge rejected an update.
-    #[error("{part} does not take what is {origin}: {reason}")]
+    #[error("{part} rejected the values {origin}: {reason}")]
     Merge {
         /// `the service`, or the name of the plugin.
         part: String,
@@ -216,7 +217,7 @@ pub enum ConfigError {
         message: String,
     },
     /// The configuration has changed since this change was planned. Plan it again.
-    #[error("the configuration was changed by somebody else in the meantime: try again")]
+    #[error("cannot apply the change: the configuration was modified concurrently; retry")]
     Stale,
 }
 
@@ -306,7 +307,7 @@ fn subject(key: &str) -> String {
 
 fn after(reason: &Option<String>) -> String {
     match reason {
-        None => ", and has no default".to_owned(),
+        None => ": no layer sets it, and it has no default".to_owned(),
         Some(reason) => format!(": {reason}"),
     }
 }
@@ -327,19 +328,19 @@ fn hint(close: &Option<String>, what: &str, known: &[String]) -> String {
 
 fn not_written(origin: &Origin) -> &'static str {
     match origin.layer() {
-        Layer::Code => "give it in the file or the environment, or let the type write it",
-        _ => "write the change as text or as a table",
+        Layer::Code => "set it in the file or the environment, or make the type serialize it",
+        _ => "pass the patch as a TOML string or a table",
     }
 }
 
 fn reserved(key: &str, origin: &Origin) -> &'static str {
     match key {
         _ if origin.layer() == Layer::Code => {
-            "no layer could give this field, since its key is kept for the service itself; call it \
-             otherwise, or give it another key with `#[serde(rename = \"..\")]`"
+            "the key is reserved for the service itself, so no layer could set this field; \
+             rename the field, or change its key with `#[serde(rename = \"..\")]`"
         }
-        "plugins" => "that is the table of the sections of plugins, such as `[plugins.rate_limit]`",
-        _ => "that is said in the code, where the service or the node is built",
+        "plugins" => "this table holds the plugin sections, such as `[plugins.rate_limit]`",
+        _ => "this setting can only be set in code, where the service or node is built",
     }
 }
 
@@ -356,7 +357,7 @@ fn reserved(key: &str, origin: &Origin) -> &'static str {
 /// fn validate(store: &Store) -> Result<(), Invalid> {
 ///     match store.decimals {
 ///         0..=12 => Ok(()),
-///         _ => Err(Invalid::new("decimals", "there are at most 12")),
+///         _ => Err(Invalid::new("decimals", "must be at most 12")),
 ///     }
 /// }
 /// assert!(validate(&Store { decimals: 13 }).is_err());

@@ -62,7 +62,7 @@ impl Patch {
     /// over `i64::MAX`, and `None` in an array.
     pub fn of(value: &impl Serialize) -> Result<Self, ConfigError> {
         let written = serialize(value).map_err(|error| ConfigError::Unwritable {
-            what: "the patch of a configuration".to_owned(),
+            what: "the configuration patch".to_owned(),
             reason: error.to_string(),
         })?;
         Ok(Self(PatchContent::Written(written)))
@@ -220,11 +220,11 @@ impl LayerValues {
             }
             if let Some(plugins) = nodes.remove(PLUGINS) {
                 let key = KeyPath::Top.field(PLUGINS);
-                let expected = "a table with a section for each plugin, such as \
-                                `[plugins.rate_limit]`; which plugins there are is said in the code";
+                let expected = "a table with one section per plugin, such as \
+                 `[plugins.rate_limit]` (plugins themselves are added in code)";
                 for (name, section) in table(plugins, &key, expected)? {
                     let section_key = key.field(&name);
-                    table(section.clone(), &section_key, "the table of a plugin's section")?;
+                    table(section.clone(), &section_key, "a table with the plugin's settings")?;
                     parts.insert(SectionId::Plugin(name.into()), section);
                 }
             }

@@ -7,7 +7,7 @@
 //! Protocol: [`set`](OverrideLayers::set) replaces the values of a layer, except in the runtime
 //! layer, where each update is merged over earlier ones. [`fold`](OverrideLayers::fold) merges the
 //! layers over the defaults from code. A custom merge is called once per layer and once per runtime
-//! update, in order.
+//! update, oldest update first.
 //!
 //! Limits: 10 000 values per layer. For a section with a custom merge, up to 64 updates are stored
 //! separately. Beyond that they are compacted into their merged result, which includes the lower

@@ -112,11 +112,11 @@ impl Origin {
 impl fmt::Display for Layer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Code => "the code",
+            Self::Code => "the code defaults",
             Self::File => "the file",
             Self::Environment => "the environment",
-            Self::Start => "what was given at the start",
-            Self::Runtime => "an update at run time",
+            Self::Start => "the startup values",
+            Self::Runtime => "a runtime update",
         })
     }
 }

@@ -74,7 +74,7 @@ impl DocumentConverter<'_> {
         key: &KeyPath<'_>,
     ) -> Result<ConfigValue, ConfigError> {
         let (origin, _) = (self.locate)(start);
-        let too_large = || self.syntax(start, "the number is too large");
+        let too_large = || self.syntax(start, "number is too large");
         let scalar = match value {
             DeValue::Table(table) => {
                 self.budget.enter(key, &origin)?;
@@ -148,15 +148,15 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, Con
     let refuse =
         |reason| ConfigError::Variable { variable: name.to_string_lossy().into_owned(), reason };
     let origin = Origin::in_variable(name);
-    let text = name.to_str().ok_or_else(|| refuse("its name is not Unicode"))?;
-    let value = value.to_str().ok_or_else(|| refuse("its value is not Unicode"))?;
+    let text = name.to_str().ok_or_else(|| refuse("name is not valid Unicode"))?;
+    let value = value.to_str().ok_or_else(|| refuse("value is not valid Unicode"))?;
     if value.len() > MAX_TEXT {
         return Err(ConfigError::TooLong { origin: Box::new(origin) });
     }
     let path = text.strip_prefix(begin).unwrap_or_default();
     let keys: Vec<String> = path.split(SEPARATOR).map(str::to_lowercase).collect();
     if keys.iter().any(String::is_empty) {
-        return Err(refuse("a key between two `__`, or after the last, is empty"));
+        return Err(refuse("empty key between two `__` separators, or after the last one"));
     }
     if keys.len() > MAX_DEPTH {
         let key = keys.get(..MAX_DEPTH).unwrap_or_default().join(".");

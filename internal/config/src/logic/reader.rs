@@ -309,7 +309,7 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value> {
         let Some((name, node)) = self.value.take() else {
-            return Err(de::Error::custom("a value was asked for before its key"));
+            return Err(de::Error::custom("value requested before its key"));
         };
         let key = self.table.key.field(name);
         let reader = ConfigReader { siblings: self.fields, ..self.table.child(&key, node) };
@@ -340,7 +340,7 @@ impl<'de> VariantAccess<'de> for ConfigReader<'_> {
     type Error = DeserializeError;
 
     fn unit_variant(self) -> Result<()> {
-        Err(self.locate(de::Error::custom("expected the name alone, without a value")))
+        Err(self.locate(de::Error::custom("expected a variant name without a value")))
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
@@ -384,7 +384,7 @@ impl UnusedKey {
 
 impl fmt::Display for UnusedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "nobody asks for `{}` {}", self.key, self.origin)?;
+        write!(f, "unused key `{}` {}", self.key, self.origin)?;
         match &self.close {
             Some(close) => write!(f, ", did you mean `{close}`?"),
             None => Ok(()),

@@ -36,7 +36,7 @@ type SectionFactory =
 ///
 /// let schema = Schema::checked(Store { decimals: 2 }, |store| match store.decimals {
 ///     0..=12 => Ok(()),
-///     _ => Err(Invalid::new("decimals", "there are at most 12")),
+///     _ => Err(Invalid::new("decimals", "must be at most 12")),
 /// });
 /// # drop(schema);
 /// ```
@@ -143,7 +143,7 @@ impl SectionDefinition {
     {
         let written = guarded(part, "writes", || serialize(&value))?;
         let written = written.map_err(|error| ConfigError::Unwritable {
-            what: format!("the configuration of {part} in the code"),
+            what: format!("the default configuration of {part}"),
             reason: error.to_string(),
         })?;
         let table = written.to_table();
@@ -195,7 +195,7 @@ impl SectionDefinition {
         Arc::ptr_eq(&self.check, &other.check)
     }
 
-    /// Merges updates in order into `base`, or into the defaults.
+    /// Merges updates sequentially into `base`, or into the defaults.
     pub(crate) fn fold<'a>(
         &self,
         part: &SectionId,

@@ -91,10 +91,10 @@ const MAX_NESTING: usize = 128;
 /// The serde name of the date type of the crate `toml`. Its only field is the text.
 const DATE: &str = "$__toml_private_Datetime";
 
-const OVER: &str = ", the largest number of TOML: make it a string";
-const WIDE: &str = "is a number of 128 bits, which TOML does not have: make it a string";
+const TOO_LARGE_HINT: &str = ", the largest TOML integer; use a string";
+const WIDE: &str = "is a 128-bit integer, which TOML does not support; use a string";
 const ABSENT: &str =
-    "is `None`, for which TOML has no form here: leave it out, or take a value that means it";
+    "is `None`, which TOML cannot represent here; omit it, or use a sentinel value";
 
 type Result<T = WrittenValue> = std::result::Result<T, Error>;
 
@@ -102,14 +102,14 @@ type Result<T = WrittenValue> = std::result::Result<T, Error>;
 pub(crate) fn serialize<T: Serialize>(value: &T) -> Result {
     match value.serialize(TomlWriter::new(value, &KeyPath::Top))? {
         table @ WrittenValue::Table { .. } => Ok(table),
-        _ => Err(Error::custom("it is no struct and no map")),
+        _ => Err(Error::custom("expected a struct or a map")),
     }
 }
 
 /// Serializes a value inside another one.
 fn nested<T: Serialize + ?Sized>(value: &T, path: &KeyPath<'_>) -> Result {
     if path.depth() > MAX_NESTING {
-        return Err(Error::custom(format!("it nests more than {MAX_NESTING} levels deep")));
+        return Err(Error::custom(format!("value is nested deeper than {MAX_NESTING} levels")));
     }
     value.serialize(TomlWriter::new(value, path))
 }
@@ -212,7 +212,7 @@ impl<'a> Serializer for TomlWriter<'a> {
 
     fn serialize_u64(self, value: u64) -> Result {
         // The number is not shown, because it may be a secret.
-        let too_large = |_| refuse(self.path, format_args!("is over {}{OVER}", i64::MAX));
+        let too_large = |_| refuse(self.path, format_args!("exceeds {}{TOO_LARGE_HINT}", i64::MAX));
         self.serialize_i64(value.try_into().map_err(too_large)?)
     }
     // The TOML parser does not return 128-bit integers.
@@ -238,7 +238,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         value.serialize(Self::new(value, self.path))
     }
     fn serialize_unit(self) -> Result {
-        Err(refuse(self.path, "has no value, for which TOML has no form: leave it out"))
+        Err(refuse(self.path, "is a unit value, which TOML cannot represent; omit it"))
     }
     fn serialize_unit_struct(self, _: &str) -> Result {
         self.serialize_unit()
@@ -385,7 +385,7 @@ impl ser::SerializeMap for TableWriter<'_> {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
-        let reason = "has keys that are no strings, as those of TOML are: use a map with strings";
+        let reason = "has non-string keys, which TOML does not support; use string keys";
         match key.serialize(self.to) {
             Ok(WrittenValue::Scalar(Value::String(key)) | WrittenValue::OwnText(key)) => {
                 self.key = Some(key)

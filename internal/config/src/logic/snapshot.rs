@@ -55,7 +55,7 @@ impl ConfigPlan {
 }
 
 impl ConfigSnapshot {
-    /// Plans `changes`, applied in order.
+    /// Plans `changes`, applied sequentially.
     ///
     /// # Errors
     ///

@@ -296,7 +296,7 @@ mod tests {
 
     fn of(value: impl Into<Value>, secret: bool) -> String {
         let node = ConfigValue::from_value(value.into(), &Origin::whole(Layer::Start));
-        shown(&node.unwrap_or_else(|_| panic!("within the bounds")), secret)
+        shown(&node.unwrap_or_else(|_| panic!("the value should be within the limits")), secret)
     }
 
     #[test]

@@ -50,7 +50,7 @@ fn lost<T>(it: T) -> String
 where
     T: Clone + DeserializeOwned + Serialize + Send + Sync + 'static,
 {
-    merged(with(it), "port = 2").err().expect("it is refused")
+    merged(with(it), "port = 2").err().expect("the merge should be rejected")
 }
 
 #[track_caller]

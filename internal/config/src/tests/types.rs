@@ -98,7 +98,7 @@ fn error_names_the_layer_whose_value_won() {
 #[test]
 fn errors_do_not_contain_secrets() {
     #[derive(Debug, Deserialize)]
-    #[allow(dead_code, reason = "only read")]
+    #[allow(dead_code, reason = "only deserialized")]
     struct Secrets {
         token: std::net::IpAddr,
         url: u8,
@@ -339,7 +339,7 @@ fn environment_variables_are_parsed_as_the_expected_type() {
 fn list_in_a_variable_is_refused_with_its_form_when_it_has_no_brackets() {
     #[derive(Debug, Default, Deserialize)]
     #[serde(default)]
-    #[allow(dead_code, reason = "only read")]
+    #[allow(dead_code, reason = "only deserialized")]
     struct Lists {
         zones: std::collections::BTreeSet<String>,
         range: Option<(u16, u16)>,

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::restart_limiter::RestartLimiter;
 use super::supervisor::{ChildEndReaction, Supervisor};
-use super::{ChildResult, ChildSpec, Children, MOST};
+use super::{ChildResult, ChildSpec, Children, MAX_CHILDREN};
 
 /// How long to wait for an aborted child, which may block its thread and never exit.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,8 +37,8 @@ impl Children {
     ) -> Result<ChildrenHandle, String> {
         let Self { children, strategy, most, within, grace } = self;
         let count = children.len();
-        if count > MOST {
-            return Err(format!("{count} children are too many: a plugin may have {MOST}"));
+        if count > MAX_CHILDREN {
+            return Err(format!("too many children: the limit per plugin is {MAX_CHILDREN}, found {count}"));
         }
         let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
         let supervisor = Supervisor::new(names, strategy, RestartLimiter::new(most, within));
@@ -158,7 +158,7 @@ impl SupervisorTask {
         slot.stop = Some((token, task.abort_handle()));
         let run = slot.run;
         let ended = AbortOnDropHandle::new(task).map(move |joined| {
-            let end = joined.unwrap_or_else(|_| Err("it was aborted".into()));
+            let end = joined.unwrap_or_else(|_| Err("task was aborted".into()));
             EndedChildRun { position, run, end }
         });
         self.tasks.push(ended.boxed());
@@ -177,14 +177,14 @@ impl SupervisorTask {
                 target: "nebula::service::children::driver",
                 plugin = %owner,
                 child = %name,
-                "a child came to its end"
+                "child task exited"
             ),
             Err(why) => {
                 tracing::warn!(
                     target: "nebula::service::children::driver",
                     plugin = %owner,
                     child = %name,
-                    "a child failed: {}",
+                    "child task failed: {}",
                     Safe(why)
                 );
             }
@@ -200,7 +200,7 @@ impl SupervisorTask {
                 tracing::error!(
                     target: "nebula::service::children::driver",
                     plugin = %owner,
-                    "its children are given up: {why}"
+                    "restart limit exceeded; no longer restarting child tasks: {why}"
                 );
                 if let Some(owner) = self.gave_up.take() {
                     owner(why);
@@ -225,7 +225,7 @@ impl SupervisorTask {
             target: "nebula::service::children::driver",
             plugin = %owner,
             child = %name,
-            "aborted, since it did not end in {grace:?}"
+            "child task did not exit within its grace period of {grace:?}; aborting it"
         );
         abort.abort();
         if timeout(ABORT_TIMEOUT, self.end_of(position, run)).await.is_err() {
@@ -234,7 +234,7 @@ impl SupervisorTask {
                 target: "nebula::service::children::driver",
                 plugin = %owner,
                 child = %name,
-                "left behind: it blocks its thread"
+                "aborted child task is blocking its thread; abandoning it"
             );
         }
     }

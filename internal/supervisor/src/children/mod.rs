@@ -14,7 +14,7 @@
 //! escalates restarts no child but leaves the others running, so that the service can shut down all
 //! plugins in an orderly way.
 //!
-//! Limits: at most `MOST` children, and 1000 recorded restarts.
+//! Limits: at most `MAX_CHILDREN` children, and 1000 recorded restarts.
 
 mod driver;
 mod restart_limiter;
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 pub use driver::ChildrenHandle;
 
 /// The maximum number of children of a plugin.
-pub(crate) const MOST: usize = 1024;
+pub(crate) const MAX_CHILDREN: usize = 1024;
 /// The default restart intensity, as in OTP.
 const RESTARTS: u32 = 3;
 const WITHIN: Duration = Duration::from_secs(5);
@@ -63,9 +63,9 @@ pub enum Strategy {
 
 /// The output of a child's future: `()`, a `Result` whose `Err` counts as a failure, or `!`.
 #[diagnostic::on_unimplemented(
-    message = "a child cannot return `{Self}`",
-    label = "this child returns `{Self}`",
-    note = "a child returns nothing, or a `Result<(), E>` whose error can be displayed"
+    message = "a child task cannot return `{Self}`",
+    label = "this child task returns `{Self}`",
+    note = "a child task must return `()`, or `Result<(), E>` where `E` implements `Display`"
 )]
 pub trait Outcome {
     /// Converts the error to a string.

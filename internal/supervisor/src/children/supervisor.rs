@@ -67,9 +67,9 @@ impl Supervisor {
         let Some(wait) = self.intensity.restart(now) else {
             self.gave_up = true;
             self.waiting.clear();
-            let why = Safe(end.as_ref().err().map_or("it came to an end", String::as_str));
+            let why = Safe(end.as_ref().err().map_or("completed normally", String::as_str));
             let (name, limit) = (Safe(name), self.intensity.limit());
-            return ChildEndReaction::GiveUp(format!("child `{name}` ended: {why}; {limit}"));
+            return ChildEndReaction::GiveUp(format!("child `{name}` exited: {why}; {limit}"));
         };
         let affected = match self.strategy {
             Strategy::OneForOne => position..position + 1,

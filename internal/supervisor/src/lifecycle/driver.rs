@@ -267,10 +267,10 @@ pub enum LifecycleError {
     #[error("the service has failed: {0}")]
     Failed(Failure),
     /// The service has stopped permanently, or is shutting down. Nothing was changed.
-    #[error("the service has been stopped for good: start a new one")]
+    #[error("the service has been stopped permanently; start a new instance")]
     Stopped,
     /// A newer request superseded this one before it completed. The last request wins.
-    #[error("somebody asked the service for something else meanwhile")]
+    #[error("the request was superseded by a newer state change request")]
     Superseded,
     /// These parts still had work in flight at the timeout. The service keeps rejecting new calls:
     /// drain it again, or stop it.
@@ -278,7 +278,7 @@ pub enum LifecycleError {
     NotDrained(Vec<NotReady>),
     /// The operation was called in a hook of the same service, where it would deadlock. Nothing was
     /// changed.
-    #[error("a hook cannot wait for its own service: spawn a task that does")]
+    #[error("a hook cannot wait for its own service; spawn a task to wait instead")]
     WithinHook,
 }
 

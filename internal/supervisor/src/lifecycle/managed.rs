@@ -167,7 +167,7 @@ impl HookScope {
     ) -> Result<T, String> {
         match timeout(limit, self.contain(hook)).await {
             Ok(contained) => contained,
-            Err(_) => Err(format!("it took longer than {limit:?} and was given up")),
+            Err(_) => Err(format!("timed out after {limit:?}")),
         }
     }
 }
@@ -195,7 +195,7 @@ pub fn log_panic(what: &str, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
         tracing::error!(
             target: "nebula::service::lifecycle::managed",
-            "to {what} panicked: {}",
+            "panicked while trying to {what}: {}",
             panic_message(panic)
         );
     }
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(reports.try_recv(), Ok(FailureCause::new("a", "gave up")));
         assert!(reports.is_empty());
         drop(reports);
-        reporter.failed("c", "nobody listens");
+        reporter.failed("c", "no receiver");
     }
 
     #[test]

@@ -151,7 +151,8 @@ impl LifecycleHandle {
             return Vec::new();
         }
         if self.cell.hook_scope().within_hook() {
-            return not("asked in one of its own hooks, which cannot wait for others".into());
+            return not("cannot check readiness from one of the service's own hooks, which \
+             cannot wait for other hooks".into());
         }
         managed.ready(READY_LIMIT).await
     }

@@ -54,7 +54,7 @@ impl HookRunner {
             tracing::error!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
-                "a status hook did not end: {why}"
+                "status hook did not complete: {why}"
             );
         }
     }
@@ -62,7 +62,7 @@ impl HookRunner {
     pub(super) async fn start(&self, reporter: FailureReporter) -> Result<(), FailureCause> {
         let hooks = async { self.managed.start(reporter).await };
         let started = self.cell.hook_scope().contain(hooks).await.unwrap_or_else(|why| {
-            Err(FailureCause::new(SERVICE, format!("a start hook did not end: {why}")))
+            Err(FailureCause::new(SERVICE, format!("start hook did not complete: {why}")))
         });
         if started.is_err() {
             // Stops the parts that were started before the failure.
@@ -79,7 +79,7 @@ impl HookRunner {
             tracing::error!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
-                "a stop hook did not end: {why}"
+                "stop hook did not complete: {why}"
             );
         }
     }
@@ -89,7 +89,7 @@ impl HookRunner {
             tracing::warn!(
                 target: "nebula::service::lifecycle::runner",
                 service = %self.name,
-                "stopped with work left: {}",
+                "drain timed out; stopping with unfinished work: {}",
                 NotReady::list(&left)
             );
         }
@@ -145,7 +145,7 @@ impl ReadinessPoller {
                 who => tracing::warn!(
                     target: "nebula::service::lifecycle::runner",
                     service = %hooks.name,
-                    "not ready: {}",
+                    "service is not ready: {}",
                     NotReady::list(who)
                 ),
             }
@@ -202,18 +202,17 @@ pub(crate) async fn drained(
     }
 }
 
-/// Formats the number of calls, like `2 still run and 1 waits to run`. Returns `None` if there are
-/// none.
+/// Formats the number of calls, like `2 running and 1 queued`. Returns `None` if there are none.
 fn calls((running, waiting): (usize, usize)) -> Option<String> {
     let running = match running {
         0 => None,
-        1 => Some("1 still runs".to_owned()),
-        more => Some(format!("{more} still run")),
+        1 => Some("1 running".to_owned()),
+        more => Some(format!("{more} running")),
     };
     let waiting = match waiting {
         0 => None,
-        1 => Some("1 waits to run".to_owned()),
-        more => Some(format!("{more} wait to run")),
+        1 => Some("1 queued".to_owned()),
+        more => Some(format!("{more} queued")),
     };
     match (running, waiting) {
         (Some(running), Some(waiting)) => Some(format!("{running} and {waiting}")),

@@ -118,7 +118,7 @@ impl FromStr for ServiceState {
 
 /// The error returned when parsing an unknown state. Nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{}` is no status: write one of {known}", Safe(.text))]
+#[error("invalid status `{}`: expected one of {known}", Safe(.text))]
 pub struct UnknownStatus {
     text: String,
     known: String,
@@ -199,7 +199,7 @@ impl fmt::Display for ServiceStatus {
 
 /// The failure of a service that is [`Failed`](ServiceState::Failed).
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{} failed at attempt {attempt}: {}{}", Safe(.who), Safe(.message), again(*.since, *.retry_at))]
+#[error("{} failed on attempt {attempt}: {}{}", Safe(.who), Safe(.message), again(*.since, *.retry_at))]
 #[non_exhaustive]
 pub struct Failure {
     /// The part that failed: the name of a plugin, or `service`.
@@ -218,7 +218,7 @@ pub struct Failure {
 /// Formats the delay until the next start, if there is one.
 fn again(since: SystemTime, retry_at: Option<SystemTime>) -> String {
     let wait = retry_at.and_then(|at| at.duration_since(since).ok());
-    wait.map(|wait| format!(" (it is started again after {wait:.1?})")).unwrap_or_default()
+    wait.map(|wait| format!(" (restarting after {wait:.1?})")).unwrap_or_default()
 }
 
 #[cfg(test)]

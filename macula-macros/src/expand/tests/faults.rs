@@ -18,7 +18,7 @@ pub(super) fn faults(args: TokenStream, item: TokenStream) -> Vec<String> {
         }
     }
     let (tokens, mut messages) = (service(args, item), Vec::new());
-    syn::parse2::<syn::File>(tokens.clone()).expect("what is left still parses");
+    syn::parse2::<syn::File>(tokens.clone()).expect("the remaining expansion should parse");
     collect(tokens, &mut messages);
     messages
 }

@@ -18,12 +18,12 @@ use nebula::prelude::*;
 )]
 #[allow(dead_code)]
 trait Attributes {
-    /// Never there.
+    /// Always removed by `cfg`.
     #[cfg(doctest)]
     #[api(idempotent)]
     async fn gone(&self, of: NoSuchType) -> NoSuchType;
 
-    /// There.
+    /// Always kept by `cfg`.
     #[cfg(not(doctest))]
     #[api(idempotent, timeout = "1500ms", max_concurrent = 64, queue = 256, on = "@db-1", spawn)]
     async fn there(&self) -> u8;
@@ -74,7 +74,7 @@ fn service_info_contains_the_options_of_the_attributes() {
     assert_eq!(info.methods().len(), 2);
     assert_eq!((info.stragglers(), info.extensions()), (Some(Stragglers::Cancel), Some(1000)));
 
-    let [there, old] = info.methods() else { panic!("two methods are left") };
+    let [there, old] = info.methods() else { panic!("expected two methods") };
     assert!(there.is_idempotent() && there.is_spawned());
     assert_eq!(there.default_timeout(), Some(Duration::from_millis(1500)));
     assert_eq!((there.concurrency(), there.queue_len()), (Some(64), Some(256)));

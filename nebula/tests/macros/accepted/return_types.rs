@@ -25,7 +25,7 @@ trait Shapes {
     async fn alias_of_alias(&self) -> Sure;
     #[api]
     async fn written(&self) -> std::result::Result<(), u8>;
-    /// Has a body of its own.
+    /// Has a default body.
     #[api]
     async fn sum(&self, numbers: Vec<u8>) -> Answer<u8> {
         let mut sum = 0_u8;

@@ -115,7 +115,7 @@ async fn transparent_client_returns_the_declared_streams() {
 
 #[test]
 fn boxed_stream_has_the_signature_of_an_opaque_one() {
-    let [.., watch, sum] = TableClient::INFO.methods() else { panic!("there are four") };
+    let [.., watch, sum] = TableClient::INFO.methods() else { panic!("expected four methods") };
     assert_eq!(watch.signature(), "()->impl Stream<Item=io::Result<u8>>");
     assert_eq!(sum.signature(), "(Incoming<u8>)->io::Result<u8>");
 }

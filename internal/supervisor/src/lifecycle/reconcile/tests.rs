@@ -78,7 +78,7 @@ fn event(name: &str) -> LifecycleEvent {
         "unready" => LifecycleEvent::Ready(false),
         "due" => LifecycleEvent::RetryDue,
         "shutdown" => LifecycleEvent::Shutdown(name.into()),
-        _ => panic!("`{name}` is no event"),
+        _ => panic!("unknown event `{name}`"),
     }
 }
 

@@ -75,7 +75,7 @@ impl Fake {
 
     pub(super) fn report(&self, who: &str, message: &str) {
         let reporter = self.reporter.lock().unwrap().clone();
-        reporter.expect("it was started").failed(who, message);
+        reporter.expect("the service should have been started").failed(who, message);
     }
 }
 

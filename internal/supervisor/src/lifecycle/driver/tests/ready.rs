@@ -66,7 +66,7 @@ async fn refresh_polls_the_new_readiness_hooks() {
     fake.watches.store(true, SeqCst);
     *fake.waiting.lock().unwrap() = cold();
     users.refresh(false).await.unwrap();
-    assert_eq!(fake.log(), "withdraw", "they have been asked");
+    assert_eq!(fake.log(), "withdraw", "the readiness hooks should have run");
     fake.watches.store(false, SeqCst);
     users.refresh(false).await.unwrap();
     assert_eq!(fake.log(), "advertise");
@@ -75,11 +75,11 @@ async fn refresh_polls_the_new_readiness_hooks() {
     users.refresh(false).await.unwrap();
     assert_eq!(fake.log(), "");
     users.refresh(true).await.unwrap();
-    assert_eq!(fake.log(), "withdraw advertise", "not before they have been asked");
+    assert_eq!(fake.log(), "withdraw advertise", "not ready until the hooks return");
     users.set_admin(DesiredState::Paused, "night").await.unwrap();
     fake.log();
     users.refresh(true).await.unwrap();
-    assert_eq!(fake.log(), "", "nobody is to be asked");
+    assert_eq!(fake.log(), "", "a paused service runs no readiness hooks");
 }
 
 #[tokio::test(start_paused = true)]

@@ -73,7 +73,7 @@ impl Model {
     }
 
     fn apply(&mut self, action: LifecycleAction) {
-        assert!(!self.finished, "{action:?} after the end");
+        assert!(!self.finished, "{action:?} after `Finish`");
         match action {
             LifecycleAction::Announce(old, new) => {
                 assert_eq!(old, self.seen);
