@@ -130,7 +130,7 @@ impl BridgeBuilder {
 /// Starts a node that announces which cluster it bridges.
 async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node, BridgeError> {
     let failed = |error: &dyn fmt::Display| {
-        BridgeError::Node(format!("the {side} node of the bridge does not start: {error}"))
+        BridgeError::Node(format!("cannot start the {side} node of the bridge: {error}"))
     };
     let node = node.start().await.map_err(|error| failed(&error))?;
     let (service, method) = BRIDGE_METHOD;
@@ -150,7 +150,7 @@ async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node
 #[derive(Clone, Debug)]
 pub struct Bridge {
     state: Arc<BridgeState>,
-    /// Resolves when the offers are withdrawn.
+    /// Resolves when the bridge has withdrawn the services that it offers.
     follower: Shared<BoxFuture<'static, ()>>,
     grace: Duration,
 }

@@ -59,7 +59,7 @@ impl Offered {
                         target: "nebula_federation::directory",
                         service = name,
                         %error,
-                        "a bridge cannot offer a service"
+                        "cannot offer service through bridge"
                     );
                 }
                 self.failed.insert(name.clone(), error.to_string());
@@ -168,10 +168,10 @@ impl Follower {
                 tracing::warn!(
                     target: "nebula_federation::directory",
                     service = name,
-                    "a bridge exports a service that no node serves"
+                    "exported service has no provider"
                 );
             }
-            self.bridge.note_missing(name, "it is exported, and no node of this cluster serves it");
+            self.bridge.note_missing(name, "exported, but no node of this cluster serves it");
         }
     }
 
@@ -189,15 +189,15 @@ impl Follower {
             let tried = outer.joining().borrow().tried.first().cloned();
             let why = match (import.split_once('@').map_or("", |(_, cluster)| cluster), tried) {
                 (_, Some(tried)) if view.nodes().len() < 2 => {
-                    format!("it is alone in the outer realm ({}: {})", tried.target, tried.outcome)
+                    format!("no other node found in the outer realm ({}: {})", tried.target, tried.outcome)
                 }
-                ("*", _) => "no cluster that answers offers it".to_owned(),
+                ("*", _) => "no reachable cluster offers it".to_owned(),
                 (from, _) if clusters.any(|cluster| cluster == from) => {
                     format!(
-                        "the cluster `{from}` does not export it, or has no node that serves it"
+                        "cluster `{from}` does not export it, or has no node that serves it"
                     )
                 }
-                (from, _) => format!("no bridge of the cluster `{from}` answers"),
+                (from, _) => format!("no bridge of cluster `{from}` is reachable"),
             };
             self.bridge.note_missing(import, &why);
         }

@@ -35,7 +35,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[service(global, name = "nebula.events")]
 trait EventFeed {
-    /// The events that the nodes of the cluster publish from now on.
+    /// Streams the events that the cluster's nodes publish from now on.
     #[api(idempotent)]
     async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String>;
 }
@@ -50,8 +50,8 @@ impl EventFeed for ExportedEvents {
         let (bridge, now) = (&self.bridge, Instant::now());
         let usage = |caller| bridge.with_cluster_of(caller, |from| bridge.usages.of(from, now));
         let usage = cx.caller().and_then(|caller| usage(caller.id));
-        let usage = usage.ok_or("the caller is not known as a bridge")?;
-        let permit = usage.admit(0, now).map_err(|_| "the quota of the cluster is used up")?;
+        let usage = usage.ok_or("the caller is not a known bridge")?;
+        let permit = usage.admit(0, now).map_err(|_| "cluster quota exceeded")?;
         let events = self.events.subscribe(BUFFER).await.map_err(|error| error.to_string())?;
         let all = stream::unfold(
             (events, usage, permit),
@@ -181,7 +181,7 @@ async fn read(
         if reader_of(&bridge, &entry) == Some(bridge.inner.id())
             && let Err(error) = read_stream(&bridge, &name, from, &mut numbers).await
         {
-            bridge.note_missing(&entry, &format!("its events cannot be read: {error}"));
+            bridge.note_missing(&entry, &format!("cannot read the event stream: {error}"));
         }
         sleep(PAUSE).await;
     }
@@ -198,7 +198,7 @@ async fn read_stream(
     let feed = feed.map_err(|error| error.to_string())?;
     let mut events = feed.follow().to(from).await.map_err(|error| error.to_string())?;
     let usage = bridge.with_cluster_of(from, |cluster| bridge.usages.of(cluster, Instant::now()));
-    let usage = usage.ok_or("the other bridge has left")?;
+    let usage = usage.ok_or("the remote bridge has left")?;
     // If the stream fails, the next one is opened on a bridge that is still available.
     while let Some(Ok(event)) = events.next().await {
         usage.pace(event.size()).await;

@@ -285,8 +285,8 @@ impl PassedCall {
     fn unknown_outcome(&self, target: &Target, error: &RpcError) -> RpcError {
         let cluster = &self.route.clusters[target.cluster];
         RpcError::OutcomeUnknown(match self.route.direction {
-            Direction::Import => format!("on the way to the cluster `{cluster}`, {error}"),
-            Direction::Export => format!("in the cluster `{cluster}`, {error}"),
+            Direction::Import => format!("en route to cluster `{cluster}`: {error}"),
+            Direction::Export => format!("in cluster `{cluster}`: {error}"),
         })
     }
 }

@@ -103,7 +103,7 @@ impl<'h> Via<'h> {
         match self.clusters().count() {
             0 => Ok(cluster.into()),
             MAX_VIA.. => {
-                Err(format!("the call has left {MAX_VIA} clusters, and may leave no more"))
+                Err(format!("hop limit reached: the call has already left {MAX_VIA} clusters"))
             }
             _ => Ok(format!("{},{cluster}", self.0).into()),
         }
@@ -117,14 +117,14 @@ impl<'h> Via<'h> {
         let is_valid = self.clusters().count() <= MAX_VIA && self.clusters().all(is_cluster_name);
         match is_valid && self.clusters().last() == Some(from) {
             true => Ok(()),
-            false => Err(format!("the call does not say that it comes from the cluster `{from}`")),
+            false => Err(format!("invalid call path: does not show that the call comes from cluster `{from}`")),
         }
     }
 }
 
 /// The error message for a routing loop: a call back to a cluster that it has left.
 pub(crate) fn loop_text(cluster: &str) -> String {
-    format!("the call comes from the cluster `{cluster}`, and would go there in a loop")
+    format!("routing loop: the call has already left cluster `{cluster}`")
 }
 
 #[cfg(test)]

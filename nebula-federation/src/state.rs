@@ -67,7 +67,7 @@ pub(crate) fn listed_only(name: String, methods: impl IntoIterator<Item = Method
 
     impl Handler for Refuses {
         fn handle(&self, _: Incoming) -> HandlerFuture {
-            Box::pin(async { Err(HandlerError::Malformed("this method is only listed".into())) })
+            Box::pin(async { Err(HandlerError::Malformed("marker method is not callable".into())) })
         }
     }
 

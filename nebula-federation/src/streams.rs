@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::forward::PassedCall;
 
-/// Shorter items are copied. Longer items keep their own buffer.
+/// Stream items shorter than this are copied. Longer items keep their own buffer.
 const COPIED_BYTES: usize = 4 << 10;
 /// During shutdown, a result stream that is idle for this long is aborted.
 const QUIET_TIME: Duration = Duration::from_secs(1);

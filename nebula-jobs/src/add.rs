@@ -56,12 +56,13 @@ impl JobDraft {
         let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
         if encoded.len() > MAX_CALL {
             return Err(JobsError::Invalid(format!(
-                "the call has {} bytes, and a job has {MAX_CALL} at most: store the data elsewhere",
+                "job too large: the call is {} bytes, but the limit is {MAX_CALL}; store \
+                 the data elsewhere",
                 encoded.len()
             )));
         }
         if call.timeout().is_zero() || self.attempts == 0 {
-            return Err(JobsError::Invalid("a job needs a timeout and attempts above zero".into()));
+            return Err(JobsError::Invalid("job timeout and attempts must be greater than zero".into()));
         }
         let since_epoch = |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH);
         let job = NewJob {
@@ -84,7 +85,7 @@ pub(crate) fn millis(time: Duration) -> i64 {
 
 fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
     if name.is_empty() || name.len() > MAX_NAME || name.contains('\0') {
-        let text = format!("{what} has 1 to {MAX_NAME} bytes, of which none is zero");
+        let text = format!("{what} must be 1 to {MAX_NAME} bytes long and contain no NUL byte");
         return Err(JobsError::Invalid(text));
     }
     Ok(())
@@ -156,7 +157,7 @@ impl<'a> IntoFuture for AddJob<'a> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { queue, draft, after, key, within } = self;
         Box::pin(async move {
-            key.as_deref().map_or(Ok(()), |key| check_name("a key", key))?;
+            key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
             let (call, job) = draft.encode()?;
             let job = NewJob { key, after_ms: millis(after), ..job };
             let id = match within {
@@ -234,9 +235,9 @@ impl<'a> IntoFuture for AddRecurring<'a> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { queue, draft, name, period } = self;
         Box::pin(async move {
-            check_name("the name of a job", &name)?;
+            check_name("job name", &name)?;
             if period < MIN_PERIOD {
-                return Err(JobsError::Invalid(format!("a period is at least {MIN_PERIOD:?}")));
+                return Err(JobsError::Invalid(format!("period must be at least {MIN_PERIOD:?}")));
             }
             let ((_, job), period_ms) = (draft.encode()?, millis(period));
             let params: [(&(dyn ToSql + Sync), Type); 8] = [
@@ -251,7 +252,7 @@ impl<'a> IntoFuture for AddRecurring<'a> {
             ];
             let rows = queue.connection.query(UPSERT, &params).await?;
             queue.writer.announce();
-            let missing = || JobsError::Unconfirmed("it has returned no id".into());
+            let missing = || JobsError::Unconfirmed("the statement returned no job id".into());
             Ok(rows.first().ok_or_else(missing)?.get(0))
         })
     }

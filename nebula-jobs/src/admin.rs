@@ -28,22 +28,22 @@ pub(crate) const IDENTITY_KEY: &str = "table";
 /// Maximum number of rows in a response.
 pub const MAX_ROWS: u32 = 1000;
 
-/// Served by each runner. The methods are those of `Jobs`, with their errors as text.
+/// Admin API served by each runner. Mirrors the methods of `Jobs`, with errors as strings.
 #[service(global, name = "nebula.jobs", timeout = "25s", max_concurrent = 4, queue = 64)]
 pub trait JobAdmin {
-    /// Counts the jobs by method and state.
+    /// Counts jobs by method and state.
     #[api(idempotent)]
     async fn counts(&self) -> Result<Vec<JobCount>, String>;
 
-    /// Lists jobs in the order of their ids.
+    /// Lists jobs, ordered by id.
     #[api(idempotent)]
     async fn list(&self, filter: JobFilter) -> Result<Vec<Job>, String>;
 
-    /// Returns a job with its arguments and the log of its attempts.
+    /// Returns a job with its arguments and attempt log.
     #[api(idempotent)]
     async fn show(&self, id: JobId) -> Result<Option<JobDetails>, String>;
 
-    /// Changes jobs, and returns the ids of those that it has changed.
+    /// Applies `change` to the jobs, and returns the ids of the changed jobs.
     #[api]
     async fn change(&self, change: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String>;
 }
@@ -70,8 +70,8 @@ impl KnownQueue {
         let Self { name, tables, .. } = self;
         if *tables > 1 {
             return Err(format!(
-                "the runners of `{name}` use {tables} different tables: give each its own name with \
-                 `Jobs::connect(..).name(..)`"
+                "the runners of queue `{name}` use {tables} different tables; give each \
+                 table its own queue name with `Jobs::connect(..).name(..)`"
             ));
         }
         JobAdminClient::named(node, &format!("{SERVICE_PREFIX}{name}"))
@@ -153,7 +153,7 @@ impl FromStr for JobState {
     fn from_str(text: &str) -> Result<Self, String> {
         let names = || Vec::from_iter(Self::ALL.iter().map(|state| state.as_str())).join(", ");
         let found = Self::ALL.iter().copied().find(|state| state.as_str() == text);
-        found.ok_or_else(|| format!("write one of {}", names()))
+        found.ok_or_else(|| format!("expected one of {}", names()))
     }
 }
 

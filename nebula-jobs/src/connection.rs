@@ -105,7 +105,7 @@ fn config_of(url: &str) -> Result<Config, JobsError> {
         // password included.
         let text = Some(with_cause(&error)).filter(|text| !text.contains(['/', '@']));
         let text = text.as_deref().unwrap_or("invalid connection string");
-        JobsError::Invalid(format!("{text}; write `postgres://user:password@host/database`"))
+        JobsError::Invalid(format!("{text}; expected `postgres://user:password@host/database`"))
     })?;
     if config.get_connect_timeout().is_none() {
         config.connect_timeout(HOST_TIME_LIMIT);
@@ -133,7 +133,7 @@ fn place_of(url: &str, config: &Config) -> String {
     });
     // If a password contains `@`, the driver parses the rest of it as the host.
     match config.get_hosts().is_empty() || url.matches('@').count() > 1 {
-        true => "its server".to_owned(),
+        true => "the server".to_owned(),
         false => Vec::from_iter(places).join(", "),
     }
 }
@@ -168,7 +168,7 @@ impl Connection {
     async fn session(&self) -> Result<Arc<Session>, JobsError> {
         let place = &self.database.place;
         let failed = |error: Error| match error.as_db_error() {
-            Some(refusal) => format!("{place} refuses it: {}", refusal.message()),
+            Some(refusal) => format!("{place} rejected the connection: {}", refusal.message()),
             None => format!("{place}: {}", with_cause(&error)),
         };
         let open = async {
@@ -217,7 +217,7 @@ impl Connection {
 }
 
 fn silence() -> String {
-    format!("it was silent for {TIME_LIMIT:?}")
+    format!("timed out after {TIME_LIMIT:?}")
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ pub enum JobsError {
     #[error("{0}")]
     Invalid(String),
     /// The database is unreachable or rejected the connection. The next operation reconnects.
-    #[error("there is no connection to the database: {0}")]
+    #[error("cannot connect to the database: {0}")]
     Unreachable(String),
     /// The database rejected the statement, for example because its disk is full.
-    #[error("the database has refused it: {message}")]
+    #[error("the database rejected the statement: {message}")]
     Refused {
         /// The SQLSTATE, such as `40001` for a transaction that must be retried.
         code: String,
@@ -27,15 +27,16 @@ pub enum JobsError {
     },
     /// The statement was sent, but no response arrived. The job may have been stored, or the change
     /// applied.
-    #[error("the database has not answered, and may have done it: {0}")]
+    #[error("no response from the database, so the statement may have been applied: {0}")]
     Unconfirmed(String),
     /// A newer release has migrated the table to a format that this release cannot use.
     #[error(
-        "the table `nebula_jobs` needs format {0}, which this release lacks: update the program"
+        "table `nebula_jobs` requires format {0}, which this release does not support; \
+         upgrade the program"
     )]
     LaterFormat(i32),
     /// The runner cannot start, for example because the node already has a runner for this queue.
-    #[error("the runner does not start: {0}")]
+    #[error("cannot start the job runner: {0}")]
     Runner(String),
 }
 

@@ -174,7 +174,7 @@ impl fmt::Debug for Jobs {
 }
 
 /// Builder for this node's queue options. Await it to connect: see [`Jobs::connect`].
-#[must_use = "nothing is connected until it is awaited"]
+#[must_use = "the builder does not connect until it is awaited"]
 pub struct JobsBuilder {
     node: Node,
     url: String,
@@ -244,15 +244,15 @@ impl JobsBuilder {
             true => Ok(()),
             false => Err(JobsError::Invalid(text.to_owned())),
         };
-        check((1..=MAX_CONCURRENCY).contains(&settings.concurrency), "`concurrency` is 1 to 4096")?;
+        check((1..=MAX_CONCURRENCY).contains(&settings.concurrency), "`concurrency` must be 1 to 4096")?;
         let shortest = settings.first_pause.min(settings.poll_interval);
-        check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` are at least 1 ms")?;
+        check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` must be at least 1 ms")?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         let is_name =
             |name: &str| (1..=MAX_QUEUE_NAME).contains(&name.len()) && name.chars().all(is_allowed);
         check(
             name.as_deref().is_none_or(is_name),
-            "the name of a queue has 1 to 63 ASCII letters, digits, `_` and `-`",
+            "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`",
         )?;
 
         let database = Database::new(&node, &url, transport)?;

@@ -33,7 +33,7 @@ fn job_columns() -> String {
 }
 
 fn state_of(row: &Row) -> JobState {
-    row.get::<_, &str>("state").parse().expect("the statement names only states")
+    row.get::<_, &str>("state").parse().expect("the query returns only valid states")
 }
 
 fn job_of(row: &Row) -> Job {
@@ -123,7 +123,7 @@ impl Jobs {
             job: job_of(first),
             arguments: match &call {
                 Ok(call) => call.describe_args(),
-                Err(error) => format!("the call cannot be read: {error}"),
+                Err(error) => format!("cannot decode the stored call: {error}"),
             },
             headers: headers().map(|(key, _)| key.to_owned()).collect(),
             trace: trace.map(|trace| trace.trace_hex().to_string()),
@@ -135,7 +135,7 @@ impl Jobs {
     /// other jobs do not exist or are running.
     pub async fn change(&self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
         if ids.len() > MAX_ROWS as usize {
-            return Err(JobsError::Invalid(format!("change at most {MAX_ROWS} jobs at once")));
+            return Err(JobsError::Invalid(format!("cannot change more than {MAX_ROWS} jobs per request")));
         }
         let statement = match change {
             Change::Hold => "update nebula_jobs set held = true from locked where",

@@ -35,7 +35,7 @@ pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError>
         Some(table) if table.version >= CURRENT => table,
         _ => {
             connection.script(&migration()).await?;
-            let missing = || JobsError::Invalid("`nebula_jobs_format` has lost its rows".into());
+            let missing = || JobsError::Invalid("table `nebula_jobs_format` is unexpectedly empty".into());
             read(connection).await?.ok_or_else(missing)?
         }
     };
@@ -47,7 +47,7 @@ pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError>
 async fn check_encoding(connection: &Connection) -> Result<(), JobsError> {
     let sql = "select where current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')";
     if connection.query(sql, &[]).await?.is_empty() {
-        return Err(JobsError::Invalid("jobs need a database with the encoding UTF8".into()));
+        return Err(JobsError::Invalid("the database encoding must be UTF8 for background jobs".into()));
     }
     Ok(())
 }

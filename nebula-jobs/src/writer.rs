@@ -32,7 +32,7 @@ const MAX_WATCHED: usize = 4096;
 /// Initial and maximum interval for polling open transactions.
 const WATCH_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
-/// A job of this queue may be due earlier than its runners know.
+/// Notifies the runners that a job of this queue may be due earlier than they expect.
 #[event(name = "nebula.jobs", key = queue)]
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct JobsChanged {
@@ -67,7 +67,7 @@ impl Writer {
     }
 
     pub(crate) async fn add(&self, job: NewJob) -> Result<JobId, JobsError> {
-        let ended = || "the runtime of the node has ended".to_owned();
+        let ended = || "the node's runtime has shut down".to_owned();
         let (reply, stored) = oneshot::channel();
         self.requests.send((job, reply)).await.map_err(|_| JobsError::Unreachable(ended()))?;
         stored.await.unwrap_or_else(|_| Err(JobsError::Unconfirmed(ended())))
@@ -156,7 +156,7 @@ impl Shared {
                     target: "nebula_jobs::writer",
                     queue,
                     %error,
-                    "the runners were not told of a job"
+                    "cannot notify runners of new job"
                 );
             }
         }

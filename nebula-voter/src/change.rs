@@ -59,7 +59,7 @@ impl VoterEngine {
     async fn change(&self, change: &VoterChange) -> Result<(), ChangeRefused> {
         let until = Instant::now() + TIMEOUT;
         let Ok(_changing) = timeout_at(until, self.changing.lock()).await else {
-            return Err(failed("another change of the voters has not ended"));
+            return Err(failed("another membership change is in progress"));
         };
         self.correct().await?;
         let now = self.voters();
@@ -80,18 +80,18 @@ impl VoterEngine {
             new.clone().into_iter().filter(|(id, _)| !now.contains_key(id)).collect();
         let expelled = self.state.borrow().table.expelled().to_vec();
         if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
-            return Err(failed(format!("{name} was given up: start it with an empty directory")));
+            return Err(failed(format!("{name} was expelled in a recovery; start it with an empty data directory")));
         }
         let places = listed_voters(&self.node);
         let is_old = |id: &u64| !places.get(id).is_some_and(knows_new_commands);
         if self.state.borrow().table.has_new_commands()
             && let Some((_, name)) = added.iter().find(|(id, _)| is_old(id))
         {
-            return Err(failed(format!("{name} has an older release than these voters")));
+            return Err(failed(format!("{name} runs an older release than the current voters")));
         }
         let taught = timeout_at(until, self.teach(&added)).await.unwrap_or_else(|_| {
             let names = Vec::from_iter(added.values().map(String::as_str)).join(", ");
-            Err(failed(format!("{names} did not get the log within {TIMEOUT:?}")))
+            Err(failed(format!("{names} did not catch up on the log within {TIMEOUT:?}")))
         });
         if let Err(refused) = taught {
             // If this fails, the leader retries later.
@@ -142,7 +142,7 @@ impl VoterEngine {
                 tracing::debug!(
                     target: "nebula_voter::change",
                     %error,
-                    "the voters are not corrected yet"
+                    "cannot correct Raft membership; retrying"
                 );
             }
             sleep(CORRECTION_PERIOD).await;
@@ -184,13 +184,13 @@ impl VoterEngine {
             match timeout(CORRECTION_TIMEOUT, self.raft.change_membership(correction, false)).await
             {
                 Ok(corrected) => drop(corrected.map_err(refused)?),
-                Err(_) => return Err(failed("most of the voters do not answer")),
+                Err(_) => return Err(failed("a majority of the voters is unresponsive")),
             }
         }
         if is_changing {
             tracing::warn!(
                 target: "nebula_voter::change",
-                "a change of the voters had not ended, and was undone"
+                "rolled back unfinished membership change"
             );
         }
         Ok(())
@@ -218,7 +218,7 @@ fn new_voters(
     change: &VoterChange,
     find: impl Fn(&str) -> Option<u64>,
 ) -> Result<VoterNames, String> {
-    let start = |name: &str| format!("there is no voter on {name}: start one there first");
+    let start = |name: &str| format!("no voter is running on {name}; start one there first");
     match change {
         VoterChange::Replace { old, new } => {
             let new_id = find(new).ok_or_else(|| start(new))?;

@@ -97,7 +97,7 @@ fn lock(path: &Path) -> io::Result<File> {
         }
         if began.elapsed() > LOCK_TIMEOUT {
             return Err(io::Error::other(
-                "another voter uses it, and each needs a directory of its own",
+                "in use by another voter; give each voter its own data directory",
             ));
         }
         std::thread::sleep(PAUSE);

@@ -124,7 +124,7 @@ impl VoterEngine {
             tracing::warn!(
                 target: "nebula_voter::engine",
                 %error,
-                "the agreement of the voters did not stop in good order"
+                "cannot shut down Raft gracefully"
             );
         }
     }
@@ -308,16 +308,16 @@ impl VoterEngine {
         let voters = self.voters();
         let (absent, needed) = (self.absent_voters(&voters), voters.len() / 2 + 1);
         if voters.len() - absent.len() >= needed {
-            return "they are choosing a leader".to_owned();
+            return "a leader election is in progress".to_owned();
         }
-        let mut text = format!("{needed} of {} voters must reach each other", voters.len());
+        let mut text = format!("a majority of {needed} of {} voters must be connected", voters.len());
         let unseen = absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
         let unseen = Vec::from_iter(unseen).join(", ");
         if !unseen.is_empty() {
-            text += &format!(", and {} does not reach {unseen}", self.node.name());
+            text += &format!(", but {} cannot reach {unseen}", self.node.name());
         }
         for (name, reason) in absent {
-            text.extend(reason.map(|reason| format!("; {name} does not vote: {reason}")));
+            text.extend(reason.map(|reason| format!("; {name} is not voting: {reason}")));
         }
         text
     }
@@ -349,7 +349,7 @@ impl VoterEngine {
                 Err(error) => tracing::debug!(
                     target: "nebula_voter::engine",
                     %error,
-                    "the voters have not agreed on a command"
+                    "cannot commit commands to the Raft log"
                 ),
             }
         }
@@ -389,7 +389,7 @@ impl VoterEngine {
                 tracing::debug!(
                     target: "nebula_voter::engine",
                     %error,
-                    "this voter does not lead any more"
+                    "cannot confirm leadership"
                 );
                 false
             }

@@ -9,10 +9,10 @@ use nebula::{Error, ServiceError};
 #[non_exhaustive]
 pub enum VoterError {
     /// There must be at least one voter.
-    #[error("there are no voters: name at least one node")]
+    #[error("the voter list is empty; name at least one node")]
     NoNames,
     /// This node is not among the voters.
-    #[error("this node is called {node}, which is not among the voters {}", .voters.join(", "))]
+    #[error("this node ({node}) is not among the voters {}", .voters.join(", "))]
     NotAmong {
         /// The name of this node.
         node: String,
@@ -20,13 +20,13 @@ pub enum VoterError {
         voters: Vec<String>,
     },
     /// A voter is listed twice.
-    #[error("{0} is named twice among the voters")]
+    #[error("{0} appears twice in the voter list")]
     NamedTwice(String),
     /// There are too many voters.
-    #[error("{0} voters are too many: each change needs most of them, so write 3, 5 or 7")]
+    #[error("too many voters ({0}): every write needs a majority; use 3, 5 or 7")]
     TooMany(usize),
     /// The data directory is unusable, or in use by another process.
-    #[error("{} cannot be used for a voter: {reason}", .dir.display())]
+    #[error("cannot use {} for voter storage: {reason}", .dir.display())]
     Storage {
         /// The directory.
         dir: PathBuf,
@@ -34,17 +34,17 @@ pub enum VoterError {
         reason: String,
     },
     /// The voter cannot start on this node, for example because the node already has one.
-    #[error("the voter does not start: {0}")]
+    #[error("cannot start the voter: {0}")]
     Service(String),
     /// The voters were not ready to grant locks within the timeout.
-    #[error("the voters cannot decide yet: {0}")]
+    #[error("the voters are not ready: {0}")]
     NotReady(String),
     /// The membership was not changed.
-    #[error("the voters were not changed: {0}")]
+    #[error("cannot change the voters: {0}")]
     NotChanged(String),
     /// The membership change was not confirmed in time and may have taken effect. Retry it, or
     /// check [`RunningVoter::voters`](crate::RunningVoter::voters) once locks are available again.
-    #[error("the voters may have been changed, and none has confirmed it: {0}")]
+    #[error("the membership change was not confirmed and may have taken effect: {0}")]
     Unconfirmed(String),
 }
 

@@ -31,33 +31,33 @@ pub(crate) const REFUSAL_TIME: Duration = Duration::from_millis(500);
 /// Retry delay for an unreachable voter.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Served by each voter, for the others.
+/// Raft RPCs between voters. Served by each voter.
 #[service(global, name = "nebula.votes")]
 pub(crate) trait VoterExchange {
-    /// What this voter knows of itself.
+    /// Returns this voter's description of itself.
     #[api(idempotent, timeout = "2s")]
     async fn describe(&self) -> VoterInfo;
 
-    /// Whether this voter leads, or has heard the one that leads a moment ago.
+    /// Whether this voter is the leader, or has recently heard from the leader.
     #[api(idempotent, timeout = "500ms")]
     async fn hears_leader(&self) -> bool;
 
-    /// Whether this voter hears no leader, and would elect another one whose log ends with this entry. Voters of the
-    /// first release do not know this method.
+    /// Pre-vote: whether this voter hears from no leader, and would vote for a candidate whose log
+    /// ends with `last_entry`. Not supported by the first release.
     #[api(idempotent, timeout = "500ms")]
     async fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool;
 
-    /// A message of `openraft` for the voter with this id. Any other one refuses it: a voter that has lost its file
-    /// is another one.
+    /// Delivers an `openraft` message to the voter with id `to`. A voter with another id rejects
+    /// the message; a voter that has lost its file has a new id.
     #[api(idempotent, timeout = "10s")]
     async fn send(&self, to: u64, message: Bytes) -> Option<Bytes>;
 
-    /// Changes the voters. Only the one that leads can do this.
+    /// Changes the Raft membership. Only the leader accepts this call.
     #[api(timeout = "60s")]
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused>;
 
-    /// Makes the voters with these ids the only ones: see [`recovery`](crate::recovery). Voters of 0.1.0-beta
-    /// do not know this method.
+    /// Makes `kept` the only voters: see [`recovery`](crate::recovery). Not supported by
+    /// 0.1.0-beta.
     #[api(timeout = "30s")]
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
 }
@@ -123,7 +123,7 @@ pub(crate) enum VoterChange {
 /// Why a membership change was rejected.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 pub(crate) enum ChangeRefused {
-    #[error("another voter leads")]
+    #[error("this voter is not the leader")]
     NotLeading,
     #[error("{0}")]
     Failed(String),
@@ -215,9 +215,9 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
 /// An RPC to another voter got no valid response.
 #[derive(Debug, thiserror::Error)]
 enum ExchangeError {
-    #[error("the voter {0} is not there")]
+    #[error("voter {0} not found")]
     NotFound(String),
-    #[error("the answer belongs to another request")]
+    #[error("the response does not match the request")]
     WrongAnswer,
 }
 

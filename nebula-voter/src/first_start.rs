@@ -52,15 +52,16 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
             if names != among.join(", ") {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
-                    "the voters are {names}, and `.among(..)` names {}: `nebula voters` or `set_voters` changes them",
+                    "the voters are {names}, but `.among(..)` lists {}; use `nebula voters` or \
+                     `set_voters` to change the membership",
                     among.join(", ")
                 );
             }
         }
         let obstacle = match has_begun {
             true if is_expelled => Some(format!(
-                "the others have gone on without {0}: stop it, delete its directory, start it, and run \
-                 `nebula voters add {0}`",
+                "{0} was expelled in a recovery; stop it, delete its data directory, restart \
+                 it, and run `nebula voters add {0}`",
                 node.name()
             )),
             true => older_group(&own, &others),
@@ -70,7 +71,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
                         tracing::debug!(
                             target: "nebula_voter::first_start",
                             %error,
-                            "another voter was faster"
+                            "another voter bootstrapped the Raft log first"
                         );
                     }
                     None
@@ -82,7 +83,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
             if let Some(reason) = &obstacle {
                 tracing::warn!(
                     target: "nebula_voter::first_start",
-                    "this voter grants no locks: {reason}"
+                    "voter cannot grant locks: {reason}"
                 );
             }
             logged.clone_from(&obstacle);
@@ -134,8 +135,8 @@ fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
         })
         .min_by_key(|info| info.began)?;
     Some(format!(
-        "the cluster has other voters, which are older: {}. Stop this one, \
-         delete its directory, and add it by `nebula voters add` or `set_voters`",
+        "the cluster has an older Raft group with the voters {}; stop this voter, delete \
+         its data directory, and add it with `nebula voters add` or `set_voters`",
         names(older)
     ))
 }
@@ -157,10 +158,10 @@ fn next_step(
         .flat_map(|(name, found)| found.iter().flatten().map(move |info| (name, info)));
     if let Some((_, info)) = known.clone().find(|(_, info)| !info.voters.is_empty()) {
         return Err(match info.voters.get(&own.id) {
-            Some(_) => format!("{name} waits for the log of the other voters"),
+            Some(_) => format!("{name} is waiting for the log from the other voters"),
             None => format!(
-                "{name} is no voter yet, because its directory is new and the voters {} exist already: run \
-                 `nebula voters {}`, or call `set_voters` on one of them",
+                "{name} is not a voter yet: its data directory is new and the voters {} \
+                 already exist; run `nebula voters {}`, or call `set_voters` on one of them",
                 names(info),
                 match info.voters.values().any(|voter| voter == name) {
                     true => format!("replace {name} {name}"),
@@ -176,10 +177,11 @@ fn next_step(
         let strangers: Vec<_> = strangers.map(String::as_str).collect();
         let hint = match strangers.is_empty() {
             true => String::new(),
-            false => format!(" (there is a voter called {})", strangers.join(", ")),
+            false => format!(" (found a voter named {})", strangers.join(", ")),
         };
         return Err(format!(
-            "{name} waits for the first start of {}: start it, or correct the name in `.among(..)`{hint}",
+            "{name} is waiting for the first start of {}; start it, or correct the name in \
+             `.among(..)`{hint}",
             missing.join(", ")
         ));
     }
@@ -189,17 +191,18 @@ fn next_step(
             [Some(info)] if info.among == own.among => drop(voters.insert(info.id, other.clone())),
             [Some(info)] => {
                 return Err(format!(
-                    "{name} has the voters {}, but {other} has {}: write the same names on all of them",
+                    "{name} lists the voters {}, but {other} lists {}; use the same names on \
+                     all voters",
                     own.among.join(", "),
                     info.among.join(", ")
                 ));
             }
-            [None] => return Err(format!("{other} does not answer {name}")),
-            _ => return Err(format!("several nodes are called {other}: give each its own name")),
+            [None] => return Err(format!("{other} is not responding to {name}")),
+            _ => return Err(format!("several nodes are named {other}; give each a unique name")),
         }
     }
     match own.among.first() {
-        Some(first) if first != name => Err(format!("{name} waits for {first} to begin")),
+        Some(first) if first != name => Err(format!("{name} is waiting for {first} to bootstrap the Raft log")),
         _ => Ok(voters),
     }
 }

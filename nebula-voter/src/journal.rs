@@ -88,7 +88,7 @@ impl<D: JournalDisk> Journal<D> {
         let records = match bytes.strip_prefix(FORMAT) {
             Some(records) => records,
             None if FORMAT.starts_with(bytes) => &[],
-            None => return Err(io::Error::other("it was not written by a voter of this release")),
+            None => return Err(io::Error::other("unknown file format: not written by a voter of this release")),
         };
         let (mut rest, mut content) = (records, JournalContent::default());
         while let Some((changes, next)) = read_record(rest) {
@@ -99,7 +99,7 @@ impl<D: JournalDisk> Journal<D> {
             .any(|at| rest[at..].starts_with(MARK) && read_record(&rest[at..]).is_some())
         {
             let at = bytes.len() - rest.len();
-            let damaged = format!("it is damaged at byte {at}: delete it, and replace this voter");
+            let damaged = format!("the file is corrupt at byte {at}; delete it and replace this voter");
             return Err(io::Error::other(damaged));
         }
         let records = &records[..records.len() - rest.len()];
@@ -200,7 +200,7 @@ mod tests {
         for length in 0..=whole.len() {
             fs::write(&path, &whole[..length]).unwrap();
             let (_, last) = states.iter().rev().find(|(end, _)| *end <= length).unwrap();
-            assert_eq!(Journal::open(&path).unwrap().content(), last, "cut off at {length}");
+            assert_eq!(Journal::open(&path).unwrap().content(), last, "truncated at {length}");
         }
     }
 
@@ -262,7 +262,7 @@ mod tests {
                 if at < FORMAT.len() { "not written by a voter" } else { "it is damaged at byte" };
             assert!(error.contains(says), "{at}: {error}");
         }
-        assert!(Journal::read(ForgetfulDisk::default(), b"notes of somebody").is_err());
+        assert!(Journal::read(ForgetfulDisk::default(), b"unrelated content").is_err());
     }
 
     #[test]

@@ -11,10 +11,10 @@ use nebula::{Node, Service, ServiceError, api, plugin, service};
 use crate::engine::VoterEngine;
 use crate::exchange::listed_voters;
 
-/// A service that only this node can call. A node is ready when all its services accept calls.
+/// Local-only service that gates readiness: a node is ready when all its services accept calls.
 #[service(name = "nebula.voter")]
 trait LocalVoter {
-    /// Whether the voter has voted since its start.
+    /// Whether the voter has voted since it started.
     #[api(idempotent)]
     async fn votes(&self) -> bool;
 }
@@ -64,7 +64,7 @@ impl Plugin for VotesAgain {
         }
         match cfg!(mutant = "node_is_ready_before_its_voter") {
             true => Ok(()),
-            false => Err("the voter on this node does not vote yet".to_owned()),
+            false => Err("the local voter is not voting yet".to_owned()),
         }
     }
 }

@@ -29,20 +29,20 @@ impl VoterEngine {
     pub(crate) async fn recover(&self, kept: &BTreeSet<u64>) -> Result<(), ChangeRefused> {
         let refuse = |reason: &str| Err(ChangeRefused::Failed(reason.to_owned()));
         let Ok(_changing) = self.changing.try_lock() else {
-            return refuse("another change of the voters has not ended");
+            return refuse("another membership change is in progress");
         };
         // After this time, no holder relies on a lock that these voters know of.
         let until = Instant::now() + EXPIRES_AFTER;
         while Instant::now() < until {
             if self.hears_leader() {
-                return refuse("a voter leads, so that voters can be removed or replaced as usual");
+                return refuse("the voters have a leader; remove or replace voters as usual");
             }
             sleep(PERIOD).await;
         }
         let (kept, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
             self.voters().into_iter().partition(|(id, _)| kept.contains(id));
         if !kept.contains_key(&self.id) || lost.is_empty() {
-            return refuse("the voters are others than they were a moment ago, or none is lost");
+            return refuse("the membership has just changed, or no voter is lost");
         }
         let (term, last) = {
             let metrics = self.raft.metrics();
@@ -63,12 +63,12 @@ impl VoterEngine {
         let installed =
             self.raft.install_full_snapshot(Vote::new_committed(term, NOBODY), snapshot);
         if installed.await.is_err() || self.state.borrow().applied < entry {
-            return refuse("the voter has stopped, or has just heard of an election");
+            return refuse("the voter has stopped, or has just learned of an election");
         }
         let lost = Vec::from_iter(lost.into_values()).join(", ");
         tracing::warn!(
             target: "nebula_voter::change",
-            "the voters go on without {lost}, which an operator has given up"
+            "continuing without {lost}, expelled by an operator's recovery"
         );
         Ok(())
     }

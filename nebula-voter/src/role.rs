@@ -62,17 +62,17 @@ impl VoterEngine {
                 match &role {
                     VoterRole::Leads(_) => tracing::info!(
                         target: "nebula_voter::leading",
-                        "this voter leads, and grants the locks"
+                        "became Raft leader; granting locks"
                     ),
                     VoterRole::Follows(leader) => tracing::info!(
                         target: "nebula_voter::leading",
                         leader,
-                        "another voter leads"
+                        "following Raft leader"
                     ),
                     VoterRole::Searches => {
                         tracing::warn!(
                             target: "nebula_voter::leading",
-                            "no voter leads: {}",
+                            "no Raft leader: {}",
                             self.not_leading().reason
                         );
                     }

@@ -47,7 +47,7 @@ pub(crate) struct RunTimes {
     times: BTreeMap<String, RunTime>,
     /// A commit index that is not applied yet, and the time at which it was current.
     told: Option<(u64, Instant)>,
-    /// Like `told`, for a commit index that is applied.
+    /// The latest commit index that is applied, and the time at which it was current.
     up_to_date: Option<(u64, Instant)>,
 }
 
@@ -124,7 +124,7 @@ mod tests {
     }
 
     /// Whether the run in entry 5 counts as new after these steps, each with its time in seconds.
-    #[expect(clippy::disallowed_methods, reason = "any moment would do")]
+    #[expect(clippy::disallowed_methods, reason = "any instant works")]
     fn was_new(steps: impl IntoIterator<Item = (u64, Step)>) -> bool {
         let (start, mut times, mut applied) = (Instant::now(), RunTimes::default(), 4);
         for (seconds, step) in steps {

@@ -1,9 +1,9 @@
 //! `openraft` storage for a voter: the Raft log, the vote and the lock table.
 //!
 //! The state is small, so all of it is kept in memory and [written](crate::writer) to the journal
-//! in order. A failed write stops the voter, because the on-disk state is then unknown.
+//! sequentially. A failed write stops the voter, because the on-disk state is then unknown.
 
-#![expect(clippy::result_large_err, reason = "the traits of `openraft` have this error")]
+#![expect(clippy::result_large_err, reason = "the `openraft` traits require this error type")]
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};

@@ -120,8 +120,8 @@ impl Voter {
         if self.among.as_ref().is_some_and(Vec::is_empty) {
             tracing::warn!(
                 target: "nebula_voter::voter",
-                "`Voter::among` got an empty list, so this node is the only voter. If other nodes \
-                 do the same, each grants its own locks: pass the names of all voters"
+                "`Voter::among` got an empty list, so this node is the only voter, and other \
+                 nodes that do the same grant their own locks; pass the names of all voters"
             );
         }
         let among = self.among.filter(|names| !names.is_empty());
@@ -165,7 +165,7 @@ impl Voter {
         tracing::info!(
             target: "nebula_voter::voter",
             voters = among.join(", "),
-            "this node votes on who has a lock"
+            "Raft voter started"
         );
         node.runtime().spawn(Arc::clone(&engine).run(queues));
         node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
@@ -306,7 +306,7 @@ mod tests {
     fn voter_that_has_missed_a_snapshot_grants_locks_when_it_leads_again() {
         testing::run(1, async |cluster| {
             let test = leads_again_after_a_missed_snapshot(cluster);
-            timeout(600 * SECOND, test).await.expect("it hangs");
+            timeout(600 * SECOND, test).await.expect("test timed out");
         });
     }
 }

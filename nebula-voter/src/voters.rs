@@ -114,7 +114,7 @@ impl Voters {
         let mut status = summarize(&listed).into_iter();
         if let Some(leader) = status.find(|voter| voter.state == VoterState::Leads) {
             let reason = format!(
-                "{} leads, so that voters can be removed or replaced as usual",
+                "{} is the leader; remove or replace voters as usual",
                 leader.name
             );
             return Err(VoterError::NotChanged(reason));
@@ -128,8 +128,8 @@ impl Voters {
         let longest = left.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
         let places = listed_voters(&self.node);
         let Some(place) = longest.and_then(|(_, id)| places.get(&id)) else {
-            let reason = "no voter that could go on has answered: it needs its directory, room on its disk, and a later \
-                          release than 0.1.0-beta";
+            let reason = "no voter eligible for recovery responded: it must have its data \
+             directory, free disk space, and a release newer than 0.1.0-beta";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
         let kept: BTreeSet<_> = left.iter().map(|info| info.id).collect();
@@ -166,7 +166,7 @@ impl Voters {
     ) -> Result<Option<VoterInfo>, VoterError> {
         let client = VoterExchangeClient::new(&self.node);
         let until = Instant::now() + CHANGE_TIMEOUT;
-        let (mut without_leader, mut reason) = (Instant::now(), "no voter leads".to_owned());
+        let (mut without_leader, mut reason) = (Instant::now(), "no Raft leader".to_owned());
         let mut may_have_run = false;
         while without_leader.elapsed() < FIND_LEADER && Instant::now() < until {
             // Only the leader acts on the request.
@@ -334,7 +334,7 @@ pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterEr
             if count.is_multiple_of(2) {
                 tracing::warn!(
                     target: "nebula_voter::voter",
-                    "{count} voters survive no more failures than {} do: use one more or one less",
+                    "{count} voters tolerate no more failures than {}; add or remove one voter",
                     count - 1
                 );
             }

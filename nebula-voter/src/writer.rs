@@ -30,7 +30,7 @@ type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Changes queued for the disk.
 type PendingWrite = (Vec<Change>, WriteCallback);
 
-/// Writes changes in order, with one fsync for all queued writes. Without a journal, writes
+/// Writes changes sequentially, with one fsync for all queued writes. Without a journal, writes
 /// complete immediately.
 #[derive(Clone)]
 pub(crate) struct JournalWriter(Option<mpsc::UnboundedSender<PendingWrite>>);
@@ -78,7 +78,7 @@ impl JournalWriter {
     pub(crate) fn write(&self, changes: Vec<Change>, callback: WriteCallback) {
         let Some(queue) = &self.0 else { return callback(Ok(())) };
         if let Err(mpsc::error::SendError((_, callback))) = queue.send((changes, callback)) {
-            callback(Err(io::Error::other("the thread that writes has ended")));
+            callback(Err(io::Error::other("the journal writer thread has exited")));
         }
     }
 

@@ -73,11 +73,11 @@ async fn event_arrives_once_and_in_order_when_two_bridges_lead_both_ways() {
     publish(&office, "tea", [500]).await;
     let salary = office.publish(Salary(1)).await.unwrap();
     assert_eq!(received(&mut all).await, Vec::from_iter((0..=500).map(Ok)));
-    assert_eq!(received(&mut own).await.len(), 501, "none comes back");
+    assert_eq!(received(&mut own).await.len(), 501, "no event should loop back");
     assert_eq!(received(&mut tea).await, [Ok(500)]);
     assert!(
         salary.nodes == 0 && timeout(SECOND, salaries.next()).await.is_err(),
-        "it is not exported"
+        "an unexported event should not cross the bridge"
     );
 }
 

@@ -46,7 +46,7 @@ async fn no_repeatable_call_is_lost_when_one_of_two_bridges_is_killed() {
             }
         };
         let calls = under_load(&shop, true, kill).await;
-        assert!(shop.far.runs() > calls, "{side}: no call was under way on the killed bridge");
+        assert!(shop.far.runs() > calls, "{side}: no call was in flight on the killed bridge");
     }
 }
 

@@ -21,19 +21,19 @@ pub(crate) const OUTER: &str = "world";
 
 #[service(global, version = "1.2.0")]
 pub(crate) trait Stock {
-    /// Returns the name of its node after so many milliseconds.
+    /// Returns the name of the serving node after `millis` milliseconds.
     #[api(idempotent)]
     async fn left(&self, millis: u64) -> String;
-    /// The same, but it may not run twice.
+    /// Like `left`, but not idempotent.
     #[api(max_extensions = 1)]
     async fn take(&self, cx: &Context, millis: u64, extends: bool) -> String;
-    /// Returns the caller's name and the clusters on the way.
+    /// Returns the caller's name and the clusters on the call's path.
     #[api]
     async fn origin(&self, cx: &Context) -> (String, Option<String>);
-    /// Sends so many pieces of this length, and then ends or waits for ever.
+    /// Streams `count` pieces of this length, then finishes if `ends` is set, or else hangs.
     #[api(idempotent)]
     async fn pieces(&self, count: u32, length: usize, ends: bool) -> impl Stream<Item = String>;
-    /// Adds up at most so many numbers.
+    /// Sums at most `most` numbers.
     #[api]
     async fn sum(&self, most: usize, numbers: Incoming<u64>) -> u64;
     #[api]
@@ -193,7 +193,7 @@ pub(crate) fn until(is_so: impl Fn() -> bool) -> impl Future<Output = ()> {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(60 * SECOND, wait).await.unwrap_or_else(|_| panic!("it never was so at {place}"));
+        timeout(60 * SECOND, wait).await.unwrap_or_else(|_| panic!("timed out waiting for the condition at {place}"));
     }
 }
 

@@ -11,10 +11,11 @@ use crate::fixture::{SECOND, World, offered};
 
 #[service(global, keyed)]
 trait Cart {
-    /// Returns the name of its cluster, and the number of its calls.
+    /// Returns the actor's cluster name and call count.
     #[api]
     async fn count(&mut self) -> (String, u32);
-    /// Calls the first of these objects, each a service and a key, with the others. The last one counts.
+    /// Calls the first actor in `objects` (service and key pairs), passing it the rest. The last
+    /// actor counts the call.
     #[api]
     async fn visit(&mut self, objects: Vec<(String, String)>) -> Result<(String, u32), String>;
 }

@@ -22,7 +22,7 @@ async fn items_arrive_in_order_in_both_directions() {
         assert_eq!(numbers.try_collect::<Vec<_>>().await.unwrap(), Vec::from_iter(0..count));
     }
     assert_eq!(shop.stock.sum(usize::MAX, stream::iter(1..=10_000)).await.unwrap(), 50_005_000);
-    assert_eq!(shop.stock.sum(3, stream::iter(1..)).await.unwrap(), 6, "it reads no more");
+    assert_eq!(shop.stock.sum(3, stream::iter(1..)).await.unwrap(), 6, "the handler should stop reading");
     let slow = stream::iter([1, 2]).then(async |number: u64| {
         sleep(10 * SECOND).await;
         number
@@ -36,7 +36,7 @@ async fn far_handler_waits_for_a_reader_that_stands_still_and_ends_with_it() {
     let shop = Shop::start(1).await;
     let pieces = shop.stock.pieces(u32::MAX, 10_000, true).await.unwrap();
     sleep(20 * SECOND).await;
-    assert!(shop.far.runs() < 1000, "{} pieces were made", shop.far.runs());
+    assert!(shop.far.runs() < 1000, "{} pieces were produced", shop.far.runs());
     drop(pieces);
     until(|| shop.far_node.mesh().serving() == 0).await;
 }

@@ -22,7 +22,7 @@ struct Books;
 
 impl Payroll for Books {
     async fn total(&self) -> u32 {
-        unreachable!("it is never both exported and imported")
+        unreachable!("`Payroll` is never both exported and imported")
     }
 }
 
@@ -154,7 +154,7 @@ async fn cluster_is_refused_or_slowed_beyond_its_quota_and_another_is_not() {
 
 #[service(global)]
 trait Ring {
-    /// Asks the next cluster, and returns the way of the call and how it ended.
+    /// Calls the next cluster, and returns the call's path and outcome.
     #[api(idempotent)]
     async fn pass(&self) -> String;
 }

@@ -52,7 +52,7 @@ impl Attempt {
         }
     }
 
-    /// Always returns an `End`, which frees the job's slot in the window.
+    /// Always returns a result, which frees the job's slot in the concurrency window.
     pub(super) async fn run(
         mut self,
         queue: &Queue,
@@ -65,10 +65,10 @@ impl Attempt {
             match &call {
                 Ok(call) => self.make(call, queue, renewals).await,
                 // A runner of a newer release may be able to decode the call.
-                Err(error) => (Outcome::Refused, format!("the call cannot be read: {error}")),
+                Err(error) => (Outcome::Refused, format!("cannot decode the stored call: {error}")),
             }
         });
-        let panicked = |_| (Outcome::Unknown, "the call has panicked on the runner".to_owned());
+        let panicked = |_| (Outcome::Unknown, "the call panicked on the runner".to_owned());
         let (outcome, error) = made.catch_unwind().await.unwrap_or_else(panicked);
         let pause = self.history.pause(outcome, &queue.settings, rand::random());
         let Self { id, token, has_key, is_recurring, .. } = self;
@@ -87,17 +87,17 @@ impl Attempt {
         renewals: &mpsc::UnboundedSender<Renewal>,
     ) -> (Outcome, String) {
         if self.history.is_spent() {
-            return (Outcome::Refused, "the last attempt was lost with its runner".to_owned());
+            return (Outcome::Refused, "the runner of the final attempt was lost".to_owned());
         }
         let Some(timeout) = time_for_call(self.timeout, self.asked.elapsed()) else {
-            return (Outcome::Refused, "the lease was nearly over when the job arrived".to_owned());
+            return (Outcome::Refused, "the lease had nearly expired when the job arrived".to_owned());
         };
         tokio::select! {
             // Check the lease first, so that a handler does not resume after the process was
             // frozen.
             biased;
             () = self.keep_lease(renewals) => {
-                (Outcome::Unknown, "the call was cancelled, since its lease was not renewed".into())
+                (Outcome::Unknown, "the call was cancelled because its lease was not renewed".into())
             }
             made = call.make(&queue.node, timeout) => match made {
                 Ok(()) => (Outcome::Done, String::new()),
@@ -140,14 +140,14 @@ fn report(queue: &Queue, call: Option<&StoredCall>, end: &End) {
             job,
             error,
             ?pause,
-            "a job is tried again"
+            "job attempt did not succeed; retrying"
         ),
         (_, None) => tracing::warn!(
             target: "nebula_jobs::runner::attempt",
             queue,
             job,
             error,
-            "a job has failed, and is not tried again"
+            "job failed; no retries left"
         ),
     }
 }

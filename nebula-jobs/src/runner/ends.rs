@@ -48,7 +48,7 @@ impl Runner {
                         target: "nebula_jobs::runner::ends",
                         queue,
                         ends,
-                        "attempts ended after their jobs were taken again"
+                        "discarding stale results: jobs were reclaimed before their attempts finished"
                     );
                     metrics::late_ends(&self.queue, ends);
                 }
@@ -59,7 +59,7 @@ impl Runner {
                         queue,
                         jobs,
                         %error,
-                        "ends were not stored, so jobs may run again"
+                        "cannot store job results; the jobs may run again"
                     );
                 }
             }

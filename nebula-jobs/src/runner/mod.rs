@@ -109,7 +109,7 @@ impl Runner {
                         tracing::info!(
                             target: "nebula_jobs::runner",
                             queue = name,
-                            "jobs are taken again"
+                            "resumed claiming jobs"
                         );
                     }
                     if let Some(pause) = pause {
@@ -124,7 +124,7 @@ impl Runner {
                             target: "nebula_jobs::runner",
                             queue = name,
                             %error,
-                            "no jobs are taken"
+                            "cannot claim jobs; retrying"
                         );
                     }
                     self.stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
@@ -192,7 +192,7 @@ impl Runner {
                     target: "nebula_jobs::runner",
                     queue = name,
                     %error,
-                    "new jobs are found only by polling"
+                    "cannot subscribe to job notifications; relying on polling"
                 )
             }
         }

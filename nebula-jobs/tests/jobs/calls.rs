@@ -64,7 +64,7 @@ trait Values {
     async fn typed(&self, codes: usize) -> Result<u8, Fault>;
     #[api(idempotent)]
     async fn status(&self) -> Result<u8, Status>;
-    /// Its value is encoded like an error.
+    /// Returns a value that is encoded like an error.
     #[api(idempotent)]
     async fn map(&self) -> BTreeMap<String, u8>;
 }

@@ -78,7 +78,7 @@ async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
     server.start();
     site.add("new").await.unwrap();
     site.runs.expect("new").await.succeed();
-    eventually("both ends", async || (site.ids().await == [waiting]).then_some(())).await;
+    eventually("both results", async || (site.ids().await == [waiting]).then_some(())).await;
     assert!(!site.runs.has_next().await);
 }
 
@@ -159,7 +159,7 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
     // The runner records its results before it stops.
     old_runner.stop().await.unwrap();
     for id in ids {
-        let shown = new.jobs.show(id).await.unwrap().expect("a late end has deleted it");
+        let shown = new.jobs.show(id).await.unwrap().expect("a stale result deleted the job");
         assert_eq!(shown.job.state, JobState::Running);
         assert_eq!((shown.job.attempts, outcomes(&shown)), (1, vec![]));
     }

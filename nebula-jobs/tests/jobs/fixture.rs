@@ -33,7 +33,7 @@ pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Opti
             }
         }
     };
-    timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("waited in vain for {what}"))
+    timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 #[service(global)]
@@ -80,7 +80,7 @@ impl Runs {
     }
 
     pub(crate) async fn next(&self) -> Run {
-        timeout(PATIENCE, self.0.lock().await.recv()).await.expect("no handler has begun").unwrap()
+        timeout(PATIENCE, self.0.lock().await.recv()).await.expect("no handler started").unwrap()
     }
 
     pub(crate) async fn expect(&self, name: &str) -> Run {

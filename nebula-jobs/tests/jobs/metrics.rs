@@ -21,7 +21,7 @@ struct Figures {
 impl Figures {
     fn cell(&self, key: &Key) -> Arc<AtomicU64> {
         let panics = self.panics_at.lock().unwrap().pop_if(|name| *name == key.name()).is_some();
-        assert!(!panics, "the recorder panics on purpose");
+        assert!(!panics, "intentional recorder panic");
         let words = [key.name()].into_iter().chain(key.labels().map(|label| label.value()));
         Arc::clone(self.cells.lock().unwrap().entry(Vec::from_iter(words).join(" ")).or_default())
     }

@@ -15,10 +15,11 @@ use crate::fixture::{HOUR, Runs, Site, WorkClient, shared_server};
 
 #[service(global, keyed)]
 trait Cart {
-    /// Counts its calls.
+    /// Returns the actor's call count.
     #[api(idempotent)]
     async fn remind(&mut self) -> u32;
-    /// Stores a call of its own `remind`, and one of [`Work`](crate::fixture::Work). With a key, it lets that object do so.
+    /// Stores a call to this actor's `remind`, and a call to [`Work`](crate::fixture::Work). If
+    /// `other` is set, delegates to the actor with that key.
     #[api(timeout = "10m")]
     async fn plan(&mut self, other: Option<String>);
 }
@@ -54,8 +55,8 @@ impl Cart for Reminder {
             }
             Store::Queue(jobs) => {
                 let delay = Duration::from_millis(50);
-                jobs.add(carts.key(&self.key).remind()).after(delay).key("in order").await.unwrap();
-                jobs.add(work.step("mail".into())).key("in order").await.unwrap();
+                jobs.add(carts.key(&self.key).remind()).after(delay).key("ordered").await.unwrap();
+                jobs.add(work.step("mail".into())).key("ordered").await.unwrap();
             }
         }
     }

@@ -130,10 +130,10 @@ fn judge(journal: &[(String, u32, u64)]) -> Verdict {
     for (what, process, job) in journal {
         match what.as_str() {
             "began" => {
-                assert_eq!(running.insert(*job, *process), None, "job {job} ran twice at once");
+                assert_eq!(running.insert(*job, *process), None, "job {job} ran concurrently with itself");
                 if let Some(last) = key_of(*job).and_then(|key| last_of_key.insert(key, *job)) {
                     let is_over = verdict.completed.contains(&last) && !running.contains_key(&last);
-                    assert!(last == *job || last < *job && is_over, "job {job} began after {last}");
+                    assert!(last == *job || last < *job && is_over, "job {job} started after {last}");
                 }
             }
             "completed" | "dropped" => {
@@ -186,7 +186,7 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     site.until_empty().await;
 
     let Verdict { completed, cut_off, twice } = judge(&Journal::read(home));
-    println!("{kills} kills, {calls} calls: {cut_off} cut off, {twice} completed twice");
+    println!("{kills} kills, {calls} calls: {cut_off} aborted, {twice} completed twice");
     assert_eq!(completed, (0..calls).collect());
     // How many results a kill loses depends on machine load, so the bound is checked only for many
     // kills.
@@ -216,7 +216,7 @@ async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() 
     still.until_noted(home, "dropped").await;
     // The runner records its results before it stops.
     drop(still.0.stdin.take());
-    assert!(eventually("its end", async || still.0.try_wait().unwrap()).await.success());
+    assert!(eventually("the runner to exit", async || still.0.try_wait().unwrap()).await.success());
     let shown = site.job_in(id, JobState::Running).await;
     assert_eq!((shown.job.attempts, outcomes(&shown)), (2, vec!["lost"]));
     assert_eq!(shown.job.runner, Some(format!("runner-{}", other.0.id())));

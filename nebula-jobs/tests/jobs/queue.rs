@@ -81,7 +81,7 @@ async fn job_stays_with_its_errors_until_it_is_repeated_when_all_attempts_fail()
                 let newest = site.jobs.show(id).await.unwrap()?.log.first()?.attempt;
                 (newest == attempt).then_some(())
             };
-            eventually("the end of the attempt", is_noted).await;
+            eventually("the attempt's result", is_noted).await;
             site.jobs.change(Change::Repeat, &[id]).await.unwrap();
         }
     }
@@ -134,7 +134,7 @@ async fn job_keeps_its_lease_when_its_handler_may_still_run() {
         let shown = site.jobs.show(id).await.unwrap()?;
         (outcomes(&shown).first() == Some(&"unknown")).then_some(shown.job)
     };
-    let job = eventually("the end of the attempt", is_noted).await;
+    let job = eventually("the attempt's result", is_noted).await;
     assert_eq!((job.state, job.due_ms), (JobState::Running, lease_end));
 }
 
@@ -152,7 +152,7 @@ async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
         let job = site.jobs.show(id).await.unwrap()?.job;
         (job.due_ms > first_end + 7000).then_some(job.attempts)
     };
-    assert_eq!(eventually("the end of the first lease", has_outlasted).await, 1);
+    assert_eq!(eventually("the first lease period to elapse", has_outlasted).await, 1);
     run.succeed();
     site.until_empty().await;
 }

@@ -174,7 +174,7 @@ async fn let_disk_hang(mut cluster: Cluster) {
 fn locks_stay_when_the_disk_of_the_leading_voter_hangs() {
     for seed in 0..5 {
         testing::run(seed, async |cluster| {
-            timeout(600 * SECOND, let_disk_hang(cluster)).await.expect("it hangs");
+            timeout(600 * SECOND, let_disk_hang(cluster)).await.expect("test timed out");
         });
     }
 }
@@ -184,7 +184,7 @@ fn locks_stay_when_the_disk_of_the_leading_voter_hangs() {
 fn voters_agree_when_they_lose_what_was_not_written() {
     for seed in 0..3 {
         testing::run(seed, async |cluster| {
-            timeout(3600 * SECOND, lose_power(cluster)).await.expect("it hangs");
+            timeout(3600 * SECOND, lose_power(cluster)).await.expect("test timed out");
         });
     }
 }

@@ -13,7 +13,7 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 
 fn run(seed: u64, test: impl AsyncFnOnce(Cluster)) {
     testing::run(seed, async |cluster| {
-        timeout(600 * SECOND, test(cluster)).await.expect("it hangs");
+        timeout(600 * SECOND, test(cluster)).await.expect("test timed out");
     });
 }
 

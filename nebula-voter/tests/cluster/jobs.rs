@@ -46,7 +46,7 @@ impl Runs {
     fn begin(&self, node: &str) {
         let mut runs = self.0.lock().unwrap();
         if let Some(running) = runs.iter().find(|run| !run.has_ended) {
-            panic!("{node} begins, and {} has not ended", running.node);
+            panic!("{node} started a run before {} finished", running.node);
         }
         runs.push(Run { node: node.to_owned(), began: Instant::now(), has_ended: false });
     }
@@ -185,6 +185,6 @@ fn job_does_not_run_again_because_its_node_is_restarted() {
         (30..).zip([(false, false), (false, true), (true, false), (true, true)])
     {
         let count = count_runs(seed, has_voter, crashes);
-        assert_eq!(count, 1, "its node has the voter: {has_voter}, crashes: {crashes}");
+        assert_eq!(count, 1, "has_voter: {has_voter}, crashes: {crashes}");
     }
 }

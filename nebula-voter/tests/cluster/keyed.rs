@@ -70,7 +70,7 @@ fn object_has_ended_before_the_next_one_is_made_when_its_node_is_cut_off() {
             let (next, ()) = tokio::join!(account.token().into_future(), work);
             assert!(next.unwrap() > token);
             assert!(began.elapsed() < 8 * SECOND, "{:?}", began.elapsed());
-            assert!(near.token().await.is_err(), "the side without voters has no object");
+            assert!(near.token().await.is_err(), "the side without voters must have no actor");
             cluster.heal();
             cluster.settle().await;
             assert!(near.token().await.unwrap() > token);
@@ -100,7 +100,7 @@ fn parts_move_at_once_with_greater_tokens_when_nodes_come_and_go_in_order() {
             assert_eq!(before.cmp(after).is_lt(), home.id() == second.id());
         }
         let calls = [&first, &second].into_iter().flat_map(|node| node.mesh().served_calls());
-        assert_eq!(calls.map(|it| it.counts.failed).sum::<u64>(), 0, "callers know the parts");
+        assert_eq!(calls.map(|it| it.counts.failed).sum::<u64>(), 0, "callers should know the shards");
         cluster.shutdown(&first).await.unwrap();
         assert!(tokens().await.iter().zip(&after).all(|(last, after)| last >= after));
     });

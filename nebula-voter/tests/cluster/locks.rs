@@ -243,7 +243,7 @@ fn recurring_job_goes_on_elsewhere_when_its_node_crashes() {
             let sender = sender.clone();
             node.every("invoices", 60 * SECOND, move |token| {
                 let _ = sender.send((name, token));
-                async { Err::<(), _>("it is tried again") }
+                async { Err::<(), _>("retryable failure") }
             });
         }
         let (first, token) = runs.recv().await.unwrap();

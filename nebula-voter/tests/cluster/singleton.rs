@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 #[service(global, singleton)]
 trait Billing {
-    /// The node that runs it, and the token.
+    /// Returns the node that runs the singleton, and its fencing token.
     #[api(idempotent)]
     async fn runner(&self, cx: &Context) -> (String, u64);
 
@@ -120,7 +120,7 @@ fn singleton_drops_its_calls_before_another_node_runs_it() {
         tokio::select! {
             biased;
             _ = is_closing.wait_for(|is_closing| !*is_closing) => {}
-            _ = status.wait_for(|status| status.accepts_calls()) => panic!("both run it"),
+            _ = status.wait_for(|status| status.accepts_calls()) => panic!("both nodes run the singleton"),
         }
         status.wait_for(|status| status.accepts_calls()).await.unwrap();
         assert!(call.await.unwrap().is_err());

@@ -71,7 +71,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
                 tracing::debug!(
                     target: "nebula::pubsub::announce",
                     %error,
-                    "a publisher is told again what this node wants"
+                    "cannot announce subscriptions to publisher; retrying"
                 );
                 *announced = None;
                 tokio::time::sleep(pause).await;
@@ -94,7 +94,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
             tracing::debug!(
                 target: "nebula::pubsub::announce",
                 %error,
-                "a publisher may not know of a worker yet"
+                "cannot announce worker to publisher"
             );
         }
     };

@@ -8,10 +8,10 @@ use super::logic::interest::{FilterUpdate, Interest};
 use super::logic::peer_queue::BatchHeader;
 use crate::context::Context;
 
-/// Served by each node with subscribers, under the name of the event.
+/// Receives events. Served by each node with subscribers, under the event name.
 #[service(global, name = "nebula.subscriber")]
 pub(super) trait EventReceiver {
-    /// Takes a batch of events into the buffers of the subscribers. It may be repeated: see
+    /// Delivers a batch of events to the subscribers' buffers. Safe to retry: see
     /// [`sequence`](super::logic::sequence).
     #[api(idempotent, timeout = "10s")]
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply;
@@ -30,12 +30,12 @@ pub(super) enum BatchReply {
 /// Served by each node that publishes events.
 #[service(global, name = "nebula.publisher")]
 pub(super) trait EventSource {
-    /// Sets which events of a type the caller gets. Returns `false` if this node does not publish the
-    /// type.
+    /// Updates the caller's filter for an event type. Returns `false` if this node does not publish
+    /// the type.
     #[api(idempotent, timeout = "5s")]
     async fn subscribe(&self, cx: &Context, event: String, update: FilterUpdate) -> bool;
 
-    /// The last event of each key that is wanted (`None` for all keys).
+    /// Returns the retained event of each requested key (`None` for all keys).
     #[api(idempotent, timeout = "5s")]
     async fn last_events(
         &self,
@@ -59,14 +59,14 @@ pub(super) struct KeptEvents {
     pub(super) forgotten: u64,
 }
 
-/// Served by each worker of a group, under the name of the event and the group.
+/// Handles the events of a queue group. Served by each worker, under the event and group names.
 #[service(global, name = "nebula.worker", policy = "round_robin")]
 pub(super) trait EventWorker {
-    /// Handles an event, encoded with names.
+    /// Handles an event that is encoded with field names.
     #[api(timeout = "30s", max_extensions = 1000)]
     async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply;
 
-    /// The same for an event that may be handled twice.
+    /// Like `handle`, for an idempotent event, which may be handled twice.
     #[api(idempotent, timeout = "30s", max_extensions = 1000)]
     async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply;
 }

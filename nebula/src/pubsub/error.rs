@@ -17,12 +17,12 @@ use crate::status::{IntoStatus, Status};
 #[non_exhaustive]
 pub enum PublishError {
     /// The event cannot be encoded. It was not published.
-    #[error("the event cannot be encoded: {0}")]
+    #[error("cannot encode the event: {0}")]
     Unencodable(#[from] CodecError),
     /// The encoded event is too large. It was not published.
     #[error(
-        "the event has {bytes} bytes, and at most {limit} are allowed: publish a reference to the \
-         data, and serve the data by a method"
+        "event too large: {bytes} bytes, but the limit is {limit}; publish a reference \
+         to the data, and serve the data through a method"
     )]
     TooLarge {
         /// The encoded size, in bytes.
@@ -31,7 +31,7 @@ pub enum PublishError {
         limit: usize,
     },
     /// The key is too long. The event was not published.
-    #[error("the key of the event has {bytes} bytes, and at most {limit} are allowed")]
+    #[error("event key too large: {bytes} bytes, but the limit is {limit}")]
     KeyTooLarge {
         /// The size of the key, in bytes.
         bytes: usize,
@@ -42,12 +42,13 @@ pub enum PublishError {
     #[error("invalid topic: {0}")]
     Topic(#[from] BadPattern),
     /// The topic contains wildcards. The event was not published.
-    #[error("the topic {0:?} has wildcards, which are for subscribers: name one topic")]
+    #[error("invalid topic {0:?}: wildcards are only for subscribers; name a single topic")]
     TopicWithWildcards(String),
     /// Timed out waiting for queue capacity. The event was not published.
     #[error(
-        "the event was not published: subscribers were too slow for {waited:?}; try again later, or let \
-         them miss events: publish without `.wait()`, and subscribe without `.lossless()`"
+        "event not published: timed out after {waited:?} waiting for slow subscribers; \
+         retry later, or let them miss events by publishing without `.wait()` and \
+         subscribing without `.lossless()`"
     )]
     NoRoom {
         /// How long the publisher waited.
@@ -56,8 +57,8 @@ pub enum PublishError {
     /// Timed out waiting for enough subscribing nodes and groups with workers. The event was not
     /// published.
     #[error(
-        "the event was not published: {found} nodes and groups subscribe to it, and {wanted} were \
-         requested"
+        "event not published: found {found} subscribing nodes and groups, but {wanted} \
+         are required"
     )]
     NoSubscribers {
         /// The number of nodes and groups requested.
@@ -66,16 +67,16 @@ pub enum PublishError {
         found: usize,
     },
     /// The event was published, but not all receivers acknowledged it.
-    #[error("not all subscribers have the event: {}", list(.0))]
+    #[error("not all subscribers acknowledged the event: {}", list(.0))]
     NotReceived(Vec<NotReceived>),
     /// Another event type has the same name. The event was not published.
     #[error(transparent)]
     SameName(#[from] SameName),
     /// The node cannot publish. The event was not published.
-    #[error("the node cannot publish events: {0}")]
+    #[error("cannot publish events: {0}")]
     Service(Box<str>),
     /// The node has stopped. The event was not published.
-    #[error("the event was not published: the node has stopped")]
+    #[error("event not published: the node has stopped")]
     NodeStopped,
 }
 
@@ -117,12 +118,12 @@ impl fmt::Display for NotReceived {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.receiver {
             EventDestination::Node(node) => write!(f, "{node}")?,
-            EventDestination::Group(group) => write!(f, "the group {group:?}")?,
+            EventDestination::Group(group) => write!(f, "group {group:?}")?,
         }
         match &self.delivery {
-            DeliveryOutcome::NotDelivered => f.write_str(" did not get it"),
+            DeliveryOutcome::NotDelivered => f.write_str(" did not receive it"),
             DeliveryOutcome::Failed(error) => write!(f, " failed: {error:?}"),
-            DeliveryOutcome::Done | DeliveryOutcome::Unknown => f.write_str(" may have got it"),
+            DeliveryOutcome::Done | DeliveryOutcome::Unknown => f.write_str(" may have received it"),
         }
     }
 }
@@ -158,18 +159,18 @@ pub enum SubscribeError {
     #[error(transparent)]
     Pattern(#[from] BadPattern),
     /// A key cannot be encoded.
-    #[error("the key cannot be encoded: {0}")]
+    #[error("cannot encode the key: {0}")]
     Key(#[from] CodecError),
     /// A key is too long.
-    #[error("a key may have {limit} bytes at most")]
+    #[error("key must be at most {limit} bytes")]
     KeyTooLarge {
         /// The limit.
         limit: usize,
     },
     /// The key contains a hash table with several entries, so its encoding is not deterministic.
     #[error(
-        "events `{event}` cannot be found by this key of the type `{key_type}`: its parts have no fixed order; \
-         use a `BTreeSet` or a `BTreeMap` in it"
+        "cannot filter `{event}` events by this key of type `{key_type}`: its elements \
+         have no deterministic order; use a `BTreeSet` or `BTreeMap` in the key"
     )]
     UnorderedKey {
         /// The event name.
@@ -179,8 +180,8 @@ pub enum SubscribeError {
     },
     /// The node has too many subscriptions to this event type.
     #[error(
-        "this node has {limit} subscriptions to these events: subscribe once, and distribute the \
-         events in the program"
+        "this node has reached the limit of {limit} subscriptions to this event type; \
+         subscribe once, and fan the events out in the program"
     )]
     TooMany {
         /// The limit.
@@ -188,7 +189,8 @@ pub enum SubscribeError {
     },
     /// The node has too many pattern subscriptions to this event type.
     #[error(
-        "this node has {limit} subscriptions with patterns to these events: ask for keys instead"
+        "this node has reached the limit of {limit} pattern subscriptions to this event \
+         type; subscribe to keys instead"
     )]
     TooManyPatterns {
         /// The limit.
@@ -196,26 +198,27 @@ pub enum SubscribeError {
     },
     /// The name of a group is invalid.
     #[error(
-        "{0:?} is no name for a group: write a short text without white space, hidden characters, `@` and `/`"
+        "invalid group name {0:?}: must be a short string without whitespace, hidden \
+         characters, `@` or `/`"
     )]
     GroupName(String),
     /// Options were set that queue groups do not support.
     #[error(
-        "a group has no `.buffer(..)`, `.lossless()` and `.from_others()`: its events wait where they \
-         were published; leave these out"
+        "queue groups do not support `.buffer(..)`, `.lossless()` or `.from_others()`, \
+         because their events are queued at the publisher; remove these options"
     )]
     GroupOptions,
     /// This node already has a worker in the group.
     #[error(
-        "this node has a worker in the group {0:?}: to handle several events at once, give that one \
-         `.concurrency(..)`"
+        "this node already has a worker in group {0:?}; to handle events concurrently, \
+         set `.concurrency(..)` on that worker"
     )]
     InGroup(String),
     /// Another event type has the same name.
     #[error(transparent)]
     SameName(#[from] SameName),
     /// The service that receives the events failed to start.
-    #[error("the node cannot receive events: {0}")]
+    #[error("cannot receive events: {0}")]
     Service(Box<str>),
     /// The node has stopped.
     #[error("the node has stopped")]

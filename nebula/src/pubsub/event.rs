@@ -9,7 +9,7 @@ use nebula_codec::wire::Wire;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an event",
     label = "cannot be published or subscribed to",
-    note = "write `#[event]` above the type"
+    note = "add `#[event]` to the type"
 )]
 pub trait Event: Wire + Sync {
     /// The name and options of the event type.
@@ -23,9 +23,9 @@ pub trait Event: Wire + Sync {
 
 /// An event with a key that subscribers can filter by: `#[event(key = field)]`.
 #[diagnostic::on_unimplemented(
-    message = "events of the type `{Self}` have no key",
-    label = "no field of this event is a key",
-    note = "name the field that is the key: `#[event(key = room)]`"
+    message = "event type `{Self}` has no key",
+    label = "this event has no key field",
+    note = "specify the key field: `#[event(key = room)]`"
 )]
 pub trait KeyedEvent: Event {}
 
@@ -81,9 +81,9 @@ impl EventInfo {
 
 /// A string key, which subscribers can match with [patterns](super::Pattern).
 #[diagnostic::on_unimplemented(
-    message = "a pattern needs events with a text key, and `{Self}` is no text",
-    label = "patterns are for keys of the type `String`",
-    note = "name the keys instead: `.key(7)` or `.keys([7, 8])`"
+    message = "patterns require a string key, but `{Self}` is not a string",
+    label = "patterns match only `String` keys",
+    note = "list the keys instead: `.key(7)` or `.keys([7, 8])`"
 )]
 pub trait TextKey: Wire {}
 

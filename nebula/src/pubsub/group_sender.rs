@@ -43,7 +43,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             tracing::error!(
                 target: "nebula::pubsub::group_sender",
                 %error,
-                "events cannot be given to workers"
+                "cannot dispatch events to workers"
             );
             topic.outbox.lock().end_group(&group);
             return;
@@ -76,7 +76,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                             event,
                             group,
                             error,
-                            "workers cannot read an event"
+                            "workers cannot decode event"
                         );
                     }
                     job.fail_as_unreadable();
@@ -140,7 +140,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                         event,
                         group,
                         left,
-                        "events were not handled: the group has no workers"
+                        "events not handled: group has no workers"
                     );
                 }
                 topic.notify_changed();
@@ -222,7 +222,7 @@ async fn give(
                 event = info.name,
                 group,
                 %error,
-                "an event cannot be given to workers"
+                "cannot dispatch event to workers"
             );
             Ok(HandleReply::Failed(error.to_string()))
         }
@@ -236,7 +236,7 @@ async fn give(
             tracing::debug!(
                 target: "nebula::pubsub::group_sender",
                 %error,
-                "another worker is asked"
+                "cannot dispatch event to worker; trying another"
             );
             Err(UnansweredJob::NotRun)
         }
@@ -252,7 +252,7 @@ async fn give(
             event = info.name,
             group,
             %error,
-            "a worker may have failed"
+            "event outcome unknown: worker may have failed"
         );
     }
     JobOutcome { worker, has_room, length, job }

@@ -40,7 +40,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builder for joining a queue group: see [`Subscribe::group`](super::Subscribe::group).
-#[must_use = "nothing is handled until `.each(..)` is awaited"]
+#[must_use = "no events are handled until `.each(..)` is awaited"]
 pub struct JoinGroup<'n, E> {
     node: &'n Node,
     group: String,
@@ -222,14 +222,14 @@ impl WorkerService {
                 }
             }
         };
-        match result.unwrap_or_else(|error| Err(format!("the handler has panicked: {error}"))) {
+        match result.unwrap_or_else(|error| Err(format!("the handler panicked: {error}"))) {
             Ok(()) => HandleReply::Done,
             Err(error) => {
                 tracing::warn!(
                     target: "nebula::pubsub::group_worker",
                     event = self.event,
                     error = ?error,
-                    "a worker failed"
+                    "event handler failed"
                 );
                 HandleReply::Failed(error)
             }

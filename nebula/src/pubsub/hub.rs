@@ -46,7 +46,7 @@ pub(super) struct EventHub {
 /// Another event type has the same name.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "the events of the types `{0}` and `{1}` have the same name: give one another name with \
+    "event types `{0}` and `{1}` have the same name; rename one with \
      `#[event(name = \"..\")]`"
 )]
 pub struct SameName(pub(super) &'static str, pub(super) &'static str);
@@ -292,8 +292,9 @@ impl Topic {
             tracing::warn!(
                 target: "nebula::pubsub::hub",
                 event = self.info.name, %node,
-                "subscriptions with keys may get events of other keys, or none: their program has another type \
-                 for these events and an older release of nebula; update it, or subscribe without keys there"
+                "subscriptions with keys may receive events of other keys, or none: the \
+                 subscriber has a different event type and an older nebula release; upgrade \
+                 it, or subscribe there without keys"
             );
         }
     }
@@ -325,7 +326,7 @@ async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Resu
         tracing::warn!(
             target: "nebula::pubsub::hub",
             events = ?unsent,
-            "events were not sent before the node stopped"
+            "node stopped with unsent events"
         );
     }
     hub.close();

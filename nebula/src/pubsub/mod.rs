@@ -89,25 +89,25 @@ pub use subscription::{Received, Subscription};
 pub(crate) use tap::has_key;
 pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 
-#[deprecated(note = "write `node.publish(..)`")]
+#[deprecated(note = "use `node.publish(..)`")]
 #[doc(hidden)]
 pub fn publish<E: Event>(node: &Node, event: E) -> Publish<'_, E> {
     node.publish(event)
 }
 
-#[deprecated(note = "write `node.subscribe(..)`")]
+#[deprecated(note = "use `node.subscribe(..)`")]
 #[doc(hidden)]
 pub fn subscribe<E: Event>(node: &Node) -> Subscribe<'_, E> {
     node.subscribe()
 }
 
-#[deprecated(note = "write `node.cluster().subscribers::<E>()`")]
+#[deprecated(note = "use `node.cluster().subscribers::<E>()`")]
 #[doc(hidden)]
 pub fn subscribers<E: Event>(node: &Node) -> Vec<NodeRef> {
     node.cluster().subscribers::<E>()
 }
 
-#[deprecated(note = "write `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
+#[deprecated(note = "use `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
 #[doc(hidden)]
 pub fn watch_subscribers<E: Event>(node: &Node) -> DiscoveryWatch<Vec<NodeRef>> {
     crate::builtin::watch_providers(node, E::INFO.service())

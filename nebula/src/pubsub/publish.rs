@@ -250,7 +250,7 @@ impl PendingPublish {
         if !self.topic.is_published() {
             let begin = begin_to_publish(EventHub::of(node), Arc::clone(&self.topic), node.clone());
             let begun = timeout_at(deadline, run_in_task(node, begin)).await;
-            begun.map_err(|_| PublishError::Service("it does not start in time".into()))??;
+            begun.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
         }
         let needed = self.topic.outbox.lock().needed();
         let outgoing = match (self.encode)(&self.event, &self.topic, needed, trace) {

@@ -30,13 +30,13 @@ impl Event for RawEvent {
 
 impl KeyedEvent for RawEvent {}
 
-#[deprecated(note = "write `node.publish_raw(..)`")]
+#[deprecated(note = "use `node.publish_raw(..)`")]
 #[doc(hidden)]
 pub fn publish_raw(node: &Node, topic: impl Into<String>, value: Value) -> Publish<'_, RawEvent> {
     node.publish_raw(topic, value)
 }
 
-#[deprecated(note = "write `node.subscribe_raw(..)`")]
+#[deprecated(note = "use `node.subscribe_raw(..)`")]
 #[doc(hidden)]
 pub fn subscribe_raw<'n>(node: &'n Node, pattern: &str) -> Subscribe<'n, RawEvent, SomeKeys> {
     node.subscribe_raw(pattern)

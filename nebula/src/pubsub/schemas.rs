@@ -12,11 +12,11 @@ use crate::node::Node;
 
 type LazySchema = Arc<LazyLock<Value>>;
 
-/// By name and version.
+/// The schemas by event name and version.
 #[derive(Default)]
 struct EventSchemas(Mutex<BTreeMap<(&'static str, u32), LazySchema>>);
 
-/// Notes that the node publishes or receives events of this type.
+/// Records that the node publishes or receives events of this type.
 pub(super) fn note_type<E: Event>(node: &Node) {
     note(node, E::INFO, codec::json_schema::<E>);
 }

@@ -38,7 +38,7 @@ use crate::node::Node;
 const BUFFER: usize = 1024;
 /// The maximum number of subscriptions to one type of events on a node.
 pub(super) const MAX_SUBSCRIPTIONS: usize = 65_536;
-/// The maximum number of those subscriptions that have patterns.
+/// The maximum number of pattern subscriptions to one event type on a node.
 pub(super) const MAX_WITH_PATTERNS: usize = 1024;
 /// How long a new subscription or worker waits for all publishers to learn of it.
 pub(super) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Without a key or a pattern, the subscription receives all events of the type. The typestate
 /// `Keys` records whether such a filter is set.
-#[must_use = "a subscription does not begin until it is awaited: `.await`"]
+#[must_use = "a subscription does not start until it is awaited: `.await`"]
 pub struct Subscribe<'n, E, Keys = AllKeys> {
     node: &'n Node,
     wanted: Result<KeySelection, SubscribeError>,
@@ -298,7 +298,7 @@ impl SubscriptionGuard {
                     tracing::debug!(
                         target: "nebula::pubsub::subscribe",
                         %error,
-                        "the last events of a node are unknown"
+                        "cannot fetch retained events from publisher"
                     );
                     None
                 }

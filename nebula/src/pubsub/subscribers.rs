@@ -25,7 +25,7 @@ pub(super) type SharedEvent = Arc<dyn Any + Send + Sync>;
 #[derive(Clone, Copy)]
 pub(super) struct DeliveredEvent<'e> {
     pub(super) publisher: &'e Arc<NodeRef>,
-    /// The run of the publisher, as in a [batch](super::logic::peer_queue::BatchHeader).
+    /// The publisher's random run id, as in a [batch](super::logic::peer_queue::BatchHeader).
     pub(super) run: u64,
     pub(super) number: u64,
     pub(super) key: &'e [u8],

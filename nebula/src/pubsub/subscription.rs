@@ -21,7 +21,7 @@ use crate::context::trace::TraceContext;
 /// An ordered stream of events. Dropping it unsubscribes.
 ///
 /// Implements [`Stream`].
-#[must_use = "events wait until `next` is awaited"]
+#[must_use = "events stay buffered until `next` is awaited"]
 pub struct Subscription<E> {
     registration: SubscriptionGuard,
     /// Taken from the buffer, and not returned yet.

@@ -24,7 +24,7 @@ const BUFFER: usize = 256;
 /// The sending half of a tap, held by a topic.
 #[derive(Clone, Debug)]
 pub(super) struct TapSender {
-    /// The index of the topic among those of the tap.
+    /// The index of the topic in the tap's topic list.
     topic: usize,
     events: mpsc::Sender<(usize, EncodedEvent)>,
     missed: Arc<AtomicU64>,

@@ -38,17 +38,17 @@ impl TopicMetrics {
         metrics::describe_counter!(
             "nebula_events_missed_total",
             metrics::Unit::Count,
-            "events that subscriptions of this node did not get"
+            "events missed by this node's subscriptions"
         );
         Self {
-            published: counter("nebula_events_published_total", "events that this node published"),
+            published: counter("nebula_events_published_total", "events published by this node"),
             received: counter(
                 "nebula_events_received_total",
-                "events that subscriptions of this node received",
+                "events received by this node's subscriptions",
             ),
             dropped: counter(
                 "nebula_events_dropped_total",
-                "events that this node dropped because a queue to another node was full",
+                "events dropped by this node because the send queue to a peer was full",
             ),
             missed: REASONS.map(|(_, reason)| {
                 metrics::counter!(

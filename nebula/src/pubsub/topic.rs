@@ -31,7 +31,7 @@ use crate::service::instance::ServiceHandle;
 /// The state of one type of events.
 pub(super) struct Topic {
     pub(super) info: EventInfo,
-    /// The name of the service that its subscribers have.
+    /// The name of the service that subscribing nodes run for this event type.
     pub(super) service: String,
     pub(super) type_id: TypeId,
     pub(super) type_name: &'static str,
@@ -45,8 +45,8 @@ pub(super) struct Topic {
     pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,
     pub(super) this_node: Arc<NodeRef>,
     pub(super) outbox: Mutex<Outbox>,
-    /// What publishers have to prepare, cached for lock-free reads: bits for the encodings, and
-    /// whether there are subscriptions.
+    /// The encodings that receivers need, cached for lock-free reads: bit 0 for the compact
+    /// encoding, bit 1 for the encoding with field names.
     needed: AtomicU8,
     has_subscribers: AtomicBool,
     /// Whether this node has published such events.
@@ -197,7 +197,7 @@ impl Topic {
         self.changed.notify_waiters();
     }
 
-    /// Stores what publishers have to prepare, after subscribers have come or gone.
+    /// Refreshes the cached `needed` and `has_subscribers`, after subscribers have joined or left.
     pub(super) fn update_needs(&self) {
         // Locked until both are stored, so that an older state never replaces a newer one.
         let outbox = self.outbox.lock();

@@ -33,7 +33,7 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 /// A subscribing node's state for one publisher.
 #[derive(Debug, Default)]
 pub(super) struct PublisherLink {
-    /// Locked while events are decoded and delivered, to keep them in order. The mutex is async
+    /// Locked while events are decoded and delivered, to preserve their order. The mutex is async
     /// because that runs application code, which must not block other threads.
     sequence: tokio::sync::Mutex<BatchSequencer>,
     /// The interests announced to the publisher so far. Locked during an announcement.
@@ -112,7 +112,7 @@ impl Topic {
                 target: "nebula::pubsub::transfer",
                 %publisher,
                 event = self.info.name,
-                "a batch of events is malformed"
+                "received malformed event batch"
             );
             batch.head.lost += batch.head.end.saturating_sub(batch.head.first);
             batch.events = Bytes::new();
@@ -153,7 +153,7 @@ impl Topic {
                 let (run, bytes) = (head.run, frame.key.len() + frame.body.len());
                 events.push(DeliveredEvent { publisher, run, number, key, event, trace, bytes });
             } else {
-                // Flush first, so that the loss is reported in order.
+                // Flush first, so that the loss is reported at its position.
                 received += subscribers.deliver(&events, &mut deferred);
                 events.clear();
                 let missed = Missed::new(publisher, 1, MissedReason::Unreadable);
@@ -196,7 +196,7 @@ impl Topic {
                         target: "nebula::pubsub::transfer",
                         event = self.info.name,
                         %error,
-                        "an event cannot be read"
+                        "cannot decode event"
                     );
                     None
                 }
@@ -270,7 +270,7 @@ impl Topic {
             tracing::debug!(
                 target: "nebula::pubsub::transfer",
                 %error,
-                "a service for events was not stopped"
+                "cannot stop event receiver service"
             );
         }
         // Events published before the next subscription do not count as missed.
@@ -298,7 +298,7 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wa
             return tracing::error!(
                 target: "nebula::pubsub::transfer",
                 %error,
-                "events cannot be sent"
+                "cannot send events"
             );
         }
     };
@@ -369,13 +369,13 @@ async fn send(
             tracing::warn!(
                 target: "nebula::pubsub::transfer",
                 %error,
-                "a batch of events cannot be sent"
+                "cannot send event batch"
             )
         }
         Err(error) => tracing::debug!(
             target: "nebula::pubsub::transfer",
             %error,
-            "a batch of events is sent again"
+            "cannot send event batch; retrying"
         ),
     }
     tokio::time::sleep(PAUSE).await;
@@ -439,7 +439,7 @@ mod tests {
             DECODING.wait();
             second
         });
-        assert_eq!(second, Ok(false), "it is pending");
+        assert_eq!(second, Ok(false), "the second batch should be pending");
         assert!(matches!(receive(1), Some(Some(BatchReply::Next(2)))));
     }
 }

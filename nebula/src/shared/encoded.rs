@@ -60,7 +60,7 @@ fn warn_once(name: &str, error: &codec::CodecError) {
             target: "nebula::shared::encoded",
             name,
             %error,
-            "entries of a shared object have another type in this program"
+            "cannot decode shared object entries: this program has a different type"
         );
     }
 }

@@ -10,7 +10,7 @@ use crate::status::{IntoStatus, Status};
 #[non_exhaustive]
 pub enum SharedError {
     /// The name of an object is too long or empty. Nothing has changed.
-    #[error("the name of a shared object has 1 to {limit} bytes, and this one has {length}")]
+    #[error("invalid shared object name: must be 1 to {limit} bytes, but is {length}")]
     Name {
         /// Its length in bytes.
         length: usize,
@@ -18,18 +18,18 @@ pub enum SharedError {
         limit: usize,
     },
     /// A key or a value cannot be encoded. Nothing has changed.
-    #[error("it cannot be sent to other nodes: {0}")]
+    #[error("cannot encode the key or value for replication: {0}")]
     Encoding(#[from] CodecError),
     /// A key's encoding is not deterministic, so lookups would miss it. Nothing has changed.
     #[error(
-        "it has no fixed order, so that it would not be found again: use `BTreeSet` and `BTreeMap` in it instead \
-         of `HashSet` and `HashMap`"
+        "invalid key: its elements have no deterministic order, so lookups would miss \
+         it; use `BTreeSet` and `BTreeMap` instead of `HashSet` and `HashMap`"
     )]
     Unordered,
     /// A key or a value is too large. Nothing has changed.
     #[error(
-        "a {part} of a shared object has {limit} bytes at most, and this one has {length}: share a \
-         short name, and store the rest elsewhere"
+        "shared object {part} too large: {length} bytes, but the limit is {limit}; share \
+         a short name, and store the data elsewhere"
     )]
     TooLarge {
         /// `key` or `value`.
@@ -41,8 +41,8 @@ pub enum SharedError {
     },
     /// The total size of all nodes' shared objects is at its limit. Nothing has changed.
     #[error(
-        "the shared objects of all nodes take up {limit} bytes: remove some entries, or store them \
-         elsewhere"
+        "the shared objects of all nodes have reached the limit of {limit} bytes; remove \
+         some entries, or store them elsewhere"
     )]
     Full {
         /// The limit in bytes.
@@ -50,8 +50,8 @@ pub enum SharedError {
     },
     /// The change is applied locally, but too few other nodes acknowledged it in time.
     #[error(
-        "{reached} of {wanted} other nodes have confirmed the change in time; a node takes part from its \
-         first `node.shared(..)` on"
+        "timed out: only {reached} of {wanted} other nodes acknowledged the change; a \
+         node replicates only after its first `node.shared(..)` call"
     )]
     NotConfirmed {
         /// The number of nodes that acknowledged the change.
@@ -60,16 +60,16 @@ pub enum SharedError {
         wanted: usize,
     },
     /// Timed out waiting for the entries of some nodes.
-    #[error("the shared objects of these nodes have not arrived yet: {}", names(.0))]
+    #[error("timed out waiting for shared state from these nodes: {}", names(.0))]
     NotSynced(Vec<NodeRef>),
     /// The initial state transfer is missing or incomplete, because the source node left.
     #[error(
-        "{0} has left before this node had its shared state: if no other node and no copy on disk has it, \
-         write it again"
+        "{0} left before this node received its shared state; if no other node or \
+         on-disk copy has that state, write it again"
     )]
     SourceLeft(NodeRef),
     /// The on-disk copy cannot be read or written.
-    #[error("{} cannot be used for shared state: {reason}", .path.display())]
+    #[error("cannot use {} for shared state: {reason}", .path.display())]
     Storage {
         /// The file.
         path: Box<std::path::Path>,
@@ -77,7 +77,7 @@ pub enum SharedError {
         reason: Box<str>,
     },
     /// The node cannot replicate, because its service for shared objects failed to start.
-    #[error("the node cannot share objects: {0}")]
+    #[error("cannot replicate shared state: {0}")]
     Service(Box<str>),
     /// The node has stopped.
     #[error("the node has stopped")]

@@ -48,8 +48,8 @@ impl<T> Key<T> {
     ///
     /// The name is empty or longer than 128 bytes. In a constant, this is a compile error.
     pub const fn new(name: &'static str) -> Self {
-        assert!(!name.is_empty(), "a shared object needs a name");
-        assert!(name.len() <= MAX_NAME_BYTES, "the name of a shared object has 128 bytes at most");
+        assert!(!name.is_empty(), "shared object name must not be empty");
+        assert!(name.len() <= MAX_NAME_BYTES, "shared object name must be at most 128 bytes");
         Self { name: Cow::Borrowed(name), object: PhantomData }
     }
 
@@ -107,7 +107,7 @@ pub(super) mod private {
 
 /// The number of changed keys that are taken and decoded in one batch.
 const MAX_READ_AT_ONCE: usize = 256;
-/// The maximum number of objects whose key forms are cached.
+/// The maximum number of objects whose [`KeyForms`] are cached.
 const MAX_KEY_FORMS: usize = 1024;
 /// How many keys of an object are checked for a deterministic encoding.
 const MIN_STABLE: usize = 64;
@@ -241,7 +241,7 @@ pub(super) use impl_shared_object;
 ///
 /// Unread changes to one key are coalesced into the latest, so a slow reader always catches up with
 /// the current state. Implements [`Stream`].
-#[must_use = "changes wait until `next` is awaited"]
+#[must_use = "changes stay pending until `next` is awaited"]
 pub struct Watch<T> {
     object: Arc<dyn WatchedObject>,
     id: u64,

@@ -212,7 +212,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                     tracing::error!(
                         target: "nebula::shared::hub",
                         %error,
-                        "this node does not take part in shared state"
+                        "cannot start shared state replication"
                     );
                 }
                 return self.close(error.into());
@@ -256,7 +256,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 return;
             }
             let (next, last) = self.with(|state| {
-                // Another run of the node has a task of its own.
+                // A restarted peer has its own send task.
                 let is_there = state.peers().has(&peer);
                 let next = if is_there { state.next(peer.id) } else { SendDecision::Left };
                 (next, state.last_change())
@@ -275,7 +275,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                     tracing::debug!(
                         target: "nebula::shared::hub",
                         %error,
-                        "shared state is sent again"
+                        "cannot send shared state; retrying"
                     )
                 })
                 .ok();

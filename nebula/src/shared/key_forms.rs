@@ -138,12 +138,12 @@ impl KeyForms {
         equal.filter(move |key| !self.hidden.contains(*key) || cfg!(mutant = "hidden_key_hides"))
     }
 
-    /// Whether a stored key can be read, and is the first of those that are equal to it.
+    /// Whether a stored key is decodable, and is the first among the forms that are equal to it.
     pub(super) fn is_first(&self, key: &Encoded, is_stored: impl Fn(&Encoded) -> bool) -> bool {
         self.readable(key).find(|key| is_stored(key)) == Some(key)
     }
 
-    /// The number of different keys that can be read. `stored` is the number of stored ones.
+    /// The number of distinct decodable keys. `stored` is the number of stored keys.
     pub(super) fn count(&self, stored: usize, is_stored: impl Fn(&Encoded) -> bool) -> usize {
         let repeated = self.other_forms.iter().map(|(own, others)| {
             let is_own_stored = is_stored(own) && !self.hidden.contains(own);

@@ -40,25 +40,25 @@ impl SharedMetrics {
             entries: gauge(
                 "nebula_shared_entries",
                 metrics::Unit::Count,
-                "entries of shared objects that this node has",
+                "shared object entries stored on this node",
             ),
             bytes: gauge(
                 "nebula_shared_bytes",
                 metrics::Unit::Bytes,
-                "what these entries count for in the limit",
+                "size of the shared object entries, as counted against the limit",
             ),
             sent: counter(
                 "nebula_shared_sent_total",
-                "changes of shared objects that this node sent to others",
+                "shared object changes sent to other nodes",
             ),
             received: counter(
                 "nebula_shared_received_total",
-                "changes of shared objects that this node got from others",
+                "shared object changes received from other nodes",
             ),
             storage_failing: gauge(
                 "nebula_shared_storage_failing",
                 metrics::Unit::Count,
-                "1 while the copy of shared objects on disk cannot be written",
+                "1 while the on-disk copy of shared objects cannot be written",
             ),
         }
     }
@@ -82,5 +82,5 @@ impl SharedMetrics {
         Self
     }
 
-    pub(super) fn set(&self, _figures: ExchangeStats) {}
+    pub(super) fn set(&self, _stats: ExchangeStats) {}
 }

@@ -43,13 +43,13 @@ const MAX_BYTES: usize = 64 << 20;
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
 
 #[cfg(feature = "persist")]
-#[deprecated(note = "write `node.persist_shared(..)`")]
+#[deprecated(note = "use `node.persist_shared(..)`")]
 #[doc(hidden)]
 pub async fn persist(node: &Node, dir: impl Into<std::path::PathBuf>) -> Result<(), SharedError> {
     node.persist_shared(dir).await
 }
 
-#[deprecated(note = "write `node.shared(..)`")]
+#[deprecated(note = "use `node.shared(..)`")]
 #[doc(hidden)]
 pub fn open<T: SharedObject>(node: &Node, key: Key<T>) -> T {
     node.shared(key)

@@ -58,7 +58,7 @@ async fn one_place_is_free(workers: usize, at_once: u32, seed: u64) {
         let began = Instant::now();
         shop.publish(Order { id: 0, seconds: 0 }).acknowledged().await.unwrap();
         let took = began.elapsed();
-        assert!(took < ms(100), "{workers} workers of {at_once}, round {round}: {took:?}");
+        assert!(took < ms(100), "{workers} workers with concurrency {at_once}, round {round}: {took:?}");
     }
 }
 

@@ -250,7 +250,7 @@ async fn publishing_and_subscribing_work_after_a_first_attempt_was_cancelled() {
     assert_eq!(next(&mut ticks).await.unwrap().number, 1);
 }
 
-/// Its handler publishes an event while the node shuts down.
+/// A service whose handler publishes an event while the node shuts down.
 #[service(global)]
 trait Slow {
     #[api]

@@ -25,7 +25,7 @@ struct Tick {
     number: u64,
 }
 
-/// An event with a text key.
+/// An event with a string key.
 #[event(key = room)]
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct Message {
@@ -40,7 +40,7 @@ fn message(room: &str, text: &str) -> Message {
 /// Returns the next event or loss report. Panics after a minute.
 async fn next<E: Event>(subscription: &mut Subscription<E>) -> Result<Received<E>, Missed> {
     let next = tokio::time::timeout(Duration::from_secs(60), subscription.next()).await;
-    next.expect("no event has arrived in time").expect("the subscription has ended")
+    next.expect("timed out waiting for an event").expect("the subscription closed")
 }
 
 /// Whether no event is waiting, and none arrives within a second.

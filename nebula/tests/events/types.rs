@@ -15,7 +15,7 @@ struct OldUser {
     name: String,
 }
 
-/// The same event in a new release, with another order and a new field.
+/// The same event in a new release, with reordered fields and a new field.
 #[event(name = "user", key = id)]
 #[derive(Debug, Deserialize, Serialize)]
 struct NewUser {
@@ -33,7 +33,7 @@ struct IncompatibleUser {
     name: bool,
 }
 
-/// Another meaning.
+/// The same event name with a new version, and so a different meaning.
 #[event(name = "user", version = 2, key = id)]
 #[derive(Debug, Deserialize, Serialize)]
 struct SecondVersion {

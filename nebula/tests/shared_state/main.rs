@@ -15,7 +15,7 @@ use nebula::shared::Watch;
 /// Returns the next change. Panics after a minute.
 async fn next<T>(watch: &mut Watch<T>) -> T {
     let next = tokio::time::timeout(Duration::from_secs(60), watch.next()).await;
-    next.expect("no change has arrived in time").expect("the watch has ended")
+    next.expect("timed out waiting for a change").expect("the watch closed")
 }
 
 /// Whether no change is waiting, and none arrives within a second.

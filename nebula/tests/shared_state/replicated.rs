@@ -26,7 +26,7 @@ async fn agree<T: PartialEq + std::fmt::Debug>(
         if all.iter().all(|one| *one == expected) {
             return began.elapsed();
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "{all:?} and not {expected:?}");
+        assert!(began.elapsed() < Duration::from_secs(60), "expected {expected:?}, got {all:?}");
         sleep(Duration::from_millis(5)).await;
     }
 }

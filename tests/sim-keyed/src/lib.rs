@@ -5,7 +5,7 @@
 
 #![cfg(test)]
 
-#[allow(dead_code, unreachable_pub, reason = "only nodes report on their objects")]
+#[allow(dead_code, unreachable_pub, reason = "only real nodes report on their actors")]
 #[path = "../../../nebula/src/keyed/logic/mod.rs"]
 mod logic;
 mod simulation;

@@ -12,6 +12,6 @@ pub mod runs;
 pub mod session_times;
 #[cfg(test)]
 mod simulation;
-#[allow(dead_code, reason = "only the voters ask who holds a lock")]
+#[allow(dead_code, reason = "only real voters look up lock holders")]
 #[path = "../../../nebula-voter/src/table.rs"]
 pub mod table;

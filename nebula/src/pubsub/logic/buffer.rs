@@ -231,9 +231,9 @@ impl fmt::Display for Missed {
         let reason = match self.reason {
             MissedReason::SlowSubscriber => "this subscriber was too slow",
             MissedReason::SlowConnection => "the connection was too slow",
-            MissedReason::Disconnected => "the node could not be reached for a time",
-            MissedReason::Unreadable => "this program has another type for them",
-            MissedReason::NotKept => "the node has too many keys to keep the last event of each",
+            MissedReason::Disconnected => "the node was temporarily unreachable",
+            MissedReason::Unreadable => "this program has an incompatible event type",
+            MissedReason::NotKept => "the node has too many keys to retain the last event of each",
         };
         write!(f, "{} {events} of {} {were} missed: {reason}", self.count, self.publisher)
     }
@@ -345,7 +345,7 @@ mod tests {
     fn buffer_begins_with_the_last_events_of_several_nodes_in_their_order() {
         let mut buffer = SubscriptionBuffer::new(10, 100, false);
         buffer.push(event(3, 1, 1), &mut Vec::new());
-        // The time of this one is unknown, so that it may be older than the others.
+        // This event's time is unknown, so it may be older than the others.
         buffer.push(event(1, 7, 9), &mut Vec::new());
         buffer.push_missed(Missed::new(&node(2), 4, MissedReason::Disconnected), &mut Vec::new());
         buffer.push(event(2, 5, 1), &mut Vec::new());

@@ -65,7 +65,7 @@ mod tests {
         let mut newest = NewestEventTimes::default();
         assert!(newest.add(b"a", 5) && newest.add(b"b", 3) && newest.add(b"a", 7));
         assert!(!newest.add(b"a", 6) && newest.add(b"b", 4) && newest.add(b"a", 7));
-        // A clock that is behind does not make an event older than those that the node has seen.
+        // A lagging clock does not make a new event older than the events that the node has seen.
         assert_eq!(
             (newest.next(b"a", 2), newest.next(b"a", 100), newest.next(b"c", 1)),
             (8, 100, 1)

@@ -19,7 +19,7 @@ use crate::context::trace::TraceContext;
 
 /// The length of the sequence number.
 const NUMBER: usize = 8;
-/// The length of the flags and lengths after it.
+/// The length of the flags and length fields that follow the sequence number.
 const HEADER: usize = 7;
 /// The length of a trace.
 const TRACE: usize = 24;
@@ -90,7 +90,7 @@ impl EncodedEvent {
         Ok(Self(frame))
     }
 
-    /// The length of its frame.
+    /// The length of the event's frame.
     pub(crate) fn len(&self) -> usize {
         NUMBER + self.0.len()
     }
@@ -105,7 +105,7 @@ impl EncodedEvent {
         self.part(|frame| frame.body)
     }
 
-    /// The span in which it was published.
+    /// The span in which the event was published.
     pub(crate) fn trace(&self) -> Option<TraceContext> {
         self.frame()?.trace
     }
@@ -153,7 +153,7 @@ pub(crate) struct EventFrame<'b> {
     pub(crate) number: u64,
     pub(crate) format: Format,
     pub(crate) trace: Option<TraceContext>,
-    /// When it was published, in nanoseconds since the Unix epoch; zero if that is unknown.
+    /// The publish time in nanoseconds since the Unix epoch; zero if unknown.
     pub(crate) time: u64,
     pub(crate) key: &'b [u8],
     pub(crate) body: &'b [u8],

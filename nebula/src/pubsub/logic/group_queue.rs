@@ -24,13 +24,13 @@ pub(crate) struct GroupJob {
     number: u64,
     pub(crate) event: EncodedEvent,
     pub(crate) receipt: Option<ReceiptSender>,
-    /// How many workers were lost while they handled it.
+    /// How many workers were lost while handling the event.
     pub(crate) failures: u32,
     /// The workers that could not decode the event.
     unable: BTreeSet<WorkerId>,
     /// The most recent decoding error.
     pub(crate) error: String,
-    /// Whether a worker may have handled it.
+    /// Whether a worker may have handled the event.
     may_have_run: bool,
 }
 

@@ -44,7 +44,7 @@ impl KeySelection {
         }
     }
 
-    /// Whether it includes events with this key.
+    /// Whether the selection includes events with this key.
     pub(crate) fn passes(&self, key: &[u8]) -> bool {
         let Self::Only(interests) = self else { return true };
         interests.iter().any(|interest| match interest {

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::frames::EncodedEvent;
 
-/// The maximum number of keys whose last event is kept.
+/// The maximum number of keys whose last event is retained.
 pub(crate) const MAX_KEYS: usize = 1024;
-/// The maximum length of all kept events, in bytes.
+/// The maximum total size of retained events, in bytes.
 pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 /// The maximum number of evicted keys that are tracked.

@@ -59,7 +59,7 @@ fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_types, reason = "keys of users may have them")]
+#[expect(clippy::disallowed_types, reason = "user keys may contain these types")]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 

@@ -105,7 +105,7 @@ impl FromStr for Pattern {
 
 /// The string is not a valid [`Pattern`]. The message says why, and how to fix it.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the pattern {pattern:?} {fault}")]
+#[error("invalid pattern {pattern:?}: {fault}")]
 pub struct BadPattern {
     /// The input, possibly truncated.
     pattern: String,
@@ -114,19 +114,19 @@ pub struct BadPattern {
 
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 enum PatternFault {
-    #[error("is empty: write `#` to match every key")]
+    #[error("must not be empty; use `#` to match every key")]
     Empty,
-    #[error("has {0} bytes, but the limit is {MAX_BYTES}: write `#` for some of its segments")]
+    #[error("has {0} bytes, but the limit is {MAX_BYTES}; replace some segments with `#`")]
     TooManyBytes(usize),
-    #[error("has {0} segments, but the limit is {MAX_SEGMENTS}: write `#` for some of them")]
+    #[error("has {0} segments, but the limit is {MAX_SEGMENTS}; replace some with `#`")]
     TooManySegments(usize),
-    #[error("contains '{}': remove it, or write `*` for the whole segment", .0.escape_default())]
+    #[error("contains '{}'; remove it, or use `*` for the whole segment", .0.escape_default())]
     Character(char),
-    #[error("has an empty segment: remove a dot, or write `*` for the segment")]
+    #[error("has an empty segment; remove a dot, or use `*` for the segment")]
     EmptySegment,
-    #[error("contains `**`: write `#` for any number of segments")]
+    #[error("contains `**`; use `#` for any number of segments")]
     DoubleStar,
-    #[error("has a wildcard inside {0:?}: write `*` or `#` for the whole segment")]
+    #[error("has a wildcard inside {0:?}; use `*` or `#` for the whole segment")]
     WildcardInSegment(String),
 }
 

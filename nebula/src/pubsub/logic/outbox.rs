@@ -230,8 +230,8 @@ impl Outbox {
     }
 
     /// Reconciles the queues with the directory: opens queues for new receivers and closes those of
-    /// departed ones. A stale `version` is ignored. `types` are this node's. Returns the new
-    /// receivers, each with the `Notify` that wakes its task.
+    /// departed ones. A stale `version` is ignored. `types` are the local type keys. Returns the
+    /// new receivers, each with the `Notify` that wakes its task.
     pub(crate) fn set_subscribing_nodes(
         &mut self,
         version: u64,

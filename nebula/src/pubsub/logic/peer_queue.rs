@@ -110,7 +110,7 @@ pub(crate) struct PeerQueue {
     pub(crate) filter: KeyFilter,
     session: SendSession,
     is_open: bool,
-    /// Whether a batch was made.
+    /// Whether any batch has been built.
     has_built_batch: bool,
     events: VecDeque<QueuedEvent>,
     bytes: usize,

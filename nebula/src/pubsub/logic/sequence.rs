@@ -1,6 +1,6 @@
 //! Reordering and deduplication of one publisher's batches.
 //!
-//! Guarantee: each batch is delivered once and in order, even if batches are duplicated or
+//! Guarantee: each batch is delivered once and in sequence, even if batches are duplicated or
 //! reordered in transit. Events lost between two sessions are counted.
 //!
 //! Limits: the reorder buffer holds at most [`MAX_EARLY`] batches.

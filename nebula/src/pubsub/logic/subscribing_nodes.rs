@@ -77,7 +77,8 @@ pub(crate) fn group_of(service: &str) -> Option<(&str, &str)> {
     service.split_once('@')
 }
 
-/// Reads the subscribers of all events, by the name of their service. `only` restricts it to one.
+/// Reads the subscribers of all event types, by service name. `only` restricts the result to one
+/// service.
 pub(crate) fn read_subscribing_nodes(
     view: &View,
     this_node: NodeId,

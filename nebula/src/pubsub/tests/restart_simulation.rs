@@ -378,7 +378,7 @@ impl World {
                 break;
             }
             steps += 1;
-            assert!(steps < 100_000, "{id:?} does not end");
+            assert!(steps < 100_000, "{id:?} never finishes shutting down");
             match self.rng.random_range(0..10) {
                 0 => self.step().await,
                 1 => {
@@ -430,7 +430,7 @@ impl World {
             let is_lost = !self.loses && stays && *delivery != Some(DeliveryOutcome::Done);
             let is_doubled = times.iter().any(|times| *times > 1) && !may_repeat;
             if !is_true || is_lost || is_doubled {
-                return Err(format!("event {event} for {to:?}: {delivery:?}, and {times:?} times"));
+                return Err(format!("event {event} for {to:?}: {delivery:?}, delivered {times:?} times"));
             }
         }
         Ok(())
@@ -450,6 +450,6 @@ async fn no_acknowledged_event_is_lost_or_doubled_when_all_nodes_are_restarted_o
             world.restart(at).await;
         }
         world.settle().await;
-        assert_eq!(world.check(), Ok(()), "the seed {seed}");
+        assert_eq!(world.check(), Ok(()), "seed {seed}");
     }
 }

@@ -21,7 +21,7 @@ const MAX_FEW: usize = if cfg!(test) { 2 } else { 16 };
 #[derive(Clone, Debug)]
 pub(super) struct PresenceEntry {
     pub(super) node: Arc<NodeRef>,
-    /// Its id among the entries of the node.
+    /// The entry's id, unique within its node.
     pub(super) id: u64,
     pub(super) value: Encoded,
 }

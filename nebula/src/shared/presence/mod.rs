@@ -219,7 +219,7 @@ impl<K: Wire, V: Wire> OpenObject for Presence<K, V> {
 impl_shared_object!(Presence<K, V> { node, object, types });
 
 /// An entry of a [`Presence`]. Dropping it removes the entry.
-#[must_use = "the entry is removed as soon as this is dropped: keep it in a variable such as `_entry`"]
+#[must_use = "dropping this guard removes the entry; bind it to a variable such as `_entry`"]
 pub struct Tracked<V> {
     node: Node,
     object: Arc<ObjectHandle<PresenceState>>,

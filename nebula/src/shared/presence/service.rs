@@ -65,7 +65,7 @@ impl PresenceExchange for PresenceService {
             tracing::error!(
                 target: "nebula::shared::presence::service",
                 node = %caller.name,
-                "there is no room for the entries of this node: a node keeps {MAX_RECEIVED_BYTES} bytes"
+                "rejecting presence entries from peer: limit of {MAX_RECEIVED_BYTES} bytes reached"
             );
         }
         if has_lost {
@@ -100,7 +100,7 @@ pub(super) const SERVICE: &str = "nebula.presence";
 /// Served by each node that uses a [`Presence`](super::Presence).
 #[service(global, name = "nebula.presence")]
 pub(super) trait PresenceExchange {
-    /// Takes changes of the caller's entries. They may be repeated.
+    /// Applies changes to the caller's entries. Safe to retry.
     #[api(idempotent, timeout = "10s")]
     async fn exchange(&self, cx: &Context, message: Message) -> Answer;
 }

@@ -40,9 +40,9 @@ pub(super) struct PresenceState {
 /// What one node sends to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Message {
-    /// The run of the sending node.
+    /// The sender's random run id.
     run: u64,
-    /// The number of its last change.
+    /// The number of the sender's last change.
     last: u64,
     /// The receiver's run, as known to the sender, and the last of the receiver's changes that the
     /// sender has.

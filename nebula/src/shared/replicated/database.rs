@@ -54,7 +54,7 @@ impl UnsavedChanges {
 
 /// The error for corrupt content.
 fn damaged(reason: impl Display) -> DatabaseFailure {
-    format!("{reason}. If it is damaged, delete it: the node gets everything from the others")
+    format!("{reason}; if the file is corrupt, delete it, and the node resyncs from its peers")
         .into()
 }
 
@@ -80,14 +80,15 @@ impl StoredFile {
 
     /// The error for a corrupt file.
     pub(super) fn damaged(dir: &Path) -> SharedError {
-        storage_error(&dir.join(NAME), damaged("its content makes no sense"))
+        storage_error(&dir.join(NAME), damaged("invalid file content"))
     }
 
     pub(super) fn error(&self, reason: impl Display) -> SharedError {
         storage_error(&self.path, reason)
     }
 
-    /// Writes changes in one transaction. The first one must have all values, and replaces the whole content.
+    /// Writes changes in one transaction. The first write must include all values, and replaces the
+    /// whole content.
     pub(super) fn write(&self, changes: &UnsavedChanges) -> Result<(), SharedError> {
         self.try_write(changes).map_err(|reason| self.error(reason))
     }
@@ -136,7 +137,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     Database::builder().set_check_integrity_on_open(checks).create(path).map_err(
         |error| match error {
             DatabaseError::DatabaseAlreadyOpen => {
-                "another node uses it: give each node a directory of its own".into()
+                "in use by another node; give each node its own directory".into()
             }
             error => damaged(error),
         },
@@ -154,7 +155,7 @@ fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     let format = transaction.open_table(FORMAT)?.get(())?.map(|format| format.value());
     if format != Some(VERSION) {
         let format = format.unwrap_or_default();
-        return Err(format!("it has format {format}, and this program knows {VERSION}").into());
+        return Err(format!("unsupported format {format}: this program supports {VERSION}").into());
     }
     for entry in transaction.open_table(SEEN)?.iter()? {
         let (writer, last) = entry?;

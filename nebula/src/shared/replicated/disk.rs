@@ -39,7 +39,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     // Locked until persistence has started, so that a node never keeps two copies.
     let mut is_persisted = hub.is_persisted.lock().await;
     if *is_persisted {
-        return Err(storage_error(&dir, "this node has a copy already"));
+        return Err(storage_error(&dir, "this node already has an on-disk copy"));
     }
     let path = dir.clone();
     let opened = spawn_blocking(move || {
@@ -50,7 +50,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     // The database may panic when it reads a damaged file.
     let (file, stored) = opened.await.map_err(|_| StoredFile::damaged(&dir))??;
     hub.merge(stored, true).await.map_err(|error: MergeError| {
-        file.error(format_args!("its content was not loaded: {error:?}"))
+        file.error(format_args!("cannot load the file's content: {error:?}"))
     })?;
     // The service is started together with the hub.
     hub.wait_until(|| node.service(SERVICE).is_some()).await?;
@@ -121,7 +121,7 @@ impl DiskCopy {
             file.write(&changes)?;
             Ok(file)
         });
-        let panicked = || storage_error(&self.dir, "the database has failed");
+        let panicked = || storage_error(&self.dir, "the database failed");
         let written = written.await.unwrap_or_else(|_| Err(panicked()));
         let error = written.as_ref().err().map(ToString::to_string);
         self.hub.with(|state| {
@@ -182,7 +182,7 @@ impl DiskCopy {
                     if logged.take().is_some() {
                         tracing::info!(
                             target: "nebula::shared::replicated::disk",
-                            "shared state is stored again"
+                            "resumed persisting shared state"
                         );
                     }
                 }
@@ -194,7 +194,7 @@ impl DiskCopy {
                         tracing::error!(
                             target: "nebula::shared::replicated::disk",
                             %error,
-                            "shared state is not stored; it is tried again"
+                            "cannot persist shared state; retrying"
                         );
                     }
                 }
@@ -208,7 +208,7 @@ impl DiskCopy {
             tracing::error!(
                 target: "nebula::shared::replicated::disk",
                 %error,
-                "the last changes of shared state are not stored"
+                "cannot persist final changes to shared state"
             );
         }
     }

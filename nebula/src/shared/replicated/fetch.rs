@@ -47,15 +47,15 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 enum FetchError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("only a part has arrived: {0}")]
+    #[error("transfer interrupted: {0}")]
     Interrupted(CallError),
     #[error(transparent)]
     Encoding(#[from] CodecError),
-    #[error("the other node has ended the transfer")]
+    #[error("the peer aborted the transfer")]
     Ended,
-    #[error("it has {0} bytes, more than {MAX_DELTA_BYTES}")]
+    #[error("delta too large: {0} bytes, but the limit is {MAX_DELTA_BYTES}")]
     TooLong(u64),
-    #[error("it was not merged: {0:?}")]
+    #[error("cannot merge the delta: {0:?}")]
     Merge(MergeError),
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     if timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await.is_err() {
         tracing::warn!(
             target: "nebula::shared::replicated::fetch",
-            "this node starts without the shared state of others, since none has sent it"
+            "starting without the shared state of peers: no peer sent it"
         );
     }
     // A merge keeps running after the timeout.
@@ -87,7 +87,7 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
             tracing::debug!(
                 target: "nebula::shared::replicated::fetch",
                 %error,
-                "shared state was not fetched"
+                "cannot fetch shared state"
             );
             sleep(PAUSE).await;
         }
@@ -126,7 +126,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
                     tracing::debug!(
                         target: "nebula::shared::replicated::fetch",
                         %error,
-                        "shared state was not fetched"
+                        "cannot fetch shared state"
                     );
                     has_failed = true;
                     let has_more = !matches!(error, FetchError::Call(_));
@@ -265,7 +265,7 @@ pub(super) async fn first_piece(hub: &ReplicatedHub, to: NodeId, since: &Seen) -
     let Ok(Ok(bytes)) = encoded else {
         tracing::error!(
             target: "nebula::shared::replicated::fetch",
-            "shared state cannot be encoded"
+            "cannot encode shared state"
         );
         return FirstPiece::default();
     };

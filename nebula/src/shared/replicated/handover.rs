@@ -56,7 +56,7 @@ pub(super) async fn finish(
     Ok(())
 }
 
-/// Waits until all other nodes have what must outlive this one, as long as there is progress.
+/// Waits until all peers have the state that must outlive this node, as long as there is progress.
 async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
     if hub.check_open().is_err() {
         return;
@@ -90,7 +90,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
             tracing::warn!(
                 target: "nebula::shared::replicated::service",
                 ?nodes,
-                "these nodes have not got all shared state of this one"
+                "shared state handover to these nodes is incomplete"
             );
             return;
         }

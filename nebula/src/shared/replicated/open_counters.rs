@@ -24,7 +24,7 @@ impl AtomicCounter {
         self.sum.load(Ordering::Relaxed)
     }
 
-    /// Adds a number. Returns whether nothing else waits to be written.
+    /// Adds a number. Returns whether no earlier addition is waiting to be flushed.
     pub(super) fn add(&self, number: i64) -> bool {
         self.sum.fetch_add(number, Ordering::Relaxed);
         self.unwritten.fetch_add(number, Ordering::AcqRel) == 0
@@ -40,9 +40,9 @@ pub(super) struct OpenCounters {
 #[derive(Debug)]
 struct OpenCounter {
     cell: Arc<AtomicCounter>,
-    /// What this run of the node has added, as far as it is in the replica.
+    /// The additions of this run of the node that are flushed to the replica.
     own: i64,
-    /// What others have added, as far as it is in the cell.
+    /// The additions of other writers that are included in `cell`.
     others: i64,
 }
 
@@ -78,7 +78,7 @@ impl OpenCounters {
         });
     }
 
-    /// Adds to the cells what others have added since the last call.
+    /// Adds the additions of other writers since the last call to each open counter.
     pub(super) fn read(&mut self, replica: &Replica) {
         for (id, counter) in &mut self.all {
             let others = replica.store.sum(id).wrapping_sub(counter.own);

@@ -133,16 +133,16 @@ pub(super) const SERVICE: &str = "nebula.replica";
 /// Served by each node that uses a counter, a register, a set or a map.
 #[service(global, name = "nebula.replica")]
 pub(super) trait ReplicaContract {
-    /// Takes changes of the caller, or compares what both have seen. It may be repeated.
+    /// Applies the caller's changes, or compares version vectors. Safe to retry.
     #[api(idempotent, timeout = "10s")]
     async fn exchange(&self, cx: &Context, message: Message) -> Answer;
 
-    /// All that this node has seen after `since`, or the first piece of it.
+    /// Returns the delta after the version vector `since`, or its first chunk.
     #[api(idempotent, timeout = "10s")]
     async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece;
 
-    /// The piece that begins at this position. `None` if the caller has begun to fetch something else, or has
-    /// waited for too long.
+    /// Returns the chunk that starts at `position`. `None` if the caller has started another
+    /// transfer, or this transfer has expired.
     #[api(idempotent, timeout = "10s")]
     async fn fetch_more(&self, cx: &Context, transfer: u64, position: u64) -> Option<Bytes>;
 }
@@ -150,7 +150,7 @@ pub(super) trait ReplicaContract {
 /// The first chunk of a [`Delta`](super::logic::versions::Delta), encoded with field names.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct FirstPiece {
-    /// Whether this node has fetched what others had when it started.
+    /// Whether this node has completed its initial sync.
     pub(super) is_synced: bool,
     /// The transfer id for [`fetch_more`](ReplicaContract::fetch_more).
     pub(super) transfer: u64,

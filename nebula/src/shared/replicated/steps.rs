@@ -34,7 +34,8 @@ pub(super) fn repeat(
 }
 
 impl ReplicatedHub {
-    /// Whether this node has everything, and what it has seen after `since`. `None` if the runtime stops.
+    /// Returns whether this node is fully synced, and the delta after `since`. `None` if the
+    /// runtime stops.
     pub(super) async fn copy(&self, since: &Seen) -> Option<(bool, Option<Delta>)> {
         let copying = Arc::clone(&self.copying).lock_owned().await;
         let merging = self.merging.lock().await;

@@ -33,7 +33,7 @@ impl Waiter for Queued {
 struct Object {
     key: usize,
     version: u64,
-    /// The grant of its shard's lock.
+    /// The grant of the lock on the actor's shard.
     lock: Option<Arc<u64>>,
 }
 

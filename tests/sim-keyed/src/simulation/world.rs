@@ -129,7 +129,7 @@ pub(super) struct Outcome {
     pub(super) stale_objects: u64,
     /// The longest time without a reply, for each key of each schedule.
     pub(super) silences: Vec<u64>,
-    /// The first seed with an overlap, an unserved key or a stale object.
+    /// The first seed with an overlap, an unserved key or a stale actor.
     pub(super) seed: Option<u64>,
 }
 
@@ -164,9 +164,9 @@ impl fmt::Display for Outcome {
         let Self { unserved_keys, stale_objects, seed, .. } = self;
         write!(
             f,
-            "{calls} calls, {made} objects, {questions} questions, {overlaps} overlaps, {refused_writes} refused \
-             writes, {unserved_keys} unserved keys, {stale_objects} stale objects, 99 % of the \
-             silences up to {} ms, first seed {seed:?}",
+            "{calls} calls, {made} activations, {questions} queries, {overlaps} overlaps, \
+             {refused_writes} rejected writes, {unserved_keys} unserved keys, \
+             {stale_objects} stale actors, p99 outage {} ms, first seed {seed:?}",
             self.silence_ms(0.99)
         )
     }

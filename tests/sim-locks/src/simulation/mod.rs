@@ -28,7 +28,7 @@ fn run_all(runs: u64, run: impl Fn(u64) -> Result<(), String> + Sync) {
             let run = &run;
             scope.spawn(move || {
                 for seed in (first as u64..runs).step_by(threads) {
-                    assert_eq!(run(seed), Ok(()), "the seed {seed}");
+                    assert_eq!(run(seed), Ok(()), "seed {seed}");
                 }
             });
         }
@@ -61,6 +61,6 @@ fn simulation_finds_each_rule_that_is_left_out() {
         (Fault::AnyTerm, 86),
     ];
     for (fault, first) in seeds {
-        assert_ne!(first_failure(fault, first..first + 100_000), None, "{fault:?} was not found");
+        assert_ne!(first_failure(fault, first..first + 100_000), None, "{fault:?} was not detected");
     }
 }

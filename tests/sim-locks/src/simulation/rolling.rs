@@ -99,7 +99,7 @@ pub(super) fn run(seed: u64) -> Result<(), String> {
     let has_ended = runs.last().is_none_or(|last| last / MS + 40_000 < RUN_SECONDS * 1000);
     match runs.windows(2).all(is_due) && !has_ended {
         true => Ok(()),
-        false => Err(format!("the job has run at {runs:?}")),
+        false => Err(format!("unexpected job run times: {runs:?}")),
     }
 }
 

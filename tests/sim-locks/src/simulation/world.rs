@@ -176,7 +176,7 @@ impl World {
         for (at, node) in self.nodes.iter().enumerate() {
             let counts_on_it = node.lease.is_some_and(|lease| lease.is_held(self.node_clock(at)));
             if counts_on_it && !self.agreed.1.has_session(node.session) {
-                return Err(format!("node {at} counts on a session that is over"));
+                return Err(format!("node {at} relies on a session that no longer exists"));
             }
             let holds = counts_on_it && node.token.is_some();
             if self.has_lost_lock(at, holds) {
@@ -185,7 +185,7 @@ impl World {
             holders += usize::from(holds);
         }
         if self.has_old_token {
-            return Err("a token was not greater than the last one".to_owned());
+            return Err("a fencing token did not increase".to_owned());
         }
         if holders > 1 { Err(format!("{holders} nodes hold the lock")) } else { Ok(()) }
     }

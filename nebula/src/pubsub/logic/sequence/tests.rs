@@ -1,5 +1,6 @@
 //! Runs a queue and a sequencer over a network that drops, duplicates and reorders batches, and
-//! ends sessions on both sides. Delivered events must be in order, and lost events must be counted.
+//! closes sessions on both sides. Delivered events must keep their order, and lost events must be
+//! counted.
 
 use std::ops::Range;
 
@@ -83,7 +84,7 @@ impl SimulatedConnection {
             frames.iter().filter(|frame| range.contains(&frame.number)).count() as u64
         };
         for one in self.sequence.accept(batch.clone(), count).ok()? {
-            assert!(one.missed == 0 || self.was_disconnected, "lost without a reason");
+            assert!(one.missed == 0 || self.was_disconnected, "events lost without a disconnect");
             self.expected += one.missed + one.batch.head.lost;
             for frame in frames::read(&one.batch.events).unwrap() {
                 if frame.number >= one.from {

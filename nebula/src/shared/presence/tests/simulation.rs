@@ -22,7 +22,7 @@ struct SimulatedNode {
     entries: Vec<EntryPlace>,
     /// The other nodes that this one knows of, with their runs.
     listed: BTreeMap<usize, u64>,
-    /// The entries of each of them that this node has shown.
+    /// The entries of each listed node that have been visible on this node.
     shown: BTreeMap<usize, BTreeSet<EntryPlace>>,
 }
 
@@ -141,7 +141,7 @@ impl World {
                 let mut shown =
                     self.nodes[at].shown.get(&other).into_iter().flatten().filter(exists);
                 let vanished = shown.find(|one| !there.contains(one));
-                assert_eq!(vanished, None, "node {at} does not show it any more");
+                assert_eq!(vanished, None, "an entry vanished on node {at}");
             }
             self.nodes[at].shown.insert(other, there);
         }
@@ -165,7 +165,7 @@ impl World {
             let own = self.entries_of(node, node);
             assert!(own.keys().eq(self.nodes[node].entries.iter().collect::<BTreeSet<_>>()));
             for at in (0..self.nodes.len()).filter(|&at| at != node) {
-                assert_eq!(self.entries_of(node, at), own, "of node {node} at node {at}");
+                assert_eq!(self.entries_of(node, at), own, "entries of node {node} at node {at}");
                 assert!(self.nodes[at].state.is_synced(node_ref(node).id));
                 assert_eq!(self.nodes[at].state.next(node_ref(node).id), SendDecision::Idle);
             }

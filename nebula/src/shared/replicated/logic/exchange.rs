@@ -153,8 +153,8 @@ impl ReplicatedState {
         self.replica.begin_merge(merge).inspect_err(|_| {
             tracing::error!(
                 target: "nebula::shared::replicated::logic::exchange",
-                "there is no room for the shared state of other nodes: a node keeps {MAX_RECEIVED_BYTES} \
-                 bytes and {MAX_COUNT} values"
+                "rejecting shared state from peers: a node stores at most \
+                 {MAX_RECEIVED_BYTES} bytes and {MAX_COUNT} values"
             );
         })?;
         self.received += merge.received as u64;
@@ -170,7 +170,7 @@ impl ReplicatedState {
         is_complete
     }
 
-    /// Whether this node has what the others had when it started, as far as it can know.
+    /// Whether this node has the state that its peers had when it started, as far as it can know.
     pub(crate) fn has_everything(&self) -> bool {
         self.is_synced && !self.sources.have_more()
     }

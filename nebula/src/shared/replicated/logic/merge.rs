@@ -51,7 +51,7 @@ enum Removals {
 }
 
 impl Merge {
-    /// Prepares a delta for a replica that has `seen` this.
+    /// Prepares a delta for a replica whose version vector is `seen`.
     pub(crate) fn new(delta: Delta, seen: &Seen) -> Result<Self, MergeError> {
         let Delta { since, until, objects, values, removed } = delta;
         let is_known = |change| seen.contains(change) || until.contains(change);
@@ -122,7 +122,7 @@ impl Replica {
         is_complete
     }
 
-    /// Returns whether all is removed.
+    /// Returns whether all removals are applied.
     fn remove_more(&mut self, merge: &mut Merge, count: usize) -> bool {
         match &mut merge.removals {
             Removals::These(removals) => {

@@ -83,12 +83,12 @@ impl VersionStore {
         self.changes_from(Bound::Unbounded)
     }
 
-    /// The changes that have a live value, in order, starting at `from`.
+    /// The changes that have a live value, sorted, starting at `from`.
     pub(crate) fn changes_from(&self, from: Bound<ChangeId>) -> impl Iterator<Item = ChangeId> {
         self.by_change.range((from, Bound::Unbounded)).map(|(change, _)| *change)
     }
 
-    /// The values that a writer has written after the change with this number, in order.
+    /// The values that a writer has written after the change with this number, oldest first.
     pub(crate) fn written_after(
         &self,
         writer: u64,

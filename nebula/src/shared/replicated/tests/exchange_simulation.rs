@@ -139,7 +139,7 @@ impl World {
             let mut steps = 0;
             while !self.others(at).all(|to| self.nodes[at].has_handed_over(node_ref(to).id)) {
                 steps += 1;
-                assert!(steps < 10_000, "{at} does not end");
+                assert!(steps < 10_000, "node {at} never finishes shutting down");
                 let (from, to) = (self.pick(), self.pick());
                 // The stopping node no longer accepts calls.
                 if from == to || only_sends && to == at {
@@ -268,7 +268,7 @@ fn nothing_is_lost_when_all_nodes_are_restarted_one_by_one() {
             let has =
                 |place: &ValuePlace| node.replica.store.get(&place.object, &place.key).is_some();
             let lost = world.kept.iter().filter(|place| !has(place)).count();
-            assert_eq!(lost, 0, "of {} values with the seed {seed}", world.kept.len());
+            assert_eq!(lost, 0, "values lost out of {} with seed {seed}", world.kept.len());
         }
     }
 }

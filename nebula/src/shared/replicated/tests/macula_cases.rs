@@ -14,12 +14,12 @@ use crate::shared::replicated::logic::exchange::ReplicatedState;
 use crate::shared::replicated::logic::replica::Replica;
 use crate::shared::replicated::logic::versions::{Kind, ObjectId, Seen, ValuePlace};
 
-/// The nodes. The number of the first one is the smallest.
+/// The nodes. `A` has the smallest number.
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
 
-/// The orders in which they are merged.
+/// The orders in which the replicas are merged.
 const ORDERS: [[usize; 3]; 6] = [[A, B, C], [A, C, B], [B, A, C], [B, C, A], [C, A, B], [C, B, A]];
 
 /// What a node does. The node comes first.
@@ -35,7 +35,7 @@ enum Step {
     Put(usize, &'static str, &'static str),
     /// Removes a value from the set, or a key from the map.
     Remove(usize, &'static str),
-    /// Sends all that it has to another node.
+    /// Sends the node's full state to another node.
     Send(usize, usize),
 }
 
@@ -165,7 +165,7 @@ fn take(step: &Step, nodes: &mut [ReplicatedState; 3], object: &Arc<ObjectId>) {
     }
 }
 
-/// A node merges all that another one has, or that it has itself.
+/// Merges the full state of `from` into `to`, which may be the same node.
 fn merge(nodes: &mut [ReplicatedState; 3], from: usize, to: usize) {
     if let Some(all) = nodes[from].replica.delta(&Seen::default()) {
         nodes[to].merge(all).unwrap();

@@ -155,7 +155,7 @@ impl World {
         assert_eq!(node.store.changes().collect::<Vec<_>>(), expected.copied().collect::<Vec<_>>());
     }
 
-    /// Lets the nodes exchange all they have. Returns what they have seen together before.
+    /// Syncs all nodes with each other. Returns the union of their earlier version vectors.
     fn settle(&mut self) -> Seen {
         let mut all = Seen::default();
         self.nodes.iter().for_each(|(_, node)| all.add_all(node.seen()));
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// Checks what users see of the values, which follows from them.
+    /// Checks that what users read is consistent with the stored values.
     fn check_shown(&self) {
         for (_, node) in &self.nodes {
             for kind in KINDS {
