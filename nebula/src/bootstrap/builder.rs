@@ -172,7 +172,7 @@ impl NodeBuilder {
     /// # use nebula::Node;
     /// # async fn example() -> nebula::Result<()> {
     /// let tool = Node::builder("report").hidden(true).start().await?;
-    /// println!("{} nodes are there", tool.nodes().len());
+    /// println!("the cluster has {} nodes", tool.nodes().len());
     /// tool.shutdown().await
     /// # }
     /// ```

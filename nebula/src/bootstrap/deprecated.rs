@@ -18,53 +18,53 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
 #[doc(hidden)]
 impl Node {
-    #[deprecated(note = "write `node.cluster().instances(..)`")]
+    #[deprecated(note = "use `node.cluster().instances(..)`")]
     pub fn instances(&self, service: &str) -> Vec<ServiceInstance> {
         self.cluster().instances(service)
     }
 
-    #[deprecated(note = "write `node.cluster().services()`")]
+    #[deprecated(note = "use `node.cluster().services()`")]
     pub fn services(&self) -> Vec<String> {
         self.cluster().services()
     }
 
-    #[deprecated(note = "write `node.cluster().subscribers()`")]
+    #[deprecated(note = "use `node.cluster().subscribers()`")]
     pub fn subscribers<E: Event>(&self) -> Vec<NodeRef> {
         self.cluster().subscribers::<E>()
     }
 
-    #[deprecated(note = "write `node.cluster().available_nodes(..)`")]
+    #[deprecated(note = "use `node.cluster().available_nodes(..)`")]
     pub fn available_nodes(&self, service: &str, method: &str) -> Vec<NodeRef> {
         self.cluster().available_nodes(service, method)
     }
 
-    #[deprecated(note = "write `node.cluster().configured_nodes(..)`")]
+    #[deprecated(note = "use `node.cluster().configured_nodes(..)`")]
     pub fn configured_nodes(&self, service: &str, method: &str) -> Vec<String> {
         self.cluster().configured_nodes(service, method)
     }
 
-    #[deprecated(note = "write `node.cluster().routes()`")]
+    #[deprecated(note = "use `node.cluster().routes()`")]
     pub fn routes(&self) -> Routes {
         self.cluster().routes()
     }
 
-    #[deprecated(note = "write `node.cluster().configured_routes()`")]
+    #[deprecated(note = "use `node.cluster().configured_routes()`")]
     pub fn configured_routes(&self) -> Routes {
         self.cluster().configured_routes()
     }
 
-    #[deprecated(note = "write `node.cluster().watch_routes()`")]
+    #[deprecated(note = "use `node.cluster().watch_routes()`")]
     pub fn watch_routes(&self) -> RoutesWatch {
         self.cluster().watch_routes()
     }
 
-    #[deprecated(note = "write `node.cluster().topology_conflicts()`")]
+    #[deprecated(note = "use `node.cluster().topology_conflicts()`")]
     pub fn topology_conflicts(&self) -> Vec<TopologyConflict> {
         self.cluster().topology_conflicts()
     }
 
     #[cfg(feature = "json")]
-    #[deprecated(note = "write `node.cluster().describe(..)`")]
+    #[deprecated(note = "use `node.cluster().describe(..)`")]
     pub async fn describe(
         &self,
         service: &str,
@@ -72,13 +72,13 @@ impl Node {
         self.cluster().describe(service).await
     }
 
-    #[deprecated(note = "write `node.cluster().report(..)`")]
+    #[deprecated(note = "use `node.cluster().report(..)`")]
     pub async fn report(&self, node: NodeId) -> Result<NodeReport, CallError> {
         self.cluster().report(node).await
     }
 
     #[cfg(feature = "json")]
-    #[deprecated(note = "write `node.cluster().watch_events(..)`")]
+    #[deprecated(note = "use `node.cluster().watch_events(..)`")]
     pub fn watch_events(
         &self,
         name: impl Into<String>,
@@ -87,17 +87,17 @@ impl Node {
         self.cluster().watch_events(name, key)
     }
 
-    #[deprecated(note = "write `node.cluster().leader(..)`")]
+    #[deprecated(note = "use `node.cluster().leader(..)`")]
     pub async fn leader(&self, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
         self.cluster().leader(name).await
     }
 
-    #[deprecated(note = "write `node.cluster().held_locks()`")]
+    #[deprecated(note = "use `node.cluster().held_locks()`")]
     pub async fn held_locks(&self) -> Result<Vec<HeldLock>, LockError> {
         self.cluster().held_locks().await
     }
 
-    #[deprecated(note = "write `node.cluster().watch_leader(..)`")]
+    #[deprecated(note = "use `node.cluster().watch_leader(..)`")]
     pub fn watch_leader(&self, name: impl Into<String>) -> LeaderWatch {
         self.cluster().watch_leader(name)
     }
@@ -115,7 +115,7 @@ impl Node {
         self.cluster().instances(service).into_iter().filter_map(known).collect()
     }
 
-    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.instances(..))`")]
+    #[deprecated(note = "use `node.cluster().watch(|cluster| cluster.instances(..))`")]
     pub fn watch_instances(
         &self,
         service: impl Into<String>,
@@ -124,22 +124,22 @@ impl Node {
         self.cluster().watch(move |cluster| cluster.instances(&service))
     }
 
-    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.instances(..))`")]
+    #[deprecated(note = "use `node.cluster().watch(|cluster| cluster.instances(..))`")]
     pub fn watch_nodes_serving(&self, service: impl Into<String>) -> DiscoveryWatch<Vec<NodeRef>> {
         watch_providers(self, service.into())
     }
 
-    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.services())`")]
+    #[deprecated(note = "use `node.cluster().watch(|cluster| cluster.services())`")]
     pub fn watch_services(&self) -> DiscoveryWatch<Vec<String>> {
         self.cluster().watch(|cluster| cluster.services())
     }
 
-    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
+    #[deprecated(note = "use `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
     pub fn watch_subscribers<E: Event>(&self) -> DiscoveryWatch<Vec<NodeRef>> {
         self.cluster().watch(|cluster| cluster.subscribers::<E>())
     }
 
-    #[deprecated(note = "write `node.extensions().get_or_insert_with(Registry::default)`")]
+    #[deprecated(note = "use `node.extensions().get_or_insert_with(Registry::default)`")]
     pub fn registry(&self) -> &Registry {
         &self.shared.registry
     }
@@ -147,7 +147,7 @@ impl Node {
 
 #[doc(hidden)]
 impl NodeBuilder {
-    #[deprecated(note = "write `.serve(service)`")]
+    #[deprecated(note = "use `.serve(service)`")]
     pub fn service(self, service: Service) -> Self {
         self.serve(service)
     }
@@ -155,7 +155,7 @@ impl NodeBuilder {
 
 #[doc(hidden)]
 impl Service {
-    #[deprecated(note = "write `node.serve(service)`")]
+    #[deprecated(note = "use `node.serve(service)`")]
     pub async fn start_on(self, node: &Node) -> Result<ServiceHandle, ServiceError> {
         node.serve(self).await
     }

@@ -118,18 +118,18 @@ impl Drop for PeriodicNodeMetrics {
 }
 
 fn describe() {
-    describe_gauge!("nebula_members", "nodes of the cluster that are alive, as far as is known");
-    describe_gauge!("nebula_nodes_lost", "nodes that were lost in the last day, and are missed");
-    describe_gauge!("nebula_warnings", "things that went wrong on the node in the last minute");
+    describe_gauge!("nebula_members", "live cluster members known to this node");
+    describe_gauge!("nebula_nodes_lost", "nodes lost in the last day that are still expected back");
+    describe_gauge!("nebula_warnings", "incidents on this node in the last minute");
     describe_gauge!("nebula_connections", "connections to other nodes");
-    describe_gauge!("nebula_calls_here", "calls of a service that run or wait for their turn");
-    describe_gauge!("nebula_calls_queued", "calls of a service that wait for their turn");
-    let bytes = "what was sent to keep up with the cluster";
+    describe_gauge!("nebula_calls_here", "running and queued calls of a service");
+    describe_gauge!("nebula_calls_queued", "queued calls of a service");
+    let bytes = "gossip bytes sent";
     describe_counter!("nebula_gossip_bytes_total", Unit::Bytes, bytes);
-    describe_counter!("nebula_gossip_messages_total", "messages sent for that");
-    describe_counter!("nebula_dials_total", "connections that were begun");
-    describe_counter!("nebula_calls_refused_total", "calls that were refused and not run");
-    describe_counter!("nebula_retries_total", "attempts made since another one failed");
-    describe_counter!("nebula_hedges_total", "attempts made since another one was slow");
-    describe_counter!("nebula_attempts_failed_total", "attempts on other nodes without a reply");
+    describe_counter!("nebula_gossip_messages_total", "gossip messages sent");
+    describe_counter!("nebula_dials_total", "outgoing connection attempts");
+    describe_counter!("nebula_calls_refused_total", "calls rejected without being executed");
+    describe_counter!("nebula_retries_total", "retries after a failed attempt");
+    describe_counter!("nebula_hedges_total", "hedged attempts started after a slow attempt");
+    describe_counter!("nebula_attempts_failed_total", "remote attempts that got no reply");
 }

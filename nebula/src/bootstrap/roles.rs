@@ -91,15 +91,16 @@ fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
     let list = |roles: &[&str]| format!("`{}`", roles.join("`, `"));
     let built = if carried.is_empty() { "none of its roles".to_owned() } else { list(carried) };
     let remedy = match missing {
-        [] => ", which has none of these as a tag or a name: give it one".to_owned(),
+        [] => ", which has none of these as a tag or name; add one as a tag or name".to_owned(),
         _ => {
             let (roles, features) = (list(missing), missing.join(","));
-            format!(" with the role {roles}: add `--features {features}` to the build")
+            format!(" with role {roles}; add `--features {features}` to the build")
         }
     };
     format!(
-        "this program was built for {built}, and started as the node `{node}`{remedy}, or use the \
-         default features; `.generic_on_mismatch(true)` starts it as a node that serves nothing"
+        "role mismatch: this program was built for {built} but started as node \
+         `{node}`{remedy}, or use the default features; to start the node without \
+         services, set `.generic_on_mismatch(true)`"
     )
 }
 

@@ -12,10 +12,10 @@ use crate::service::serve::Serve;
 /// What a node can serve: a value that implements a `#[service]` trait (see [`Serve`]), or a
 /// [`Service`], which gives such a value a name, plugins and a configuration. `S` is inferred.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` implements no service",
+    message = "`{Self}` does not implement a service",
     label = "no `#[service]` trait is implemented for this type",
     note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service]`",
-    note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which makes the objects"
+    note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which activates the actors"
 )]
 pub trait Servable<S> {
     #[doc(hidden)]

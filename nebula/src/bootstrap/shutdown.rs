@@ -80,7 +80,7 @@ impl Node {
                 tracing::warn!(
                     target: "nebula::node::shutdown",
                     node = self.name(),
-                    "the plugins of a service have not stopped in time"
+                    "timed out waiting for a service's plugins to stop"
                 );
             }
             let left = over.saturating_duration_since(Instant::now());
@@ -93,8 +93,8 @@ impl Node {
             server.service_changed();
             ended.map_err(|_| {
                 Error::msg(format!(
-                    "calls on `{}` were still running after the grace period of {grace:?}: give it \
-                 more with `.grace(..)`, or the methods a shorter timeout",
+                    "calls on `{}` were still in flight after the grace period of {grace:?}; \
+                     increase it with `.grace(..)`, or shorten the method timeouts",
                     self.name(),
                 ))
             })
@@ -169,7 +169,7 @@ impl Node {
                 tracing::info!(
                     target: "nebula::node::shutdown",
                     node,
-                    "{name}: shutting down; a second one ends the process at once"
+                    "received {name}; shutting down gracefully (a second signal exits immediately)"
                 );
             }
             () = self.stopped() => return Ok(()),
@@ -180,7 +180,7 @@ impl Node {
             tracing::warn!(
                 target: "nebula::node::shutdown",
                 node,
-                "a second {name}: calls are cut off"
+                "received a second signal ({name}); aborting in-flight calls"
             );
             // The runtime would wait for handlers that block their threads.
             std::process::exit(status)

@@ -80,7 +80,7 @@ const MAX_QUOTED_NAME: usize = 64;
 
 /// The error of an invalid service name.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{}` is no name of a service: {fault}", Safe(.name))]
+#[error("invalid service name `{}`: {fault}", Safe(.name))]
 pub struct BadServiceName {
     name: String,
     fault: BadServiceNameReason,
@@ -88,17 +88,17 @@ pub struct BadServiceName {
 
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 enum BadServiceNameReason {
-    #[error("it is empty")]
+    #[error("must not be empty")]
     Empty,
-    #[error("it has {0} bytes, and {MAX_NAME_BYTES} are the most")]
+    #[error("must be at most {MAX_NAME_BYTES} bytes long, got {0}")]
     Long(usize),
-    #[error("it may hold no white space")]
+    #[error("must not contain whitespace")]
     Blank,
-    #[error("it has the character {}, which is not seen: leave it out", .0.escape_default())]
+    #[error("contains the invisible character {}; remove it", .0.escape_default())]
     Hidden(char),
-    #[error("it may not hold `/`, which parts service and method on the wire")]
+    #[error("must not contain `/`, which separates service and method on the wire")]
     Slash,
-    #[error("two of its methods would have one wire id: choose another name")]
+    #[error("two methods would have the same wire id; choose another name")]
     Ids,
 }
 

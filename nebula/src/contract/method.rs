@@ -244,10 +244,11 @@ impl MethodInfo {
     pub(crate) const fn refuses_call_by_name(&self, reads_stream: bool) -> Option<&'static str> {
         match self {
             Self { takes_stream: true, .. } => Some(
-                "it takes a stream, which a call by name cannot send: use the generated client",
+                "the method takes a stream, which a call by name cannot send; use the \
+                 generated client",
             ),
             Self { returns_stream: true, .. } if !reads_stream => {
-                Some("it returns a stream: read it with `.stream()` of the call")
+                Some("the method returns a stream; read it with `.stream()` on the call")
             }
             _ => None,
         }

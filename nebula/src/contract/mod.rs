@@ -167,7 +167,7 @@ pub(crate) enum ProviderWaitLimit {
 pub fn parse_selector(text: &'static str) -> Selector {
     match text.parse() {
         Ok(selector) => selector,
-        Err(error) => panic!("`{text}` was a selector when it was compiled: {error}"),
+        Err(error) => panic!("invalid selector `{text}`, although it was valid at compile time: {error}"),
     }
 }
 
@@ -203,7 +203,7 @@ impl ServiceInfo {
     pub const fn new(name: &'static str, methods: &'static [&'static MethodInfo]) -> Self {
         let mut at = 1;
         while at < methods.len() {
-            assert!(methods[at - 1].index < methods[at].index, "the indexes of methods rise");
+            assert!(methods[at - 1].index < methods[at].index, "method indexes must be ascending");
             at += 1;
         }
         Self {

@@ -115,12 +115,12 @@ impl FromStr for Policy {
 pub enum UnknownPolicy {
     /// There is no policy with this name.
     #[error(
-        "there is no policy `{0}`; known are local_first, round_robin, random, least_loaded, \
-         closest and, in code, `Policy::sticky(key)`"
+        "unknown policy `{0}`; expected local_first, round_robin, random, least_loaded, \
+         closest or, in code, `Policy::sticky(key)`"
     )]
     Name(Box<str>),
     /// `sticky` needs a key, which a string cannot provide.
-    #[error("`sticky` needs a key, which a text cannot give: use `Policy::sticky(key)`")]
+    #[error("cannot parse policy `sticky` from a string: it needs a key; use `Policy::sticky(key)`")]
     LacksKey,
 }
 

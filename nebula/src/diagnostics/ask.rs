@@ -47,7 +47,7 @@ pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallEr
     }
 }
 
-/// The other nodes, those with the most information at the lowest cost first.
+/// The other nodes, ordered for querying: the most informative and cheapest to reach come first.
 fn witnesses(node: &Node) -> Vec<NodeInfo> {
     let mut others: Vec<_> = node.nodes().iter().filter(|other| !other.is_self()).collect();
     others.sort_by_cached_key(|other| {

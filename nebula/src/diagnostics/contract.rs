@@ -16,53 +16,56 @@ use crate::keyed::ObjectsReport;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
 
-/// Served by each node, unless it is hidden.
+/// Node diagnostics. Served by every node that is not hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]
 pub(crate) trait NodeDiagnostics {
-    /// What the node has done lately.
+    /// Returns the node's recent activity.
     #[api(idempotent, timeout = "5s")]
     async fn report(&self) -> NodeReport;
 
-    /// The events of this name that the node publishes from now on, for the keys that match a pattern.
-    // Each reader takes a place as long as it reads. The other places are for reports.
+    /// Streams the events of this name that the node publishes from now on, filtered by a key
+    /// pattern.
+    // Each reader holds a permit while it reads. The remaining permits are for reports.
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent>;
 
-    /// The same for all keys, after the last event of each key if the type keeps them. Nodes of 0.1.0-beta know
-    /// neither this method nor the following ones.
+    /// Like `events` for all keys, but starts with the last event of each key if the type retains
+    /// them. Nodes running 0.1.0-beta support neither this method nor the following ones.
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent>;
 
-    /// The report of another node, if this one reaches it.
+    /// Fetches the report of another node, if that node is reachable from this one.
     #[api(idempotent, timeout = "5s", max_concurrent = 48)]
     async fn report_of(&self, node: NodeId) -> Option<NodeReport>;
 
-    /// Which nodes came and went, as far as this one knows.
+    /// Returns the membership changes that this node knows of.
     #[api(idempotent, timeout = "5s")]
     async fn cluster_history(&self) -> ClusterHistory;
 
-    /// Its figures in this time before now, the oldest first.
+    /// Returns the node's metrics for the last `span`, oldest first.
     #[api(idempotent, timeout = "5s")]
     async fn figures(&self, span: Duration) -> Vec<PastFigures>;
 
-    /// Stops missing the node of this name. Returns whether it has a departure of that name.
+    /// Marks the lost node of this name as not expected back. Returns whether this node knows of
+    /// its departure.
     #[api(idempotent, timeout = "5s")]
     async fn forget(&self, name: String) -> bool;
 
-    /// Takes the node out of use. Returns the services that still have work after this time.
+    /// Takes the node out of rotation. Returns the services that are still busy after `within`.
     #[api(idempotent, max_concurrent = 4)]
     async fn drain(&self, within: Duration) -> Vec<String>;
 
-    /// Puts the node back into use. Returns what has gone wrong.
+    /// Puts the node back into rotation. Returns the errors.
     #[api(idempotent, timeout = "60s", max_concurrent = 4)]
     async fn resume(&self) -> Vec<String>;
 
-    /// The JSON schema of the events of this name as text, if the node knows their type.
+    /// Returns the JSON schema of this event type as a string, if the node knows the type.
     #[cfg(feature = "json")]
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn event_schema(&self, name: String) -> Option<String>;
 
-    /// So many of the busiest objects of a keyed service, or the one of this key. `None` if it has no such service.
+    /// Lists up to `most` of a keyed service's busiest actors, or only the actor of `key`. Returns
+    /// `None` if the node has no such service.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
     async fn objects(
         &self,

@@ -59,7 +59,7 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
                 target: "nebula::diagnostics::recorder",
                 %path,
                 reason,
-                "the list of lost nodes cannot be read, and begins anew"
+                "cannot read the departures file; starting with an empty list"
             );
             Vec::new()
         }
@@ -67,7 +67,7 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
 }
 
 fn decode_departures(bytes: &[u8]) -> Result<StoredDepartures, String> {
-    let content = bytes.strip_prefix(FORMAT).ok_or("it was not written by this release")?;
+    let content = bytes.strip_prefix(FORMAT).ok_or("unknown file format: not written by this release")?;
     codec::decode(content, Format::Cbor).map_err(|error| error.to_string())
 }
 
@@ -119,7 +119,7 @@ mod tests {
     fn file_of_format_1_is_read_with_the_time_that_has_passed() {
         let [lost] = &read_departures(Path::new(SAMPLE), written() + Duration::from_secs(60))[..]
         else {
-            panic!("one departure");
+            panic!("expected exactly one departure");
         };
         assert_eq!((&*lost.name, &*lost.machine, lost.ago.as_secs()), ("db-3", "b", 65));
         assert_eq!(lost.addr, Some(([10, 77, 0, 12], 9443).into()));

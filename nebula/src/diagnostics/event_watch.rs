@@ -97,7 +97,7 @@ async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sende
                         tracing::debug!(
                             target: "nebula::diagnostics::event_watch",
                             %error,
-                            "a node does not show its events"
+                            "cannot tap the events of a node"
                         );
                     }
                     sleep(PAUSE).await;

@@ -42,7 +42,8 @@ pub(crate) struct HistoryRecorder {
     newcomers: Vec<(macula::identity::NodeId, Duration)>,
     /// The digest of the departures, for the task that writes their file.
     digest: watch::Sender<u64>,
-    /// Since when the departures of other nodes differ. `patience` is how long they may.
+    /// Since when the departures of other nodes have differed. `patience` is the delay before they
+    /// are fetched.
     differs_since: Option<Duration>,
     patience: Duration,
 }
@@ -104,7 +105,8 @@ impl HistoryRecorder {
         }
         let (view, now) = (mesh.view(), self.history.now());
         self.note_vanished(mesh, |(_, at)| now.saturating_sub(*at) >= LAST_RECORD_TIME);
-        // A view may be newer than the snapshot, so that the same view is no proof that nothing has changed.
+        // A view may be newer than the snapshot, so an unchanged view does not prove that nothing
+        // has changed.
         let has_changed = |(before, known): &(Arc<View>, Nodes)| {
             !Arc::ptr_eq(before, &view) || known.len() != nodes.len()
         };

@@ -28,7 +28,7 @@ use crate::shared::storage_error;
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of the reason for a service's state, in bytes.
 const MAX_REASON: usize = 256;
-/// The number of objects that a report lists for each keyed service.
+/// The number of actors that a report lists for each keyed service.
 const BUSIEST_OBJECTS: usize = 10;
 
 /// The node, once it has started.

@@ -90,7 +90,7 @@ impl<T: Send + 'static> Answerer<T> {
         let objects = self.0.upgrade().ok_or(HandlerError::Draining)?;
         let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
         let (is_exclusive, message) =
-            read(body).ok_or_else(|| malformed("it does not know this message"))?;
+            read(body).ok_or_else(|| malformed("unknown message"))?;
         objects.read_status();
         let written = objects.with_table(|table| {
             let settings = table.settings();

@@ -43,7 +43,7 @@ impl<T: Send + 'static> Turn<T> {
             None => make.await,
             Some(lock) => lock.hold(make).await.map_err(|_| elsewhere())?,
         };
-        let panicked = |_| Refusal::Failed("the function that makes the object panicked".into());
+        let panicked = |_| Refusal::Failed("cannot activate the actor: its factory panicked".into());
         self.object = Some(Box::new(Living { value: made.map_err(panicked)??, key, lock }));
         Ok(self)
     }
@@ -136,7 +136,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                     Err(RpcError::Malformed(why)) => {
                         let node = peer.short();
                         return Err(Refusal::Failed(format!(
-                            "the node {node} cannot be asked for the key: {why}"
+                            "cannot claim the key from node {node}: {why}"
                         )));
                     }
                     Err(_) => {}

@@ -43,7 +43,7 @@ pub trait ProvidesKeyed<S, T: Send + 'static>: Described<S> {
 
 /// A type that implements a `#[service(keyed)]` trait. `S` is the generated client of that trait.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` implements no keyed service",
+    message = "`{Self}` does not implement a keyed service",
     label = "no `#[service(keyed)]` trait is implemented for this type",
     note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service(keyed)]`; serve other \
             services with `Service::new(..)`"
@@ -153,7 +153,7 @@ impl Service {
 fn not_made<E: Display + 'static>(error: E) -> Refusal {
     match (&error as &dyn Any).downcast_ref::<Status>() {
         Some(status) => Refusal::Denied(status.clone()),
-        None => Refusal::Failed(format!("the object was not made: {error}")),
+        None => Refusal::Failed(format!("cannot activate the actor: {error}")),
     }
 }
 
@@ -248,7 +248,7 @@ impl<T: Send + 'static> ErasedHandlerFuture for KeyedHandler<T> {
         };
         if this.lock_lost.as_mut().is_some_and(|lost| lost.poll_unpin(task).is_ready()) {
             this.running = None;
-            // For a caller on another node, who gets this reason instead of the error.
+            // A remote caller receives this reason instead of the error.
             this.cx.control().set_stop_reason(StopReason::Closing);
             return Poll::Ready(Err(StopReason::Closing.into()));
         }

@@ -94,7 +94,8 @@ impl<T: Send + 'static> Objects<T> {
 
     /// A single actor without a node, which receives the calls for all keys.
     pub(crate) fn single(object: T, leave: Leave<T>) -> Self {
-        const ENDED: &str = "the object of this local client has ended, because a call of it has panicked or was dropped";
+        const ENDED: &str = "the actor of this local client was dropped because one of its calls \
+         panicked or was cancelled";
         let object = Mutex::new(Some(object));
         let make: Make<T> = Box::new(move |_| {
             let object = object.lock().take().ok_or_else(|| Refusal::Failed(ENDED.into()));
@@ -176,7 +177,7 @@ pub(super) fn place(key: &str, settings: Settings) -> StickyKey {
 /// The rejection that makes the caller try the next node.
 #[inline]
 pub(super) fn elsewhere() -> Refusal {
-    Refusal::Unavailable("does not have the object of this key".into())
+    Refusal::Unavailable("does not host the actor for this key".into())
 }
 
 /// The exclusive right to use or activate the actor of a key. Dropping it hands the turn to the
@@ -209,7 +210,7 @@ impl<T: Send + 'static> Turn<T> {
     /// Returns the actor, to run a method on it.
     pub fn begin(&mut self) -> &mut T {
         self.is_running = true;
-        &mut self.object.as_mut().expect("a method starts when its turn has the object").value
+        &mut self.object.as_mut().expect("the actor is activated before a method starts").value
     }
 
     /// Ends the turn after the method has returned.
@@ -223,7 +224,7 @@ impl<T: Send + 'static> Turn<T> {
         if catch_unwind(AssertUnwindSafe(|| drop(object))).is_err() {
             tracing::error!(
                 target: "nebula::keyed::objects",
-                "the object of a keyed service panicked when it was dropped"
+                "actor of a keyed service panicked in `drop`"
             );
         }
     }

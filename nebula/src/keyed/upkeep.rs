@@ -116,7 +116,7 @@ impl<T: Send + 'static> KeyedPlugin<T> {
         let node = host.node().ok_or_else(|| Error::msg("the node has stopped"))?;
         let (name, settings) = (host.service(), *self.settings.lock());
         if name.len() > MAX_NAME_BYTES {
-            let advice = format!("the name of a keyed service has at most {MAX_NAME_BYTES} bytes");
+            let advice = format!("a keyed service name must be at most {MAX_NAME_BYTES} bytes long");
             return Err(Error::msg(advice));
         }
         let mut others = node.cluster().instances(name).into_iter().filter(|other| !other.local);
@@ -124,8 +124,8 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             others.find(|it| it.metadata.contains_key(EXCLUSIVE_METADATA) != settings.is_exclusive)
         {
             return Err(Error::msg(format!(
-                "`{name}` has `.exclusive()` on only one of this node and {}: to change that, stop the service on \
-                 all nodes first",
+                "this node and {} disagree on `.exclusive()` for `{name}`; to change the \
+                 setting, stop the service on all nodes first",
                 Safe(&other.node_name)
             )));
         }
@@ -283,16 +283,16 @@ impl<T: Send + 'static> Upkeep<T> {
         };
         let fault = match ended {
             Ok(Ok(true)) => return,
-            Ok(Ok(false)) => "took more than 5 s",
+            Ok(Ok(false)) => "timed out after 5 s",
             Ok(Err(_)) => "panicked",
-            Err(_) => "has lost its lock",
+            Err(_) => "lost its lock",
         };
         let (service, key) = (self.site.host.service(), Safe(object.key.as_str()));
         tracing::error!(
             target: "nebula::keyed::upkeep",
             service,
             %key,
-            "`on_leave` of an object {fault}, and was not completed"
+            "an actor's `on_leave` {fault} and did not complete"
         );
     }
 }

@@ -32,7 +32,7 @@ const ASK_HOLDER: Duration = Duration::from_millis(300);
 /// Awaiting it waits until this node holds the lock. Requests are granted in FIFO order. Dropping
 /// the future cancels the request.
 #[derive(Debug)]
-#[must_use = "a lock is taken when this is awaited"]
+#[must_use = "the lock is not requested until this is awaited"]
 pub struct Acquire<'n> {
     node: &'n Node,
     name: String,
@@ -63,7 +63,7 @@ impl<'n> Acquire<'n> {
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
     /// match node.lock("cleanup").try_now().await? {
     ///     Some(lock) => println!("cleaning up with the token {}", lock.token()),
-    ///     None => println!("somebody else does it"),
+    ///     None => println!("another node is cleaning up"),
     /// }
     /// # Ok(())
     /// # }

@@ -111,7 +111,7 @@ mod tests {
         };
         let mut suspended = SuspendedTime::new(&start, Some(HOUR));
         let second = Duration::from_secs(1);
-        let unread = || panic!("there is no reason to read it");
+        let unread = || panic!("the uptime must not be read");
         assert_eq!(suspended.update(&after(second, second), unread), Duration::ZERO);
         // The wall clock is set.
         let uptime = || Some(HOUR + 2 * second);

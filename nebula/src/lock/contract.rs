@@ -111,30 +111,32 @@ pub struct NotLeading {
 impl fmt::Display for NotLeading {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.leader {
-            Some(leader) => write!(f, "the voter {leader} leads"),
+            Some(leader) => write!(f, "the Raft leader is {leader}"),
             None => f.write_str(&self.reason),
         }
     }
 }
 
-/// Served by each voter. All requests can be repeated.
+/// The lock service, served by each Raft voter. All requests are idempotent.
 #[doc(hidden)]
-// Calls that wait must leave room for renewals.
+// Long polls must leave capacity for renewals.
 #[service(global, name = "nebula.locks", max_concurrent = 30_000)]
 pub trait LockVoters {
-    /// Opens a session of the caller. `false` if there are too many.
+    /// Opens a session for the caller. Returns `false` if there are too many sessions.
     #[api(idempotent, timeout = "2s")]
     async fn open(&self, cx: &Context, session: SessionId) -> Result<bool, NotLeading>;
 
-    /// Renews a session. Returns the locks that it holds or waits for, with their tickets. `None` if it is not open.
+    /// Renews a session. Returns the locks that it holds or waits for, with their tickets, or
+    /// `None` if the session is not open.
     #[api(idempotent, timeout = "1s")]
     async fn renew(&self, session: SessionId) -> Result<Option<Vec<(String, u64)>>, NotLeading>;
 
-    /// Ends a session.
+    /// Closes a session.
     #[api(idempotent, timeout = "2s")]
     async fn close(&self, session: SessionId) -> Result<(), NotLeading>;
 
-    /// Takes a lock. With `wait`, the call stays open until the claim holds it, or for [`MAX_WAIT`].
+    /// Acquires a lock. With `wait`, long-polls until the claim holds the lock, for at most
+    /// [`MAX_WAIT`].
     #[api(idempotent, timeout = "25s", max_concurrent = 12_000)]
     async fn acquire(
         &self,
@@ -143,28 +145,29 @@ pub trait LockVoters {
         wait: bool,
     ) -> Result<ClaimState, NotLeading>;
 
-    /// Gives a lock back, or stops waiting for it.
+    /// Releases a lock, or cancels the request for it.
     #[api(idempotent, timeout = "2s")]
     async fn release(&self, claim: Claim, name: String) -> Result<(), NotLeading>;
 
-    /// Who holds a lock.
+    /// Returns the holder of a lock.
     #[api(idempotent, timeout = "2s")]
     async fn holder(&self, name: String) -> Result<Option<LockHolder>, NotLeading>;
 
-    /// All locks that somebody holds, by name. Voters of older releases do not know this method.
+    /// Returns all held locks, by name. Not supported by voters of older releases.
     #[api(idempotent, timeout = "2s")]
     async fn held(&self) -> Result<Vec<HeldLockInfo>, NotLeading>;
 
-    /// Keeps the last run of the job whose lock the claim holds. `false` if it is not kept: the claim does not hold the
-    /// lock, or not all voters know this yet. Voters of older releases do not know this method and the next one.
+    /// Records the last run of the periodic job whose lock the claim holds. Returns `false` if the
+    /// run is not recorded: the claim does not hold the lock, or not all voters support this yet.
+    /// Voters of older releases support neither this method nor `last_run`.
     #[api(idempotent, timeout = "2s")]
     async fn keep_run(&self, claim: Claim, name: String, run: JobRun) -> Result<bool, NotLeading>;
 
-    /// The last run of a job.
+    /// Returns the last run of a periodic job.
     #[api(idempotent, timeout = "2s")]
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading>;
 
-    /// Waits until the token of the holder is another one than `known`, at most for [`MAX_WAIT`].
+    /// Long-polls until the holder's fencing token differs from `known`, for at most [`MAX_WAIT`].
     #[api(idempotent, timeout = "25s", max_concurrent = 12_000)]
     async fn changed_holder(
         &self,
@@ -172,8 +175,8 @@ pub trait LockVoters {
         known: Option<u64>,
     ) -> Result<Option<LockHolder>, NotLeading>;
 
-    /// Waits until nobody holds one of these locks, at most for [`MAX_WAIT`]. Returns some of those that are free.
-    /// Voters of older releases do not know this method.
+    /// Long-polls until one of these locks is free, for at most [`MAX_WAIT`]. Returns some of the
+    /// free locks. Not supported by voters of older releases.
     #[api(idempotent, timeout = "25s", max_concurrent = 2_000)]
     async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading>;
 }

@@ -13,27 +13,27 @@ use crate::status::{IntoStatus, Status};
 #[non_exhaustive]
 pub enum LockError {
     /// The name is too long or empty.
-    #[error("the name of a lock has 1 to {MAX_NAME_BYTES} bytes, and this one has {length}")]
+    #[error("invalid lock name: must be 1 to {MAX_NAME_BYTES} bytes long, got {length}")]
     Name {
         /// Its length in bytes.
         length: usize,
     },
     /// The cluster has no Raft voter.
     #[error(
-        "locks need a voter, and no node that this one knows is one: add the crate `nebula-voter`, and write \
-         `Voter::new(\"/var/lib/my-app/votes\").start_on(&node).await?` on one node, or with \
-         `.among([\"db-1\", \"db-2\", \"db-3\"])` on these three"
+        "locks need a Raft voter, but this node knows of none; add the `nebula-voter` \
+         crate and call `Voter::new(\"/var/lib/my-app/votes\").start_on(&node).await?` on \
+         one node, or with `.among([\"db-1\", \"db-2\", \"db-3\"])` on those three"
     )]
     NoVoters,
     /// The Raft voters are unavailable: no majority can reach each other, or they have never all
     /// been present.
-    #[error("the voters cannot decide who has a lock: {reason}")]
+    #[error("the Raft voters are unavailable: {reason}")]
     Unavailable {
         /// What is missing.
         reason: String,
     },
     /// Another node held the lock for the whole time.
-    #[error("waited {waited:?} for the lock `{}`{}", Safe(.name), held_by(.holder.as_deref()))]
+    #[error("timed out after {waited:?} waiting for lock `{}`{}", Safe(.name), held_by(.holder.as_deref()))]
     Timeout {
         /// The name of the lock.
         name: String,
@@ -44,12 +44,13 @@ pub enum LockError {
     },
     /// There are too many locks, sessions, or waiters for this lock. The node's log says which.
     #[error(
-        "there is no room for another lock: the voters keep 1000 locks and 1000 nodes, and 1000 waiting requests for \
-         each lock, or 10,000 for all of them; the log of this node says which limit was reached"
+        "lock limit reached: the Raft voters allow 1000 locks, 1000 nodes, 1000 waiting \
+         requests per lock and 10,000 in total; see this node's log for which limit was \
+         reached"
     )]
     Full,
     /// The internal service that closes the session on node shutdown failed to start.
-    #[error("the node cannot take locks: {0}")]
+    #[error("cannot acquire locks on this node: {0}")]
     Service(String),
     /// The node has stopped.
     #[error("the node has stopped")]
@@ -57,7 +58,7 @@ pub enum LockError {
 }
 
 fn held_by(holder: Option<&str>) -> String {
-    holder.map(|node| format!(", which {} holds", Safe(node))).unwrap_or_default()
+    holder.map(|node| format!(", held by {}", Safe(node))).unwrap_or_default()
 }
 
 /// An invalid name is a bad request; every other error means that the service is unavailable.
@@ -76,7 +77,7 @@ impl_into_status_and_error!(LockError);
 /// A lock was lost: this node could not reach the Raft voters for too long, was paused, or is
 /// stopping.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the lock `{}` was lost: this node did not reach the voters in time, or is stopping", Safe(.name))]
+#[error("lost lock `{}`: this node did not reach the Raft voters in time, or is stopping", Safe(.name))]
 pub struct LockLost {
     /// The name of the lock.
     pub name: String,

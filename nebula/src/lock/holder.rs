@@ -57,7 +57,7 @@ impl fmt::Display for FencingToken {
 ///
 /// The lease expires if this node cannot reach the Raft voters for 4.5 s. Another node can acquire
 /// the lock after 5.5 s.
-#[must_use = "dropping a lock gives it back"]
+#[must_use = "dropping a lock releases it"]
 pub struct Lock {
     claim: ClaimGuard,
     token: FencingToken,
@@ -256,7 +256,7 @@ async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>)
                         target: "nebula::lock::holder",
                         %error,
                         lock = name,
-                        "the leader is not known"
+                        "cannot look up the lock holder"
                     );
                     sleep(PAUSE).await;
                 }

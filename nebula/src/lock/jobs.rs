@@ -69,7 +69,7 @@ where
                         target: "nebula::lock::jobs",
                         job = name,
                         %error,
-                        "a job waits for the voters"
+                        "periodic job is waiting for the Raft voters"
                     );
                     logged = Some(error);
                 }
@@ -82,7 +82,7 @@ where
             target: "nebula::lock::jobs",
             job = name,
             token = %lock.token(),
-            "this node runs the job"
+            "running periodic job on this node"
         );
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
         let (hub, is_running) = (LockHub::of(&node), AtomicBool::new(false));
@@ -97,7 +97,7 @@ where
                     () = hub.ending_jobs.cancelled() => break,
                     () = sleep(wait) => {}
                 }
-                // A node that stops finishes the run, and leaves the next one to others.
+                // A draining node finishes the current run, and leaves the next run to other nodes.
                 if node.mesh().is_draining() {
                     break;
                 }
@@ -108,7 +108,7 @@ where
                         target: "nebula::lock::jobs",
                         job = name,
                         error,
-                        "a job failed, and runs again after its period"
+                        "periodic job failed; it runs again after its period"
                     );
                 }
                 is_running.store(false, Ordering::Relaxed);
@@ -128,7 +128,7 @@ where
             tracing::warn!(
                 target: "nebula::lock::jobs",
                 job = name,
-                "a run of the job was stopped, since this node has lost the lock: the next node repeats the run"
+                "periodic job aborted because this node lost the lock; the next holder retries the run"
             );
         }
     }
@@ -148,5 +148,5 @@ where
 fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("it panicked: {}", text.unwrap_or("without a message"))
+    format!("panicked: {}", text.unwrap_or("no message"))
 }

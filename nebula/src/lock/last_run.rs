@@ -83,7 +83,7 @@ impl LastRunStore {
                     target: "nebula::lock::jobs",
                     job = lock.name(),
                     %error,
-                    "the voters do not know of the last run"
+                    "cannot record the last run with the Raft voters"
                 );
             }
         }
@@ -92,7 +92,7 @@ impl LastRunStore {
                 target: "nebula::lock::jobs",
                 job = lock.name(),
                 %error,
-                "other nodes do not know of the last run"
+                "cannot record the last run in shared state"
             );
         }
     }
@@ -138,7 +138,7 @@ mod tests {
             (kept(now + 2 * HOUR, HOUR), Some(now + HOUR), Some((now + 2 * HOUR, HOUR))),
             (kept(now + 9 * HOUR, 2 * HOUR), Some(now - HOUR), Some((now + 9 * HOUR, 2 * HOUR))),
             (kept(now + HOUR, HOUR), Some(now + 2 * HOUR - 5), Some((now + 2 * HOUR - 5, 5))),
-            // Ahead.
+            // The same while the clock of this node is ahead.
             (kept(now - 9 * HOUR, HOUR), Some(now - 8 * HOUR - 5), Some((now - 8 * HOUR - 5, 5))),
             (kept(now - 9 * HOUR, 7), Some(now - 5), Some((now - 5, 0))),
         ] {

@@ -39,7 +39,7 @@ impl<'n> LockLimit<'n> {
     }
 
     pub(super) fn log(&self) {
-        tracing::warn!(target: "nebula::lock::limits", "a lock was refused at the limit of {self}");
+        tracing::warn!(target: "nebula::lock::limits", "lock request rejected at the limit of {self}");
     }
 }
 
@@ -48,10 +48,10 @@ impl fmt::Display for LockLimit<'_> {
         match self {
             Self::Nodes => write!(f, "{MAX_COUNT} nodes that use locks"),
             Self::Locks => {
-                write!(f, "{MAX_COUNT} locks that are held, jobs and singletons included")
+                write!(f, "{MAX_COUNT} held locks, including periodic jobs and singletons")
             }
-            Self::Queue(name) => write!(f, "{MAX_COUNT} requests that wait for `{}`", Safe(name)),
-            Self::AllQueues => write!(f, "{MAX_WAITING} requests that wait for all locks together"),
+            Self::Queue(name) => write!(f, "{MAX_COUNT} requests waiting for `{}`", Safe(name)),
+            Self::AllQueues => write!(f, "{MAX_WAITING} waiting requests across all locks"),
         }
     }
 }

@@ -36,13 +36,13 @@ pub use error::{LockError, LockLost};
 pub use holder::{FencingToken, HeldLock, Leader, LeaderWatch, Lock};
 pub use jobs::RecurringJob;
 
-#[deprecated(note = "write `node.lock(..)`")]
+#[deprecated(note = "use `node.lock(..)`")]
 #[doc(hidden)]
 pub fn lock(node: &Node, name: impl Into<String>) -> Acquire<'_> {
     node.lock(name)
 }
 
-#[deprecated(note = "write `node.every(..)`")]
+#[deprecated(note = "use `node.every(..)`")]
 #[doc(hidden)]
 pub fn every<F, R>(node: &Node, name: impl Into<String>, period: Duration, job: F) -> RecurringJob
 where
@@ -52,19 +52,19 @@ where
     node.every(name, period, job)
 }
 
-#[deprecated(note = "write `node.cluster().leader(..)`")]
+#[deprecated(note = "use `node.cluster().leader(..)`")]
 #[doc(hidden)]
 pub async fn leader(node: &Node, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
     node.cluster().leader(name).await
 }
 
-#[deprecated(note = "write `node.cluster().held_locks(..)`")]
+#[deprecated(note = "use `node.cluster().held_locks(..)`")]
 #[doc(hidden)]
 pub async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     node.cluster().held_locks().await
 }
 
-#[deprecated(note = "write `node.cluster().watch_leader(..)`")]
+#[deprecated(note = "use `node.cluster().watch_leader(..)`")]
 #[doc(hidden)]
 pub fn watch_leader(node: &Node, name: impl Into<String>) -> LeaderWatch {
     node.cluster().watch_leader(name)

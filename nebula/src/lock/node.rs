@@ -20,7 +20,7 @@ impl Node {
     /// # async fn write(token: nebula::lock::FencingToken) {}
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
     /// let lock = node.lock("invoices").timeout(Duration::from_secs(30)).await?;
-    /// // The database refuses a token that is smaller than the last one of this lock.
+    /// // The database rejects a token that is lower than the last token of this lock.
     /// lock.hold(write(lock.token())).await?;
     /// # Ok(())
     /// # }
@@ -67,8 +67,8 @@ impl ClusterHandle<'_> {
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
     /// match node.cluster().leader("invoices").await? {
-    ///     Some(leader) => println!("{} does the invoices", leader.node),
-    ///     None => println!("nobody does them"),
+    ///     Some(leader) => println!("{} holds the lock", leader.node),
+    ///     None => println!("the lock is free"),
     /// }
     /// # Ok(())
     /// # }
@@ -97,8 +97,8 @@ impl ClusterHandle<'_> {
     /// let mut leaders = node.cluster().watch_leader("Billing");
     /// while let Some(leader) = leaders.changed().await {
     ///     match leader {
-    ///         Some(leader) => println!("{leader} runs it"),
-    ///         None => println!("nobody runs it"),
+    ///         Some(leader) => println!("the leader is {leader}"),
+    ///         None => println!("no leader"),
     ///     }
     /// }
     /// # }

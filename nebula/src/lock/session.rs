@@ -48,8 +48,8 @@ pub(super) enum LockPurpose {
 impl fmt::Display for LockPurpose {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Lock => "request for a lock",
-            Self::Job => "job",
+            Self::Lock => "lock request",
+            Self::Job => "periodic job",
             Self::Singleton => "singleton",
         })
     }
@@ -157,7 +157,7 @@ impl LockHub {
     pub(super) fn unavailable(&self) -> LockError {
         match &*self.state.borrow() {
             SessionState::Failed(error, _) | SessionState::Closed(error) => error.clone(),
-            _ => LockError::Unavailable { reason: "they did not answer in time".to_owned() },
+            _ => LockError::Unavailable { reason: "timed out waiting for a reply".to_owned() },
         }
     }
 
@@ -175,8 +175,8 @@ impl LockHub {
             tracing::warn!(
                 target: "nebula::lock::session",
                 lock = &*waiting.name,
-                "a {} waits for a {} with the same name on this node, and has no turn before that one ends: give \
-                 them different names",
+                "a {} is blocked until a {} with the same name on this node stops; give them \
+                 different names",
                 waiting.purpose,
                 runs.purpose
             );
@@ -199,7 +199,7 @@ impl LockHub {
                 target: "nebula::lock::session",
                 %error,
                 lock = name,
-                "the voters were not told that a lock is free"
+                "cannot notify the Raft voters of a lock release"
             );
         }
     }
@@ -298,7 +298,7 @@ impl LockHub {
                 Ok(Err(error)) => tracing::debug!(
                     target: "nebula::lock::session",
                     %error,
-                    "the session of locks is not renewed"
+                    "cannot renew the lock session"
                 ),
                 Ok(Ok(None)) | Err(_) => {
                     let claims = self.claims.borrow();
@@ -306,7 +306,7 @@ impl LockHub {
                     tracing::info!(
                         target: "nebula::lock::session",
                         ?locks,
-                        "the session is over in which these locks were held or requested"
+                        "lock session expired; these locks were held or requested in it"
                     );
                     return false;
                 }
@@ -376,11 +376,11 @@ impl LockHub {
     }
 }
 
-/// A service that only this node can call. It exists because services are stopped before the node leaves its
-/// cluster.
+/// A local-only service whose stop hook closes the session, because services are stopped before the
+/// node leaves its cluster.
 #[service(name = "nebula.lock-session")]
 trait LockSession {
-    /// Whether this node takes locks.
+    /// Whether this node can acquire locks.
     #[api(idempotent)]
     async fn is_open(&self) -> bool;
 }
@@ -404,7 +404,7 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
                 tracing::error!(
                     target: "nebula::lock::session",
                     %error,
-                    "this node cannot take locks"
+                    "cannot acquire locks on this node"
                 );
             }
             return hub.set_closed(error.into());

@@ -93,7 +93,7 @@ impl Election {
                             target: "nebula::lock::singleton",
                             service = service.name(),
                             %error,
-                            "a singleton waits for the voters"
+                            "singleton is waiting for the Raft voters"
                         );
                         logged = Some(error);
                     }
@@ -110,7 +110,7 @@ impl Election {
             target: "nebula::lock::singleton",
             service = service.name(),
             token = %lock.token(),
-            "this node runs the singleton"
+            "running singleton on this node"
         );
         self.lock.send_replace(Some(Arc::clone(&lock)));
         let has_started = service.activate(ELECTED).await.is_ok();
@@ -175,7 +175,8 @@ impl Plugin for Singleton {
                 Ok(Children::new())
             }
             _ => Err(Error::msg(format!(
-                "`{}` is a singleton, and this node may not run it now: it starts by itself when it may",
+                "cannot start singleton `{}`: this node is not the leader; it starts \
+                 automatically when this node is elected",
                 host.service()
             ))),
         }

@@ -92,7 +92,7 @@ impl Standby {
                         tracing::debug!(
                             target: "nebula::lock::standby",
                             %error,
-                            "it is not known which locks are free"
+                            "cannot query the Raft voters for free locks"
                         );
                         sleep(PAUSE).await;
                     }

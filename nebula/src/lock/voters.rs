@@ -107,9 +107,9 @@ impl VoterClient {
                 let mut voters = self.node.cluster().instances(SERVICE).into_iter();
                 match voters.find(|one| one.node == voter) {
                     Some(voter) => {
-                        format!("the voter on {} does not answer", Safe(&voter.node_name))
+                        format!("the voter on {} is unresponsive", Safe(&voter.node_name))
                     }
-                    None => "a voter has stopped or cannot be reached".to_owned(),
+                    None => "a voter has stopped or is unreachable".to_owned(),
                 }
             }
             failed => failed.to_string(),
@@ -140,7 +140,7 @@ impl VoterClient {
                 return Err(LockError::NoVoters);
             }
             Err(CallError::NoProvider(_)) => {
-                format!("{} does not reach any of them", self.node.name())
+                format!("no voter is reachable from {}", self.node.name())
             }
             Err(error) => error.to_string(),
         };

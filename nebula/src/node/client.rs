@@ -135,7 +135,7 @@ impl Node {
     }
 }
 
-/// These consider what [`Node::why`] considers.
+/// These methods use the same routing information as [`Node::why`].
 impl StoredCall {
     /// Makes the call on one node, and discards the return value.
     ///

@@ -34,7 +34,7 @@ impl ReceivedSignals {
             return Ok(received.clone());
         }
         let mut signals = TerminationSignals::new()
-            .map_err(|error| Error::msg(format!("signals cannot be received: {error}")))?;
+            .map_err(|error| Error::msg(format!("cannot install signal handlers: {error}")))?;
         let (sender, received) = watch::channel(Vec::new());
         let receive = async move {
             for _ in 0..2 {
@@ -108,8 +108,8 @@ impl TerminationSignals {
         select! {
             _ = self.ctrl_c.recv() => ("ctrl-c", 130),
             _ = self.ctrl_break.recv() => ("ctrl-break", 130),
-            _ = self.close.recv() => ("close of the console", 143),
-            _ = self.shutdown.recv() => ("shutdown of the system", 143),
+            _ = self.close.recv() => ("console close", 143),
+            _ = self.shutdown.recv() => ("system shutdown", 143),
         }
     }
 }

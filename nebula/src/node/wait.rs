@@ -68,7 +68,7 @@ impl Node {
             }
             if self.has_stopped() || !self.has_changes(&mut changes, over).await {
                 return Err(Error::msg(match self.has_stopped() {
-                    true => format!("this node was shut down before it knew {count} nodes"),
+                    true => format!("this node was shut down while waiting for {count} nodes"),
                     false => lacking_nodes(&view, count),
                 }));
             }
@@ -96,15 +96,16 @@ fn lacking_nodes(view: &View, count: usize) -> String {
     if nodes.len() < count {
         let names = nodes.iter().map(|node| name(node).unwrap_or_else(|| node.addr.to_string()));
         return format!(
-            "only {} of {count} nodes are known ({}): check that the others run and have joined \
-             this cluster, or wait longer",
+            "only {} of {count} nodes are known ({}); check that the others are running \
+             and have joined this cluster, or wait longer",
             nodes.len(),
             list(names.collect()),
         );
     }
     let silent = nodes.iter().filter(|node| node.record.is_none());
     format!(
-        "{} nodes have joined, but the services of those at {} are not known yet: wait longer",
+        "{} nodes have joined, but the services of the nodes at {} are not known yet; \
+         wait longer",
         nodes.len(),
         list(silent.map(|node| node.addr.to_string()).collect()),
     )

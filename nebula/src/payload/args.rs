@@ -180,7 +180,7 @@ fn named_args<'b>(
     }
     let order = match_names(names, &given_names).ok_or_else(|| {
         let (takes, given) = (names.join("`, `"), given_names.join("`, `"));
-        ReadError::new(format!("it takes `{takes}` and was given `{given}`"))
+        ReadError::new(format!("expected arguments `{takes}`, got `{given}`"))
     })?;
     Ok(order.into_iter().filter_map(|at| values.get(at).copied()).collect())
 }
@@ -190,7 +190,7 @@ fn named_args<'b>(
 pub(crate) fn too_many_args(own: &[&str], given: &[String]) -> Malformed {
     let unknown = given.iter().find(|name| !own.contains(&name.as_str()));
     match unknown.map(|name| &name[..name.floor_char_boundary(MAX_NAME)]) {
-        Some(name) => Malformed::of(format!("it does not know the argument `{}`", Safe(name))),
+        Some(name) => Malformed::of(format!("unknown argument `{}`", Safe(name))),
         None => Malformed::of(wrong_count(own.len(), given.len())),
     }
 }
@@ -203,7 +203,7 @@ pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malf
     let (given, mut rest) = read::take_map_head(bytes)?;
     if given > MAX_ARGS {
         return Err(Malformed::of(format!(
-            "they are {given}, and a method has {MAX_ARGS} at most"
+            "expected at most {MAX_ARGS} arguments, got {given}"
         )));
     }
     let (mut names, mut values) = (Vec::new(), Vec::new());
@@ -223,7 +223,7 @@ pub(crate) const NULL: &[u8] = &[cbor::NULL];
 
 pub(crate) fn wrong_count(takes: usize, given: usize) -> String {
     let arguments = if takes == 1 { "argument" } else { "arguments" };
-    format!("it takes {takes} {arguments} and was given {given}")
+    format!("expected {takes} {arguments}, got {given}")
 }
 
 /// Returns, for each argument of the method, the index of the given argument: the one with the same

@@ -172,8 +172,8 @@ impl CallCodec {
     }
 }
 
-/// Returns the reason why arguments in the named encoding cannot be decoded. Gateways match on the
-/// message for JSON.
+/// Returns the error message for an unsupported encoding. Do not reword it: gateways match on the
+/// message for JSON, and clients on the message for `cbor`, across releases.
 fn unsupported(name: &str) -> String {
     match name {
         JSON => {

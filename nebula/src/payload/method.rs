@@ -32,7 +32,7 @@ pub trait Service: Sized + Send + Sync + 'static {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not idempotent, so its calls cannot be hedged or stored",
     label = "may run the method twice",
-    note = "if running it twice is harmless, say so in the trait: `#[api(idempotent)]`"
+    note = "if running it twice is harmless, mark it `#[api(idempotent)]` in the trait"
 )]
 pub trait Idempotent: Method {}
 

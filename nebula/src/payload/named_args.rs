@@ -66,7 +66,7 @@ impl<'j> JsonArgs<'j> {
         let name = name.map_or_else(|| (self.at + 1).to_string(), |name| (*name).to_owned());
         match self.json().map(|_| locate(json, error)) {
             Some((path, reason)) => format!("argument `{name}{}`: {reason}", Safe(&path)),
-            None => format!("the argument `{name}` is missing"),
+            None => format!("missing argument `{name}`"),
         }
     }
 }
@@ -83,11 +83,11 @@ fn in_order<'j>(json: &'j [u8], names: &[&str]) -> Result<Vec<Option<&'j RawValu
     let ordered = names.iter().map(take).collect();
     let Some((name, _)) = given.first() else { return Ok(ordered) };
     Err(match names {
-        _ if names.contains(&name.as_str()) => format!("the argument `{name}` is given twice"),
-        [] => format!("there is no argument `{}`: the method takes none", Safe(name)),
+        _ if names.contains(&name.as_str()) => format!("duplicate argument `{name}`"),
+        [] => format!("unknown argument `{}`: the method takes none", Safe(name)),
         names => {
             let name = Safe(name);
-            format!("there is no argument `{name}`: the method takes `{}`", names.join("`, `"))
+            format!("unknown argument `{name}`: the method takes `{}`", names.join("`, `"))
         }
     })
 }

@@ -65,8 +65,8 @@ mod tests {
     fn malformed_reply_sample_list_yields_only_the_entries_before_the_error() {
         assert!(read(&[]).is_empty());
         assert!(read(&[0x41, 1]).is_empty());
-        assert_eq!(read(&[0x82, 0x41, 1, 0x45, 1]), [[1]], "the second one is cut off");
-        assert_eq!(read(&[0x81, 0x41, 1, 0x41, 2]), [[1]], "only one was announced");
+        assert_eq!(read(&[0x82, 0x41, 1, 0x45, 1]), [[1]], "the second sample is truncated");
+        assert_eq!(read(&[0x81, 0x41, 1, 0x41, 2]), [[1]], "the list length is 1");
         let long = [&[0x9a, 0, 4, 0, 0][..], &vec![0x40; 4 * MAX_BYTES]].concat();
         assert!(read(&long).is_empty());
     }

@@ -55,7 +55,8 @@ impl TypesKey {
 pub(crate) const TYPES_HEADER: &str = "nebula-types";
 /// The key of types that must be encoded with names.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
-/// The error message if the local types key differs from that of the call.
+/// The error message if the local types key differs from that of the call. Do not reword it:
+/// clients match on it across releases.
 pub(crate) const OTHER_TYPES: &str = "the types of the method are others here";
 
 /// Formats a key for this header.
@@ -97,7 +98,7 @@ fn look_up(
                 service,
                 method,
                 %why,
-                "the values of a method travel with names"
+                "method values are encoded with field names"
             );
             match why {
                 ShapeError::Unknown(_) => TypesKey::Unknown,

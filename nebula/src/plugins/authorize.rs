@@ -79,7 +79,7 @@ impl AuthorizeConfig {
     fn check(&self) -> Result<(), Invalid> {
         match self.rules.len() {
             0..=MAX_RULES => Ok(()),
-            _ => Err(Invalid::new("rules", "there are at most 256")),
+            _ => Err(Invalid::new("rules", "must have at most 256 entries")),
         }
     }
 
@@ -209,7 +209,7 @@ impl Plugin for Authorize {
             Some((Verdict::Deny, Some(at))) => format!("rule {}, `{}`", at + 1, config.rules[at]),
             Some((Verdict::Deny, None)) => "no rule allows it".to_owned(),
             None => {
-                let why = "the name and the tags of the caller are not known here yet";
+                let why = "the caller's name and tags are not known to this node yet";
                 return Err(Refusal::Unavailable(why.into()));
             }
         };
@@ -217,7 +217,7 @@ impl Plugin for Authorize {
         Err(match caller {
             Some(node) => {
                 let (name, id) = (&node.name, node.id);
-                Refusal::denied(format!("the node `{name}` ({id:?}) may not call {what}: {why}"))
+                Refusal::denied(format!("node `{name}` ({id:?}) may not call {what}: {why}"))
             }
             None => {
                 let why = format!("a caller without a node may not call {what}: {why}");
@@ -258,7 +258,7 @@ mod tests {
             let config = AuthorizeConfig { rules, others, judge_this_node: false };
             let decide = |caller| config.decide(Some(caller), "find").map(|(verdict, _)| verdict);
             assert_eq!((decide(&unknown), decide(&known)), (on_unknown, on_known), "{config:?}");
-            assert!(config.decide(None, "find").is_some(), "it has no name to wait for");
+            assert!(config.decide(None, "find").is_some(), "a caller without a node has no name to wait for");
         }
     }
 }

@@ -114,13 +114,13 @@ impl CacheConfig {
     fn check(&self) -> Result<(), Invalid> {
         let invalid = |key: &str, message: &str| Err(Invalid::new(key, message));
         if !(1..=LONGEST_MS).contains(&self.ttl_ms) {
-            return invalid("ttl_ms", "it must be from 1 to 2592000000 (30 days)");
+            return invalid("ttl_ms", "must be between 1 and 2592000000 (30 days)");
         }
         if !(1..=MOST_ENTRIES).contains(&self.capacity) {
-            return invalid("capacity", "it must be from 1 to 1000000");
+            return invalid("capacity", "must be between 1 and 1000000");
         }
         if !(4096..=MOST_BYTES).contains(&self.max_bytes) {
-            return invalid("max_bytes", "it must be from 4096 (4 KiB) to 1099511627776 (1 TiB)");
+            return invalid("max_bytes", "must be between 4096 (4 KiB) and 1099511627776 (1 TiB)");
         }
         let mut headers = Headers::new();
         match self.vary.iter().try_for_each(|key| headers.insert(key, "")) {
@@ -358,7 +358,7 @@ fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
     require_methods(host, &config.methods)?;
     if config.methods.is_empty() && !config.all_idempotent {
         return Err(Error::msg(
-            "a cache keeps the replies of no method: name those that only read with `.method(..)`",
+            "the cache has no methods to cache; list the read-only methods with `.method(..)`",
         ));
     }
     let named = |name: &str| config.methods.iter().any(|method| method == name);
@@ -367,8 +367,8 @@ fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
     match cached.find(|method| !method.is_idempotent()) {
         None => Ok(()),
         Some(method) => Err(Error::msg(format!(
-            "`{}` is not idempotent, so that its replies cannot be kept: leave it out, or write \
-             `#[api(idempotent)]`",
+            "cannot cache `{}`: the method is not idempotent; remove it from the cache, or \
+             mark it `#[api(idempotent)]`",
             method.method_name()
         ))),
     }

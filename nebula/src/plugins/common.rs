@@ -75,7 +75,7 @@ pub(super) fn require_methods<'n>(
             let known: Vec<_> =
                 known.iter().map(|method| format!("`{}`", method.method_name())).collect();
             Err(Error::msg(format!(
-                "there is no method `{name}` in `{}`: it has {}",
+                "unknown method `{name}` in `{}`; its methods are {}",
                 host.service(),
                 known.join(", ")
             )))

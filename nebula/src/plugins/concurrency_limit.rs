@@ -55,7 +55,7 @@ pub struct ConcurrencyLimitConfig {
 
 impl ConcurrencyLimitConfig {
     fn check(&self) -> Result<(), Invalid> {
-        let none = "one call at least must get through";
+        let none = "must be at least 1";
         if self.limit == Some(0) {
             return Err(Invalid::new("limit", none));
         }

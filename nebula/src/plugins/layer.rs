@@ -156,7 +156,7 @@ impl Service<TowerCall> for TowerNext {
 
     fn call(&mut self, call: TowerCall) -> Self::Future {
         async move {
-            let over = || Refusal::Failed("the call is over".into());
+            let over = || Refusal::Failed("the call has already finished".into());
             let (sender, ended) = oneshot::channel();
             call.requests.send(sender).await.map_err(|_| over())?;
             ended.await.unwrap_or_else(|_| Err(over()))

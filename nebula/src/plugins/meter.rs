@@ -99,9 +99,9 @@ impl Plugin for Metrics {
     }
 
     async fn start(&self, host: &Host) -> Result<Children> {
-        metrics::describe_counter!(TOTAL, "calls that have ended, by how they ended");
-        metrics::describe_histogram!(SECONDS, Unit::Seconds, "how long calls took");
-        metrics::describe_gauge!(IN_FLIGHT, "calls that run now");
+        metrics::describe_counter!(TOTAL, "finished calls, by outcome");
+        metrics::describe_histogram!(SECONDS, Unit::Seconds, "call duration");
+        metrics::describe_gauge!(IN_FLIGHT, "calls in flight");
         self.methods.get_or_init(|| {
             let mut all = Vec::new();
             for method in host.methods() {

@@ -61,10 +61,10 @@ impl RateLimitConfig {
 
     fn check(&self) -> Result<(), Invalid> {
         if !(0.001..=1_000_000.0).contains(&self.per_second) {
-            return Err(Invalid::new("per_second", "it must be from 0.001 to 1000000"));
+            return Err(Invalid::new("per_second", "must be between 0.001 and 1000000"));
         }
         if self.burst.is_some_and(|burst| !(1..=1_000_000).contains(&burst)) {
-            return Err(Invalid::new("burst", "it must be from 1 to 1000000"));
+            return Err(Invalid::new("burst", "must be between 1 and 1000000"));
         }
         Ok(())
     }

@@ -59,7 +59,7 @@ impl TimeoutConfig {
             Some((method, _)) => format!("methods.{method}"),
             None => return Ok(()),
         };
-        Err(Invalid::new(key, "it must be from 1 to 86400000 (24 hours)"))
+        Err(Invalid::new(key, "must be between 1 and 86400000 (24 hours)"))
     }
 
     fn limit(&self, method: &str) -> Option<Duration> {

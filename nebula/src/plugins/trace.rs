@@ -216,6 +216,6 @@ impl Plugin for Tracing {
         let (service, method, caller) = (call.service(), call.method(), call.caller());
         let caller = caller.map(|node| &*node.name);
         let (outcome, error) = (outcome(call.ended()), reason(refusal));
-        at_level!(level, event!(service, method, caller, outcome, error, "a call was refused"), ());
+        at_level!(level, event!(service, method, caller, outcome, error, "call rejected"), ());
     }
 }

@@ -7,8 +7,8 @@ use crate::error::Error;
 /// The name is used by another value. Nothing was registered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name `{name}` is taken by a value of the type `{holder}`: choose another one, or drop \
-     what was registered under it first"
+    "name `{name}` is already registered for a value of type `{holder}`; choose another \
+     name, or drop the existing registration first"
 )]
 pub struct NameTaken {
     pub(super) name: Box<str>,
@@ -33,8 +33,8 @@ impl NameTaken {
 pub enum ValueError {
     /// There is no value.
     #[error(
-        "`{key}` in `{domain}` has no value: put one there first, for example with `put_new(..)` \
-         where the service starts"
+        "`{key}` in `{domain}` has no value; put one first, for example with `put_new(..)` \
+         when the service starts"
     )]
     Missing {
         /// The domain.
@@ -43,7 +43,7 @@ pub enum ValueError {
         key: Box<str>,
     },
     /// The value has another type.
-    #[error("`{key}` in `{domain}` is of the type `{found}`, where `{expected}` was expected")]
+    #[error("`{key}` in `{domain}` has type `{found}`, expected `{expected}`")]
     WrongType {
         /// The domain.
         domain: Box<str>,
@@ -55,7 +55,7 @@ pub enum ValueError {
         expected: &'static str,
     },
     /// The sum is less than `i64::MIN` or more than `i64::MAX`.
-    #[error("`{key}` in `{domain}` is {value}: adding {by} to it is too much for an `i64`")]
+    #[error("cannot increment `{key}` in `{domain}`: {value} + {by} overflows `i64`")]
     Overflow {
         /// The domain.
         domain: Box<str>,
@@ -79,8 +79,8 @@ pub enum ValueError {
     /// The value was put or removed during the update, by a call that does not wait: from inside
     /// this or another update, or by the shutdown of the node. The result of the update is lost.
     #[error(
-        "`{key}` in `{domain}` was put or removed while it was being updated: put and remove \
-         nothing from inside an update"
+        "`{key}` in `{domain}` was replaced or removed during an update; do not call `put` \
+         or `remove` inside an update"
     )]
     Overtaken {
         /// The domain.
@@ -90,7 +90,7 @@ pub enum ValueError {
     },
     /// An update of any value, in any registry, is running on this thread, and must not start
     /// another change that may have to wait.
-    #[error("`{key}` in `{domain}` cannot be changed from inside an update: do it after that")]
+    #[error("cannot change `{key}` in `{domain}` inside an update; change it afterwards")]
     Nested {
         /// The domain.
         domain: Box<str>,

@@ -160,7 +160,7 @@ impl fmt::Debug for Registry {
 ///
 /// The name is free before the value is dropped; other owners may keep the `Arc` for longer. If the
 /// guard is never dropped, for example after [`std::mem::forget`], the name stays taken.
-#[must_use = "the name is free again once this is dropped"]
+#[must_use = "dropping this guard releases the name"]
 pub struct Registered<T> {
     value: Arc<T>,
     name: Box<str>,
@@ -200,7 +200,7 @@ impl<T: fmt::Debug> fmt::Debug for Registered<T> {
 /// The value is removed from the key before it is dropped; other owners may keep the `Arc` for
 /// longer. If the guard is never dropped, for example after [`std::mem::forget`], the value stays
 /// registered.
-#[must_use = "the value is taken away once this is dropped"]
+#[must_use = "dropping this guard removes the value"]
 pub struct Added<T> {
     value: Arc<T>,
     key: Box<str>,

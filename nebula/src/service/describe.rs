@@ -88,7 +88,7 @@ fn with_schemas(
         tracing::warn!(
             target: "nebula::service::describe",
             service,
-            "the schemas of the service are too large for its description"
+            "service schemas are too large; omitting them from the description"
         );
     }
     fits.then_some(described)

@@ -56,7 +56,7 @@ impl fmt::Display for ServiceEvent {
 /// A subscription to the events of a node, starting at the call of
 /// [`Node::events`](crate::Node::events).
 #[derive(Debug)]
-#[must_use = "nobody is told unless `next` is awaited"]
+#[must_use = "events are not received unless `next` is awaited"]
 pub struct Events {
     services: broadcast::Receiver<ServiceEvent>,
     /// `None` after the mesh has stopped.

@@ -308,8 +308,8 @@ fn encode(
     }
 }
 
-const ONLY_WITH_NAMES: &str = "it leaves out fields, by an attribute such as `skip_serializing_if`, and the \
-                               caller's release reads fields by their places only";
+const ONLY_WITH_NAMES: &str = "the reply omits fields through an attribute such as \
+ `skip_serializing_if`, but the caller's release decodes fields by position only";
 
 impl rpc::Handler for ExportedService {
     fn is_internal(&self) -> bool {

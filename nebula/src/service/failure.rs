@@ -70,7 +70,7 @@ impl Failure {
         };
         match error {
             RpcError::UnknownMethod => {
-                HandlerError::Malformed("the service does not have this method after all".into())
+                HandlerError::Malformed("the service does not implement this method".into())
             }
             RpcError::Malformed(why) => HandlerError::Malformed(why),
             RpcError::Panicked(why) => HandlerError::Panicked(why),

@@ -50,10 +50,10 @@ impl<P, S: Service> Described<S> for P {
 /// to it. Then `S` is [`InArc`] of the client: `builder.serve_as::<InArc<UsersClient>>(store)`.
 /// That includes `Arc<dyn Users>`, if the trait has `#[async_trait]`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` implements no service",
+    message = "`{Self}` does not implement a service",
     label = "no `#[service]` trait is implemented for this type",
     note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service]`",
-    note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which makes the objects"
+    note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which activates the actors"
 )]
 pub trait Serve<S>: Sized {
     /// Erases the type of the implementation.

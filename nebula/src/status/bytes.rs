@@ -34,18 +34,18 @@ const LENGTHS: usize = 2 * 2;
 pub enum MalformedStatus {
     /// The input is longer than [`MAX_BYTES`].
     #[error(
-        "a status has at most {MAX_BYTES} bytes, this one has {0}: it was not written by this \
-             library"
+        "invalid status: {0} bytes exceed the limit of {MAX_BYTES}, so it was not encoded \
+         by this library"
     )]
     TooLong(usize),
     /// The input is truncated, has trailing bytes, or contains invalid UTF-8.
-    #[error("the bytes are no status: run the same release on both sides")]
+    #[error("cannot decode the status; run the same release on both sides")]
     Unreadable,
     /// The code is invalid.
-    #[error("a status has a code of up to 64 letters `a` to `z`, digits, `_`, `-` and `.`")]
+    #[error("a status code must be up to 64 characters of `a` to `z`, digits, `_`, `-` and `.`")]
     Code,
     /// The HTTP status code is invalid.
-    #[error("a status has a number from 100 to 599, not {0}")]
+    #[error("an HTTP status code must be between 100 and 599, got {0}")]
     Http(u16),
 }
 

@@ -37,10 +37,10 @@ use super::withheld;
 /// assert!(!status.to_string().contains("db-1") && status.reference().is_some());
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` has no status",
-    label = "no `IntoStatus`",
-    note = "derive it: `#[derive(IntoStatus)]`, with `#[status(code = 404, public)]` on what \
-            anybody may see"
+    message = "`{Self}` cannot be converted into a `Status`",
+    label = "does not implement `IntoStatus`",
+    note = "add `#[derive(IntoStatus)]`, with `#[status(code = 404, public)]` on errors \
+     that any client may see"
 )]
 pub trait IntoStatus {
     /// The whole status, for logs and for other services of the cluster.
@@ -117,9 +117,9 @@ impl<T: IntoStatus + ?Sized> IntoStatus for Box<T> {
 
 /// The source of the message of a derived status.
 #[diagnostic::on_unimplemented(
-    message = "a status says `{Self}` in words, which has none",
-    label = "no `Display`",
-    note = "implement `Display` (`thiserror` does), or say `#[status(message = \"..\")]`"
+    message = "cannot use `{Self}` as a status message",
+    label = "does not implement `Display`",
+    note = "implement `Display` (`thiserror` does), or set `#[status(message = \"..\")]`"
 )]
 pub trait Worded: fmt::Display {}
 

@@ -76,7 +76,7 @@ fn withheld_details_are_logged_under_the_reference() {
             "disk db-1 is full\\n",
             "\"disk\": \"3\"",
         ] {
-            assert!(line.contains(part), "{part} is not in {line}");
+            assert!(line.contains(part), "{part} is missing from {line}");
         }
     }
 }
@@ -282,7 +282,7 @@ mod calls {
                 let quorum = QuorumError::NotReached(replies(said));
                 for status in [first.public(), quorum.public()] {
                     let text = status.to_string();
-                    assert!(text.starts_with(shown), "{text} is not {shown}");
+                    assert!(text.starts_with(shown), "{text} does not start with {shown}");
                     assert_eq!(status.get("executed"), executed, "{text}");
                     assert!(!text.contains("db@h1"));
                 }

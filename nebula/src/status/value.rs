@@ -95,14 +95,14 @@ impl Status {
 
     /// Adds an entry to the data. A second value for a key replaces the first. Values are stored as
     /// strings.
-    #[must_use = "the status is changed in what is returned"]
+    #[must_use = "this returns the modified status"]
     pub fn with(mut self, key: impl Into<String>, value: impl fmt::Display) -> Self {
         self.0.data.insert(key.into(), value.to_string());
         self
     }
 
     /// Marks the status as internal: it is not shown outside the cluster.
-    #[must_use = "the status is marked in what is returned"]
+    #[must_use = "this returns the modified status"]
     pub fn internal(mut self) -> Self {
         self.0.internal = true;
         self
@@ -249,8 +249,8 @@ macro_rules! table {
             )*
             $(
                 #[doc = concat!(
-                    "The built-in `", stringify!($plain), "`, ", $plain_http, ", with a sentence \
-                     of its own; *", $plain_text, "* if that is empty."
+                    "The built-in `", stringify!($plain), "`, ", $plain_http, ", with a custom \
+                     message, or *", $plain_text, "* if the message is empty."
                 )]
                 pub fn $plain(message: impl Into<Cow<'static, str>>) -> Self {
                     Self::new(stringify!($plain), $plain_http, message)
@@ -258,8 +258,8 @@ macro_rules! table {
             )*
             $(
                 #[doc = concat!(
-                    "The built-in `", stringify!($named), "`, ", $named_http, ": the sentence \
-                     names what is meant (*", $form, "*), and so does `", $key, "` in the data."
+                    "The built-in `", stringify!($named), "`, ", $named_http, ". `name` appears \
+                     in the message (*", $form, "*) and under `", $key, "` in the data."
                 )]
                 pub fn $named(name: impl fmt::Display) -> Self {
                     Self::new(stringify!($named), $named_http, format!($form, name))
@@ -383,6 +383,6 @@ impl<'de> Deserialize<'de> for Reference {
         let text = String::deserialize(from)?;
         let digits = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         let bits = digits.then(|| u128::from_str_radix(&text, 16).ok()).flatten();
-        bits.map(Self).ok_or_else(|| D::Error::custom("a reference is 32 hexadecimal digits"))
+        bits.map(Self).ok_or_else(|| D::Error::custom("a reference must be 32 hexadecimal digits"))
     }
 }

@@ -52,8 +52,8 @@ impl Cluster {
     pub fn new(seed: u64) -> Self {
         assert!(
             clock_is_paused(),
-            "a cluster in a test needs a paused clock: write \
-             `#[tokio::test(start_paused = true)]`, or run the test by `nebula::testing::run`"
+            "a test cluster needs a paused clock; use \
+             `#[tokio::test(start_paused = true)]`, or run the test with `nebula::testing::run`"
         );
         let shared = SimulatedCluster {
             seed,
@@ -296,7 +296,7 @@ impl Cluster {
     fn machine<T>(&self, node: &TestNode, access: impl FnOnce(&mut SimulatedMachine) -> T) -> T {
         assert!(
             Arc::ptr_eq(&self.shared, &node.shared),
-            "`{}` is a node of another cluster",
+            "node `{}` belongs to another cluster",
             node.name()
         );
         self.shared.machine(node.place, access)
@@ -330,7 +330,7 @@ impl SimulatedCluster {
 
     pub(super) fn does_not_start(&self, place: usize, error: &Error) -> ! {
         let name = self.machine(place, |machine| machine.name.clone());
-        panic!("the node `{name}` does not start: {error:#}")
+        panic!("cannot start node `{name}`: {error:#}")
     }
 
     /// The running nodes, and which of them can reach each other.
@@ -358,7 +358,7 @@ impl SimulatedCluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("the seed of the cluster was {}", self.shared.seed);
+            eprintln!("cluster seed: {}", self.shared.seed);
         }
     }
 }

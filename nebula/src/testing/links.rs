@@ -106,7 +106,7 @@ impl<'a> Links<'a> {
 fn checked(share: f64) -> f64 {
     assert!(
         (0.0..=1.0).contains(&share),
-        "a share is between 0 and 1, and {share} is not: write `.loss(0.1)` for 10 %"
+        "`share` must be between 0 and 1, got {share}; use `.loss(0.1)` for 10 %"
     );
     share
 }

@@ -95,7 +95,7 @@ pub fn run<T>(seed: u64, test: impl AsyncFnOnce(Cluster) -> T) -> T {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = match builder.enable_all().start_paused(true).build() {
         Ok(runtime) => runtime,
-        Err(error) => panic!("the system gives no runtime for a test: {error}"),
+        Err(error) => panic!("cannot build the test runtime: {error}"),
     };
     runtime.block_on(async { test(Cluster::new(seed)).await })
 }

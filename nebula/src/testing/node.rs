@@ -144,8 +144,8 @@ impl TestNodeBuilder {
     pub async fn try_start(self) -> Result<TestNode> {
         if self.builder.has_managed_services() {
             return Err(Error::msg(
-                "a node of a test cluster may start more than once, and a `Service` that is given to its \
-                 builder could not: start it with `node.serve(service)`",
+                "cannot pass a `Service` to the builder of a test node: the node may start \
+                 more than once; start the service with `node.serve(service)`",
             ));
         }
         self.shared.machine(self.place, |machine| {

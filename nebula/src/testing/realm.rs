@@ -42,7 +42,7 @@ pub struct TestRealm {
 
 impl TestRealm {
     /// Creates a realm.
-    #[expect(clippy::new_without_default, reason = "each is another one")]
+    #[expect(clippy::new_without_default, reason = "each call creates a different realm")]
     pub fn new() -> Self {
         let name = format!("test-{:032x}", rand::random::<u128>());
         let cookie = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());

@@ -84,7 +84,7 @@ fn lacks(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
 
 fn table(lacks: &[(String, Vec<String>)]) -> String {
     let mut table =
-        format!("the cluster has not settled within {SETTLE_TIMEOUT:?} of virtual time:\n");
+        format!("the cluster did not settle within {SETTLE_TIMEOUT:?} of virtual time:\n");
     for (name, lacks) in lacks {
         let _ = writeln!(table, "  {name:<20} {}", lacks.join(", "));
     }
@@ -146,10 +146,10 @@ fn differences(mine: &MembershipView, reached: &[&MembershipView]) -> Vec<String
             None => found.push(format!("does not know {}", other.name)),
             Some(None) => found.push(format!("has no record of {}", other.name)),
             Some(known) if *known != other.own_version => {
-                found.push(format!("has an old record of {}", other.name));
+                found.push(format!("has a stale record of {}", other.name));
             }
             Some(_) if !mine.shown.contains(&other.id) => {
-                found.push(format!("does not show {}", other.name));
+                found.push(format!("does not list {} in its snapshot", other.name));
             }
             Some(_) => {}
         }
@@ -160,7 +160,7 @@ fn differences(mine: &MembershipView, reached: &[&MembershipView]) -> Vec<String
         match (reached.contains(id), mine.members.contains_key(id)) {
             (true, _) => {}
             (false, true) => found.push(format!("still knows {}", name())),
-            (false, false) => found.push(format!("still shows {}", name())),
+            (false, false) => found.push(format!("still lists {} in its snapshot", name())),
         }
     }
     found

@@ -47,7 +47,7 @@ fn object_is_made_without_a_question_when_the_nodes_have_not_changed() {
         for key in 0..100 {
             CounterClient::new(&shop).key(key).get().await.unwrap();
         }
-        assert_eq!(questions(), 6, "each node asks each other one once");
+        assert_eq!(questions(), 6, "each node queries each peer once");
     });
 }
 

@@ -16,10 +16,10 @@ fn object_ends_and_is_told_when_it_has_been_idle() {
         counters.key("bob").add(12_000).timeout(20 * SECOND).await.unwrap();
         assert_eq!(database.books().left, [("ada".into(), Idle)]);
         sleep(ms(9990)).await;
-        assert_eq!(database.books().left.len(), 1, "the time of a call is not idle");
+        assert_eq!(database.books().left.len(), 1, "time spent in a call does not count as idle");
         sleep(ms(520)).await;
         assert_eq!(database.books().left.len(), 2);
-        assert_eq!(counters.key("ada").get().await, Ok(0), "what it had not saved is lost");
+        assert_eq!(counters.key("ada").get().await, Ok(0), "unsaved state is lost");
     });
 }
 

@@ -15,19 +15,20 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 #[service(global, keyed)]
 pub(crate) trait Counter {
-    /// Adds one after this time, and saves.
+    /// Increments the counter after this delay, and saves it.
     #[api]
     async fn add(&mut self, millis: u64) -> Result<u64, String>;
     #[api(idempotent)]
     async fn get(&self) -> u64;
-    /// Adds one without saving.
+    /// Increments the counter without saving it.
     #[api]
     async fn note(&mut self) -> u64;
     #[api]
     async fn panic(&mut self);
     #[api]
     async fn count_to(&mut self, last: u64) -> impl Stream<Item = u64>;
-    /// Calls the first of these keys with the others. Returns the code with which the last call is denied.
+    /// Calls the actor of the first key with the remaining keys. Returns the status code with which
+    /// the last call is denied.
     #[api]
     async fn visit(&mut self, keys: Vec<String>) -> Option<String>;
     #[api]
@@ -183,7 +184,7 @@ impl Drop for Tally {
 /// Runs a test in virtual time with a timeout, since a stuck test would otherwise run forever.
 pub(crate) fn run(seed: u64, test: impl AsyncFnOnce(Cluster, Database)) {
     testing::run(seed, async |cluster| {
-        timeout(3600 * SECOND, test(cluster, Database::default())).await.expect("it hangs");
+        timeout(3600 * SECOND, test(cluster, Database::default())).await.expect("the test timed out");
     });
 }
 

@@ -39,7 +39,7 @@ async fn client_metrics_record_the_duration_and_outcome_of_each_kind_of_call() {
     server.serve::<SlowClient>(Sleeps).await.unwrap();
     let builder = site.builder("caller").intercept(ClientMetrics::new());
     let caller = builder.start().await.unwrap();
-    until("it is known", || !SlowClient::new(&caller).waits(0).available_nodes().is_empty()).await;
+    until("the service is discovered", || !SlowClient::new(&caller).waits(0).available_nodes().is_empty()).await;
     of_each_kind(&caller, &recorder, "server", 1).await;
     caller.serve::<SlowClient>(Sleeps).await.unwrap();
     of_each_kind(&caller, &recorder, "caller", 2).await;

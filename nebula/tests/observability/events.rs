@@ -17,7 +17,7 @@ async fn of_service(events: &mut Events) -> ServiceEvent {
         match events.next().await {
             Some(NodeEvent::Service(event)) => return event,
             Some(_) => {}
-            None => panic!("it has ended"),
+            None => panic!("the event stream closed"),
         }
     }
 }
@@ -38,7 +38,7 @@ async fn each_status_change_of_a_service_is_one_event() {
         assert_ne!(old, new);
         assert!(at >= new.since);
         if let Some(before) = before.replace(new.clone()) {
-            assert_eq!(old, before, "nothing between is left out");
+            assert_eq!(old, before, "no transition is skipped");
         } else {
             assert_eq!((old.admin, old.running), (DesiredState::Inactive, ServiceState::Stopped));
         }
@@ -57,7 +57,7 @@ async fn each_status_change_of_a_service_is_one_event() {
     assert!(last.to_string().starts_with("Inner: stopped"), "{last}");
     let all: Vec<_> = stream.collect().await;
     assert!(all.len() >= 4, "{all:?}");
-    assert!(node.events().next().await.is_none(), "of a node that has stopped");
+    assert!(node.events().next().await.is_none(), "a stopped node has no events");
 }
 
 /// Joining and leaving nodes are events, too.
@@ -91,7 +91,7 @@ async fn slow_event_reader_receives_the_number_of_missed_events() {
         }
     }
     assert!(told > 300, "{told}");
-    let Some(NodeEvent::Missed(missed)) = slow.next().await else { panic!("it missed some") };
+    let Some(NodeEvent::Missed(missed)) = slow.next().await else { panic!("expected a `Missed` event") };
     let mut left = 0;
     while let Ok(event) = timeout(MOMENT, slow.next()).await {
         assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");

@@ -82,7 +82,7 @@ async fn pair(notes: &Notes) -> [Node; 2] {
     }
     nodes[0].serve::<EchoClient>(Twice(notes.clone())).await.unwrap();
     let far = EchoClient::new(&nodes[1]);
-    until("it is known", || !far.waits().available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.waits().available_nodes().is_empty()).await;
     nodes.try_into().unwrap()
 }
 
@@ -125,7 +125,7 @@ async fn interceptors_see_each_call_once() {
         seen("raw", "run 1", "ok");
         echo.twice(1).cast().await.unwrap();
         let mut told = Vec::new();
-        until("the cast is over", || {
+        until("the cast has finished", || {
             told.extend(notes.take());
             told.len() == 5
         })
@@ -223,7 +223,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
     }
     nodes[0].serve::<ShopClient>(Selling).await.unwrap();
     let far = ShopClient::new(&nodes[1]);
-    until("it is known", || !far.sell(1).available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.sell(1).available_nodes().is_empty()).await;
     for node in &nodes {
         let shop = ShopClient::new(node);
         assert_eq!(shop.sell(1).await, Ok(1));
@@ -242,7 +242,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
         assert!(shop.sell(6).all().await.unwrap().all_ok());
         shop.sell(7).cast().await.unwrap();
         let mut told = Vec::new();
-        until("the cast is over", || {
+        until("the cast has finished", || {
             told.extend(notes.take());
             told.len() == 2
         })

@@ -127,7 +127,7 @@ async fn node_metrics_are_updated_and_documented() {
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(Seeing).await.unwrap();
     let client = InnerClient::new(&second);
-    until("both are known", || second.nodes().len() == 2).await;
+    until("both nodes are discovered", || second.nodes().len() == 2).await;
     client.seen().await.unwrap();
     let within = client.clone();
     let waiting =
@@ -147,7 +147,7 @@ async fn node_metrics_are_updated_and_documented() {
     let here = "nebula_calls_here,node=first,service=Inner";
     let so_far = recorder.told(here).len();
     seconds().await;
-    assert_eq!(recorder.told(here)[so_far..], [1.0, 1.0], "it does not flicker");
+    assert_eq!(recorder.told(here)[so_far..], [1.0, 1.0], "the gauge must not flap");
     waiting.abort();
     seconds().await;
     assert_eq!(recorder.get(here), 0.0);
@@ -163,7 +163,7 @@ async fn gauges_of_stopped_nodes_and_services_are_zero() {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     let service = first.serve::<InnerClient>(Seeing).await.unwrap();
-    until("both are known", || second.nodes().len() == 2).await;
+    until("both nodes are discovered", || second.nodes().len() == 2).await;
     let client = InnerClient::new(&second);
     let call = async |timeout| {
         let client = client.clone();
@@ -177,7 +177,7 @@ async fn gauges_of_stopped_nodes_and_services_are_zero() {
     tokio::time::sleep(Duration::from_millis(2100)).await;
     assert_eq!((recorder.get(here), recorder.get("nebula_members,node=first")), (0.0, 2.0));
     first.serve::<InnerClient>(Seeing).await.unwrap();
-    until("it is served", || !client.waits().available_nodes().is_empty()).await;
+    until("the service is discovered", || !client.waits().available_nodes().is_empty()).await;
     call(Duration::from_secs(60)).await;
     assert_eq!(recorder.get(here), 1.0);
     let _ = first.shutdown().await;
@@ -212,7 +212,7 @@ async fn cancelled_attempt_counts_as_failed() {
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(Seeing).await.unwrap();
     second.serve::<HandingClient>(Hand(InnerClient::new(&second))).await.unwrap();
-    until("both are known", || second.nodes().len() == 2).await;
+    until("both nodes are discovered", || second.nodes().len() == 2).await;
     let client = HandingClient::new(&second);
     let call = client.hand_on().timeout(Duration::from_secs(60));
     tokio::time::timeout(Duration::from_secs(1), call.into_future()).await.unwrap_err();
@@ -240,7 +240,7 @@ async fn retries_and_the_refused_attempts_before_them_are_counted() {
     first.serve::<InnerClient>(Seeing).await.unwrap();
     second.serve(Service::new::<InnerClient>(Seeing).plugin(Busy)).await.unwrap();
     let serving = |node: &NodeInfo| node.services().any(|name| name == "Inner");
-    until("both serve", || caller.nodes().iter().filter(|node| serving(node)).count() == 2).await;
+    until("both providers are discovered", || caller.nodes().iter().filter(|node| serving(node)).count() == 2).await;
     let client = InnerClient::new(&caller);
     for _ in 0..20 {
         client.seen().await.unwrap();
@@ -278,7 +278,7 @@ async fn calls_refused_by_a_concurrency_limit_are_counted() {
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<NarrowClient>(Seeing).await.unwrap();
     let (near, far) = (NarrowClient::new(&first), NarrowClient::new(&second));
-    until("it is known", || !far.waits().available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.waits().available_nodes().is_empty()).await;
     let within = near.clone();
     tokio::spawn(async move { within.waits().timeout(Duration::from_secs(60)).await });
     tokio::task::yield_now().await;

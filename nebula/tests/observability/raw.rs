@@ -31,7 +31,7 @@ impl Tool for Asking {
 async fn pair(site: &mut Site) -> (Node, Node) {
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(Seeing).await.unwrap();
-    until("it is known", || {
+    until("the service is discovered", || {
         second.nodes().iter().any(|node| node.services().any(|name| name == "Inner"))
     })
     .await;

@@ -90,7 +90,7 @@ async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
     for node in [&first, &second] {
         node.serve::<InnerClient>(Seeing).await.unwrap();
     }
-    crate::fixture::until("both serve it", || {
+    crate::fixture::until("both providers are discovered", || {
         let known = first.nodes();
         known.iter().filter(|node| node.services().any(|name| name == "Inner")).count() == 2
     })

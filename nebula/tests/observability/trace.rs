@@ -40,8 +40,8 @@ async fn nested_calls_continue_the_trace() {
             }
             spans.sort();
             spans.dedup();
-            assert_eq!(spans.len(), 4, "each call is a span of its own");
-            assert_eq!(seen[3], (Some(MINE.into()), None), "what is said wins");
+            assert_eq!(spans.len(), 4, "each call has its own span");
+            assert_eq!(seen[3], (Some(MINE.into()), None), "an explicit header takes precedence");
         }
     }
 }
@@ -70,7 +70,7 @@ async fn all_nodes_of_a_fan_out_receive_the_trace() {
     let (_site, first, second) = site(false).await;
     second.serve::<InnerClient>(Seeing).await.unwrap();
     let client = InnerClient::new(&first);
-    crate::fixture::until("both serve it", || {
+    crate::fixture::until("both providers are discovered", || {
         let known = first.nodes();
         known.iter().filter(|node| node.services().any(|name| name == "Inner")).count() == 2
     })

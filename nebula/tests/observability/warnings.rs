@@ -121,7 +121,7 @@ async fn nodes_are_told_nothing_when_they_share_a_trait_or_name_theirs_apart() {
     let two = cluster.node("mail-2").serve(mail::Empty).start().await;
     two.serve(Service::new(print::Empty).name("print-queue")).await.unwrap();
     let web = cluster.node("web").start().await;
-    assert_eq!(print::QueueClient::new(&web).length().await.unwrap(), 0, "it is a copy");
+    assert_eq!(print::QueueClient::new(&web).length().await.unwrap(), 0, "the trait is a copy");
     sleep(LOOK).await;
     assert_eq!(take_lines(CONFLICT), [""; 0]);
 }

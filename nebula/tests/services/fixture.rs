@@ -96,5 +96,5 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
         }
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    panic!("never: {what}");
+    panic!("timed out waiting until {what}");
 }

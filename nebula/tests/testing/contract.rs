@@ -37,7 +37,7 @@ macro_rules! release {
             impl Users for Store {
                 $(async fn $method(&self, $($arg: $type),*) -> $reply {
                     $(let _ = $arg;)*
-                    unreachable!("nobody calls it")
+                    unreachable!("never called")
                 })*
             }
         }
@@ -147,7 +147,7 @@ mod hidden {
 
     impl Users for Store {
         async fn count(&self) -> u64 {
-            unreachable!("nobody calls it")
+            unreachable!("never called")
         }
     }
 }

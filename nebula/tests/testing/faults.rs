@@ -23,7 +23,7 @@ async fn both_sides_of_a_partition_work_and_merge_after_it() {
     let begun = Instant::now();
     cluster.partition(&[&a, &b], &[&c, &d]);
     cluster.settle().await;
-    assert!(begun.elapsed() > ms(1000), "nobody is given up at once");
+    assert!(begun.elapsed() > ms(1000), "no node is declared dead immediately");
     for (node, members) in [(&a, ["a", "b"]), (&b, ["a", "b"]), (&c, ["c", "d"]), (&d, ["c", "d"])]
     {
         assert_eq!(known(node), members);
@@ -54,7 +54,7 @@ async fn settle_waits_for_pending_suspicions() {
         cluster.settle().await;
         for number in 0..40 {
             let answer = NotesClient::new(&web).echo(number).await;
-            assert_eq!(answer, Ok(number), "cut off for {cut_off} ms");
+            assert_eq!(answer, Ok(number), "partitioned for {cut_off} ms");
             tokio::time::sleep(ms(200)).await;
         }
     }

@@ -8,13 +8,13 @@ use tokio::sync::mpsc;
 /// Keeps notes.
 #[service(global)]
 pub(crate) trait Notes {
-    /// Gives the number back.
+    /// Returns the number.
     #[api(idempotent)]
     async fn echo(&self, number: u32) -> u32;
     /// Stores a note, and returns the number of notes.
     #[api]
     async fn keep(&self, note: String) -> usize;
-    /// Never ends; reports when it begins and when it is dropped.
+    /// Never returns; reports when it starts and when it is dropped.
     #[api]
     async fn hang(&self) -> u8;
 }

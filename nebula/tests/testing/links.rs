@@ -39,7 +39,7 @@ async fn no_call_fails_at_10_percent_loss_and_50_ms() {
     let [db, web, _third] = three(&mut cluster).await;
     cluster.link(&db, &web).loss(0.1).delay(ms(50));
     let (failed, slowest) = failed(&web, 2000, 20, ms(10_000)).await;
-    assert_eq!(failed, 0, "of 2000, seed 10");
+    assert_eq!(failed, 0, "failures out of 2000 calls, seed 10");
     assert!(slowest >= ms(100), "{slowest:?}");
 }
 
@@ -51,7 +51,7 @@ async fn all_calls_succeed_on_a_very_bad_link() {
     let [db, web, _third] = three(&mut cluster).await;
     cluster.link(&db, &web).outages(0.08, ms(400)).delay(ms(225));
     let (failed, slowest) = failed(&web, 200, 4, ms(30_000)).await;
-    assert_eq!(failed, 0, "of 200, seed 11");
+    assert_eq!(failed, 0, "failures out of 200 calls, seed 11");
     assert!(slowest >= ms(450), "{slowest:?}");
 }
 

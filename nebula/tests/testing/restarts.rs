@@ -76,7 +76,7 @@ async fn restart_with_the_same_key_is_the_same_node() {
         assert_eq!((db.id(), db.local_addr()), (id, addr));
         cluster.settle().await;
         let now = web.mesh().record(&id).unwrap().incarnation;
-        assert!(now > life, "an old life came back");
+        assert!(now > life, "an old incarnation reappeared");
         life = now;
         // The service is the same value as before.
         assert_eq!(notes.keep("after".into()).await, Ok(count + 2));
@@ -104,7 +104,7 @@ async fn restart_with_a_new_key_is_another_node() {
     assert_eq!(gone.executed(), Executed::No, "{gone:#}");
     for _ in 0..60 {
         tokio::time::sleep(ms(1000)).await;
-        assert!(web.nodes().get(old).is_none(), "the node before came back");
+        assert!(web.nodes().get(old).is_none(), "the previous node reappeared");
     }
 }
 
@@ -130,13 +130,13 @@ async fn changed_clock_does_not_prevent_a_restart() {
         life(db)
     };
     cluster.clock_ahead(&db, FAR);
-    assert_eq!(life(&db), usual, "it has looked at its clock when it started");
+    assert_eq!(life(&db), usual, "the node reads its clock only at startup");
     let db = cluster.restart(&db).await;
     let ahead = usable(&db).await;
     assert!(ahead - usual >= FAR.as_millis() as u64);
     cluster.clock_behind(&db, FAR);
     let db = cluster.restart(&db).await;
-    assert_eq!(usable(&db).await, ahead + 1, "lives are counted upwards");
+    assert_eq!(usable(&db).await, ahead + 1, "incarnations must increase");
 
     // A node that is declared dead while it runs increases its generation beyond the number in its
     // file.
@@ -208,7 +208,7 @@ async fn restarted_node_has_its_original_seeds() {
     cluster.partition(&[&second], &[&first, &third, &fourth]);
     let begun = Instant::now();
     let second = cluster.restart(&second).await;
-    assert!(begun.elapsed() >= ms(5000), "it met a seed in {:?}", begun.elapsed());
+    assert!(begun.elapsed() >= ms(5000), "the node reached a seed in {:?}", begun.elapsed());
     let tried = second.mesh().joining().borrow().tried.clone();
     let target = |node: &TestNode| node.local_addr().to_string();
     assert_eq!(tried.iter().map(|tried| &tried.target).collect::<Vec<_>>(), [&target(&first)]);
@@ -239,7 +239,7 @@ async fn restarted_node_has_its_original_seeds() {
     cluster.partition(&[&fourth], &[&fifth]);
     let begun = Instant::now();
     let fourth = cluster.restart(&fourth).await;
-    assert!(begun.elapsed() >= ms(5000), "it met a seed in {:?}", begun.elapsed());
+    assert!(begun.elapsed() >= ms(5000), "the node reached a seed in {:?}", begun.elapsed());
     let tried = fourth.mesh().joining().borrow().tried.clone();
     assert!(tried.iter().all(|tried| tried.target != target(&fifth)), "{tried:?}");
 }

@@ -84,7 +84,7 @@ impl<'de> de::Visitor<'de> for StringListVisitor {
     type Value = Vec<String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array of strings, or one string with commas between them")
+        f.write_str("an array of strings or a comma-separated string")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
@@ -144,7 +144,9 @@ impl<'de> Deserialize<'de> for HumanDuration {
         };
         let time = number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
         time.map(|time| Self(Duration::from_millis(time))).ok_or_else(|| {
-            de::Error::custom("a time is a whole number and `ms`, `s`, `m` or `h`, like `2s`")
+            de::Error::custom(
+            "invalid duration: expected an integer and `ms`, `s`, `m` or `h`, like `2s`",
+            )
         })
     }
 }

@@ -153,12 +153,12 @@ impl fmt::Debug for Secret {
 
 /// Returns an error if a node cannot be started with these settings.
 pub(super) fn check(settings: &NodeSettings) -> Result<()> {
-    let name = ("the name of a node", &settings.name, MAX_NODE_NAME_BYTES);
-    let tags = settings.tags.iter().map(|tag| ("a tag", tag, MAX_TAG_BYTES));
+    let name = ("node name", &settings.name, MAX_NODE_NAME_BYTES);
+    let tags = settings.tags.iter().map(|tag| ("tag", tag, MAX_TAG_BYTES));
     for (what, text, most) in std::iter::once(name).chain(tags) {
         if text.is_empty() || text.len() > most {
             return Err(Error::msg(format!(
-                "{what} has 1 to {most} bytes, and `{}` has {}",
+                "invalid {what} `{}`: must be 1 to {most} bytes long, got {}",
                 text.chars().take(32).collect::<String>(),
                 text.len(),
             )));
@@ -166,25 +166,25 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
     }
     if let Some(why) = name_fault(&settings.name) {
         return Err(Error::msg(format!(
-            "a node cannot be called `{}`: {why}",
+            "invalid node name `{}`: {why}",
             Safe(&settings.name)
         )));
     }
     for tag in &settings.tags {
         if let Some(why) = tag_fault(tag) {
-            return Err(Error::msg(format!("a node cannot have the tag `{}`: {why}", Safe(tag))));
+            return Err(Error::msg(format!("invalid tag `{}`: {why}", Safe(tag))));
         }
     }
     let tags = settings.tags.iter().collect::<BTreeSet<_>>().len();
     if tags > MAX_TAGS {
-        return Err(Error::msg(format!("a node has at most {MAX_TAGS} tags, and this one {tags}")));
+        return Err(Error::msg(format!("a node must have at most {MAX_TAGS} tags, got {tags}")));
     }
     match settings.default_timeout {
         Some(Duration::ZERO) => {
-            Err(Error::msg("a default timeout of zero leaves no time for any call"))
+            Err(Error::msg("the default timeout must be greater than zero"))
         }
         Some(timeout) if timeout > TIMEOUT_MAX => Err(Error::msg(format!(
-            "a default timeout of {timeout:?} is too long: a call takes 24 hours at most"
+            "the default timeout must be at most 24 hours, got {timeout:?}"
         ))),
         _ => Ok(()),
     }
@@ -242,7 +242,7 @@ pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
             tracing::warn!(
                 target: "nebula::node::builder::settings",
                 %why,
-                "this node serves nothing; its calls go to other nodes"
+                "role mismatch; this node serves nothing and routes its calls to other nodes"
             );
             Ok(true)
         }

@@ -226,9 +226,9 @@ pub(super) fn table(
         check_ids(info)?;
         if table.insert(info.service_name(), ServedService::new(service)).is_some() {
             return Err(Error::msg(format!(
-                "two services named `{}` on one node, `{node}`: serve one of them elsewhere, \
-                 name it apart with `#[service(name = \"…\")]`, or serve another instance of one \
-                 contract by `.service(Service::new(..).name(\"…\"))`",
+                "duplicate service `{}` on node `{node}`; serve one on another node, rename \
+                 one with `#[service(name = \"…\")]`, or name a second instance of the same \
+                 contract with `.serve(Service::new(..).name(\"…\"))`",
                 info.service_name(),
             )));
         }
@@ -242,8 +242,8 @@ fn check_ids(info: &'static ServiceInfo) -> Result<()> {
     for method in info.methods() {
         if let Some(other) = seen.insert(method.wire_id(), method.method_name()) {
             return Err(Error::msg(format!(
-                "the methods `{other}` and `{}` of `{}` have one wire id: name one of them apart \
-                 with `#[api(name = \"…\")]`",
+                "methods `{other}` and `{}` of `{}` have the same wire id; rename one with \
+                 `#[api(name = \"…\")]`",
                 method.method_name(),
                 info.service_name(),
             )));

@@ -27,7 +27,7 @@ pub(crate) const MAX_STRAYS: usize = 256;
 /// holding the lock.
 pub(crate) const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// The next step of a call that holds the turn of a key without an actor.
+/// The next step of a call that has exclusive access (the turn) to a key that has no actor yet.
 #[derive(Debug)]
 pub(crate) enum Claim<N> {
     /// The other nodes are not known yet.

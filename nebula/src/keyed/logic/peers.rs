@@ -31,7 +31,7 @@ pub(crate) trait Member: Copy + Ord {
     }
 }
 
-/// A node that the directory lists as one that answers questions about keys.
+/// A node that the directory lists as answering claims of keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Listing<N> {
     pub(crate) id: N,
@@ -52,7 +52,7 @@ pub(crate) enum PeerLiveness {
     NoMember,
 }
 
-/// How a node has learned of another one.
+/// How this node learned of a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Source {
     Itself,

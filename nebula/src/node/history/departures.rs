@@ -20,7 +20,7 @@ const MAX_COUNT: usize = 1024;
 const MAX_BYTES: usize = 1 << 20;
 /// Maximum size of the strings of one departure, in bytes. A node record is never larger.
 const MAX_BYTES_OF_ONE: usize = 65 << 10;
-/// Nodes notice the same departure within this time.
+/// Maximum time between two nodes' observations of the same departure.
 const SAME_TIME: Duration = Duration::from_secs(60);
 /// A crash is noticed within this time.
 const NOTICE_TIME: Duration = Duration::from_secs(10);
@@ -120,7 +120,7 @@ fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
 /// The last departure of each name. `now` is relative to an origin at least a day in the past.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DepartureTable {
-    /// Each with its time.
+    /// Each departure with the time at which it happened.
     by_name: BTreeMap<String, (Departure, Duration)>,
 }
 

@@ -1,5 +1,5 @@
-//! A node's history of departures, metrics and failed calls, and the cluster history merged from
-//! several nodes.
+//! A node's departures (nodes that left or were lost), past metrics and drain state, and the
+//! cluster's membership history, merged from several nodes.
 
 pub(crate) mod departures;
 pub(crate) mod figures;
@@ -19,7 +19,7 @@ use crate::cluster::Nodes;
 
 /// Maximum number of incidents taken from one node.
 const MAX_INCIDENTS: usize = 512;
-/// Nodes notice within this time that another node has joined or left.
+/// Two nodes' reports of the same join or leave are merged if they are at most this far apart.
 const SAME_TIME: Duration = Duration::from_secs(15);
 
 /// Membership changes in the last day: see
@@ -27,10 +27,10 @@ const SAME_TIME: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHistory {
-    /// The nodes that are gone, by name.
+    /// The nodes that have left or were lost, sorted by name.
     pub departures: Vec<Departure>,
-    /// The incidents that are [about members](macula::IncidentKind::is_about_members), in no order. Their detail is the
-    /// address of the node.
+    /// The [membership](macula::IncidentKind::is_about_members) incidents, unordered. The detail of
+    /// each is the node's address.
     pub incidents: Vec<Incident>,
     /// Number of other nodes that replied. If it is 0, a hidden node has no history at all.
     #[serde(skip)]
@@ -46,7 +46,7 @@ pub(crate) struct NodeHistory {
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
     pub(crate) drained: Mutex<Vec<DrainedService>>,
-    /// Each [`DrainGuard`](crate::bridging::DrainGuard) has a clone.
+    /// Counts the [`DrainGuard`](crate::bridging::DrainGuard)s, each of which holds a clone.
     pub(crate) drain_guards: Arc<()>,
 }
 
@@ -73,7 +73,8 @@ impl NodeHistory {
         self.is_drained.load(Ordering::Relaxed)
     }
 
-    /// The time for the [`table`](Self::table).
+    /// The current time on the clock of the [`table`](Self::table): the uptime plus the retention
+    /// period, so that departures from before the start can be represented.
     pub(crate) fn now(&self) -> Duration {
         KEPT_FOR + self.began.elapsed()
     }
@@ -82,7 +83,7 @@ impl NodeHistory {
         self.table.lock().read(self.now())
     }
 
-    /// This node's own observations.
+    /// The membership changes that this node has recorded, before merging with other nodes.
     pub(crate) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());

@@ -166,10 +166,10 @@ fn named_arguments_match_by_name_then_by_position_and_are_refused_when_ambiguous
     (1_u64, 2_u64).encode(Format::Cbor, &["from", "to"], &mut out).unwrap();
     let read = |names: &[&str]| <(u64, u64)>::decode(&out, Format::Cbor, names);
     assert_eq!(read(&["from", "to"]), Ok((1, 2)));
-    assert_eq!(read(&["to", "from"]), Ok((2, 1)), "they have changed places");
-    assert_eq!(read(&["first", "second"]), Ok((1, 2)), "they have other names");
+    assert_eq!(read(&["to", "from"]), Ok((2, 1)), "reordered arguments");
+    assert_eq!(read(&["first", "second"]), Ok((1, 2)), "renamed arguments");
     assert_eq!(read(&["from", "second"]), Ok((1, 2)));
-    assert_eq!(read(&[]), Ok((1, 2)), "nobody knows their names");
+    assert_eq!(read(&[]), Ok((1, 2)), "unknown argument names");
     let unclear = read(&["to", "amount"]).unwrap_err().to_string();
     assert!(unclear.contains("it takes `to`, `amount` and was given `from`, `to`"), "{unclear}");
     let more = <(u64, u64, u64)>::decode(&out, Format::Cbor, &["from", "to", "amount"]);

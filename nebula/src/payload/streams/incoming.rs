@@ -119,10 +119,10 @@ impl ReadingCall {
 /// A stream that is passed to a method with [`Incoming`]. The trait is implemented for each [`Stream`]
 /// that can be sent to another thread.
 #[diagnostic::on_unimplemented(
-    message = "the method takes a stream, and `{Self}` is none",
+    message = "the method takes a stream, but `{Self}` is not a stream",
     label = "not a stream",
-    note = "make one of a list with `nebula::stream::iter(..)`; a function that opens one, such as \
-            `stream::file(..)`, is awaited first"
+    note = "convert a collection with `nebula::stream::iter(..)`; await a function that \
+     opens a stream, such as `stream::file(..)`, first"
 )]
 pub trait InputStream: Stream + Send + 'static {}
 
@@ -134,7 +134,7 @@ impl<S: Stream + Send + 'static> InputStream for S {}
 #[diagnostic::on_unimplemented(
     message = "the method takes a stream of `{T}`, not of `{Self}`",
     label = "its items are `{Self}`",
-    note = "change the items with `.map(..)` of `nebula::stream::StreamExt`"
+    note = "convert the items with `.map(..)` from `nebula::stream::StreamExt`"
 )]
 pub trait InputItem<T>: Send + 'static {
     /// Returns the item, or the reason why the stream has failed.
@@ -247,7 +247,7 @@ impl<T: Send + 'static> Incoming<T> {
             Poll::Pending => {
                 self.calls.iter().for_each(|call| call.progress.note_wait(task));
                 ready!(self.poll_over(task));
-                Some(Err("the call has ended before its stream".to_owned()))
+                Some(Err("the call finished before its input stream".to_owned()))
             }
         };
         if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.has_begun, true) {
@@ -322,12 +322,12 @@ impl<T: Send + 'static> Stream for Incoming<T> {
             None => return Poll::Ready(None),
             Some(Err(reason)) => reason,
         };
-        assert!(!self.calls.is_empty(), "the stream has failed: {reason}");
+        assert!(!self.calls.is_empty(), "input stream failed: {reason}");
         // The call has been woken, and drops its handler.
         ready!(self.poll_over(task));
         match cfg!(panic = "unwind") {
             // Not printed, since nothing is wrong in this process.
-            true => resume_unwind(Box::new(format!("the stream of a call is cut off: {reason}"))),
+            true => resume_unwind(Box::new(format!("input stream aborted: {reason}"))),
             false => Poll::Pending,
         }
     }

@@ -81,7 +81,7 @@ pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes)
     match item.first() {
         Some(&LIKE_THE_CALL) => Ok((codec, item.slice(1..))),
         Some(&NAMED) => Ok((CallCodec::Cbor, item.slice(1..))),
-        _ => Err(Malformed::of("it has an unknown form")),
+        _ => Err(Malformed::of("unknown item encoding")),
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
                 write_item::<Shape<false>, _>(bytes.clone(), codec, &mut items).unwrap();
                 let result: Result<Bytes, u8> = Ok(bytes.clone());
                 write_item::<Shape<true>, _>(result.clone(), codec, &mut items).unwrap();
-                let [first, second] = &items.take_items()[..] else { panic!("there are two") };
+                let [first, second] = &items.take_items()[..] else { panic!("expected two items") };
                 let read = read_item::<Shape<false>, Bytes>(first, codec);
                 assert_eq!(read, Ok(bytes), "{length}");
                 assert_eq!(read_item::<Shape<true>, _>(second, codec), Ok(result), "{length}");

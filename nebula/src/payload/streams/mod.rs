@@ -14,9 +14,9 @@ use crate::payload::shape::Shape;
 
 /// The input or reply of a method that supports multicast calls: neither is a stream.
 #[diagnostic::on_unimplemented(
-    message = "a call with a stream goes to one node, and its result is awaited",
+    message = "a streaming call must go to a single node and be awaited",
     label = "the method takes or returns a stream",
-    note = "await the call itself; to ask several nodes, make one call to each with `.to(node)`"
+    note = "await the call directly; to call several nodes, make one call to each with `.to(node)`"
 )]
 pub trait SentToMany {}
 

@@ -30,7 +30,7 @@ pub(crate) struct TokenBucketConfig {
 impl TokenBucketConfig {
     /// Both arguments are greater than zero. The capacity is at least one.
     pub(crate) fn new(per_second: f64, burst: u32) -> Self {
-        // Saturates, as does all that follows.
+        // This cast and all arithmetic below saturate.
         let each = (1e9 / per_second).ceil().max(1.0) as u64;
         Self { each, fill: each.saturating_mul(u64::from(burst.max(1))) }
     }
@@ -210,7 +210,7 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(bucket.take(&slow, 0), Ok(()));
         }
-        assert_eq!(bucket.take(&fast, 0), Err(SECOND / 1000), "empty, and no emptier");
+        assert_eq!(bucket.take(&fast, 0), Err(SECOND / 1000), "the bucket must be empty, not in debt");
         assert_eq!(bucket.take(&fast, SECOND / 1000), Ok(()));
     }
 }

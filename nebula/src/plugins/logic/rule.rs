@@ -220,7 +220,7 @@ impl TryFrom<String> for Rule {
 
 /// The string is not a valid rule.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{}` is no rule: {reason}", rule.escape_debug())]
+#[error("invalid rule `{}`: {reason}", rule.escape_debug())]
 pub struct MalformedRule {
     rule: String,
     reason: MalformedRuleReason,
@@ -229,15 +229,15 @@ pub struct MalformedRule {
 /// Why a string is not a valid rule.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 enum MalformedRuleReason {
-    #[error("it begins with `allow ` or `deny `, as in `allow &web: find`")]
+    #[error("must start with `allow ` or `deny `, as in `allow &web: find`")]
     Verdict,
-    #[error("who is `*`, `#` and the id of a node, `@` and a name, or `&` and a tag")]
+    #[error("the caller must be `*`, `#<node id>`, `@<name>` or `&<tag>`")]
     Who,
-    #[error("behind `#` are the 64 hexadecimal digits of a node's id")]
+    #[error("`#` must be followed by a node id of 64 hexadecimal digits")]
     Id,
-    #[error("a name has no white space in it, and `*` only at the end; a tag has none")]
+    #[error("names and tags must not contain whitespace, and `*` is allowed only at the end of a name")]
     Name,
-    #[error("behind `:` are names of methods with `,` between them, and `*` only at their ends")]
+    #[error("`:` must be followed by comma-separated method names, with `*` only at the end of a name")]
     Method,
 }
 
@@ -281,8 +281,8 @@ mod tests {
         ] {
             assert_eq!(rule(text).fits(Some(&web), "find"), fits, "{text}");
         }
-        assert!(rule("allow *").fits(None, "find"), "everybody");
-        assert!(!rule("allow @*").fits(None, "find"), "whoever has a name");
+        assert!(rule("allow *").fits(None, "find"), "`*` matches every caller");
+        assert!(!rule("allow @*").fits(None, "find"), "`@*` matches only named callers");
         let methods: Vec<_> = ["find", "put"].map(str::to_owned).into();
         assert_eq!(
             rule("deny *: find, list_*, put").exact_methods().cloned().collect::<Vec<_>>(),

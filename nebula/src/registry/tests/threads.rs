@@ -19,7 +19,7 @@ pub(super) fn in_time(work: impl FnOnce() + Send + 'static) {
     // Far longer than the code takes; only a deadlock reaches it.
     match result.recv_timeout(Duration::from_secs(60)) {
         Ok(()) => {}
-        Err(mpsc::RecvTimeoutError::Timeout) => panic!("a deadlock"),
+        Err(mpsc::RecvTimeoutError::Timeout) => panic!("deadlock detected"),
         Err(mpsc::RecvTimeoutError::Disconnected) => panic!("the work panicked"),
     }
 }

@@ -183,7 +183,7 @@ impl Instance {
         let started = entry.start(self.hook_scope(), self.start_limit, reporter).await;
         if self.is_removed() {
             entry.abandon();
-            return Err("its node is gone".to_owned());
+            return Err("the node has stopped".to_owned());
         }
         started
     }

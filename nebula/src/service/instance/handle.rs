@@ -35,7 +35,7 @@ impl ServiceHandle {
     /// Aborts the service immediately, in any state and without calling hooks, because its node is
     /// gone.
     pub(crate) fn abandon(&self) {
-        self.instance.lifecycle().abandon("its node is gone");
+        self.instance.lifecycle().abandon("the node has stopped");
         self.instance.abandon();
     }
 
@@ -335,30 +335,30 @@ pub enum ServiceError {
     Lifecycle(#[from] LifecycleError),
     /// The node already serves another service under this name.
     #[error(
-        "this node serves something called `{0}` already: stop that first, or serve this one on \
-         another node, or give this one a name of its own"
+        "this node already serves a service named `{0}`; stop it first, or serve the new \
+         service on another node or under another name"
     )]
     NameTaken(Arc<str>),
     /// The name is not valid for a service.
     #[error(transparent)]
     Name(#[from] BadServiceName),
     /// The service has this actor setting, but is not keyed.
-    #[error("`.{0}(..)` is only for a service that is made with `Service::keyed`: leave it out")]
+    #[error("`.{0}(..)` requires a service created with `Service::keyed`; remove the setting")]
     NotKeyed(&'static str),
     /// The node has stopped or is stopping.
     #[error("the node has stopped")]
     NodeStopped,
     /// There is no Tokio runtime in this context.
     #[error(
-        "a service is started within a Tokio runtime: call this in `Runtime::block_on`, or where \
-         `Runtime::enter` holds"
+        "cannot start a service outside a Tokio runtime; call this inside \
+         `Runtime::block_on` or while holding a `Runtime::enter` guard"
     )]
     NoRuntime,
     /// The record of the service, which the node publishes, is not valid.
-    #[error("the service cannot be told to others: {0}")]
+    #[error("cannot announce the service: {0}")]
     Record(String),
     /// The service has no plugin of this name.
-    #[error("the service has no plugin called `{name}`: it has {}", list(.known))]
+    #[error("unknown plugin `{name}`; the service has {}", list(.known))]
     UnknownPlugin {
         /// The name.
         name: String,
@@ -366,7 +366,7 @@ pub enum ServiceError {
         known: Vec<String>,
     },
     /// Another plugin needs this one and must be removed first.
-    #[error("the plugin `{name}` is needed by `{by}`: remove that first")]
+    #[error("plugin `{name}` is required by `{by}`; remove `{by}` first")]
     Needed {
         /// The plugin.
         name: String,
@@ -375,10 +375,10 @@ pub enum ServiceError {
     },
     /// The code of a plugin or of the service panicked while it was created or described itself.
     /// Nothing has changed.
-    #[error("the code of a plugin or of the service panicked, and nothing has changed: {0}")]
+    #[error("a plugin or the service panicked (nothing was changed): {0}")]
     Panicked(String),
     /// A plugin failed to start, or rejected its new configuration. Nothing has changed.
-    #[error("the plugin `{name}` failed, and nothing has changed: {message}")]
+    #[error("plugin `{name}` failed (nothing was changed): {message}")]
     Plugin {
         /// The plugin.
         name: String,
@@ -387,7 +387,7 @@ pub enum ServiceError {
     },
     /// A plugin failed to start after it was stopped for a restart. The service has failed and is
     /// restarted automatically. Its plugins and its configuration are unchanged.
-    #[error("the plugin `{name}` does not start again, and the service has failed: {message}")]
+    #[error("cannot restart plugin `{name}`, so the service has failed: {message}")]
     NotRestarted {
         /// The plugin.
         name: String,

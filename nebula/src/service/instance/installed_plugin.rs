@@ -67,7 +67,7 @@ impl InstalledPlugin {
             Ok(children) => {
                 let mut state = self.state.lock();
                 if let PluginState::Gone = *state {
-                    return Err("its node is gone".into());
+                    return Err("the node has stopped".into());
                 }
                 *state = PluginState::Up(children, reports_failures);
                 Ok(())
@@ -104,7 +104,7 @@ impl InstalledPlugin {
             service = host.service(),
             plugin = %self.name(),
             %reason,
-            "a plugin did not stop well"
+            "plugin did not stop cleanly"
         );
     }
 

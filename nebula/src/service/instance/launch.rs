@@ -132,8 +132,8 @@ impl Service {
             tracing::warn!(
                 target: "nebula::service::instance::launch",
                 service = %name, version = %Safe(version),
-                "this version has not three numbers, as `1.4.0` has: clients that require a version \
-                 do not ask this service"
+                "service version does not have three numbers like `1.4.0`; clients that \
+                 require a version will not call this service"
             );
         }
         core.set_version(version);

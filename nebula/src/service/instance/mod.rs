@@ -85,11 +85,11 @@ struct PluginSet {
 
 impl Instance {
     fn core(&self) -> &ServedService {
-        self.core.get().expect("it is set before the service has a lifecycle or a handle")
+        self.core.get().expect("`core` is set before the service has a lifecycle or a handle")
     }
 
     fn lifecycle(&self) -> &LifecycleHandle {
-        self.lifecycle.get().expect("it is set before the service has a handle")
+        self.lifecycle.get().expect("`lifecycle` is set before the service has a handle")
     }
 
     fn hook_scope(&self) -> HookScope {
@@ -278,7 +278,7 @@ impl ManagedService for Instance {
                 if let Err(why) = self.hook_scope().call(limit, hook).await {
                     tracing::error!(target: "nebula::service::instance",
                         service = %self.name, plugin = %entry.name(),
-                        "a status hook did not end: {why}");
+                        "status hook did not complete: {why}");
                 }
             }
         }
@@ -341,7 +341,7 @@ impl Instance {
                 target: "nebula::service::instance",
                 service = %self.name,
                 %error,
-                "others are not told of a service"
+                "cannot announce or withdraw a service"
             );
         }
     }

@@ -95,7 +95,7 @@ impl Instance {
                 Err(message) => {
                     tracing::error!(target: "nebula::service::instance::reconfigure",
                         service = %self.name, plugin = %entry.name(), %message,
-                        "a plugin does not take its former configuration");
+                        "plugin rejected the rollback to its previous configuration");
                 }
             }
         }
@@ -169,7 +169,7 @@ impl Drop for PluginRestartGuard<'_> {
     fn drop(&mut self) {
         if !self.is_complete {
             // This has no effect after an earlier report.
-            let message = "plugins were stopped, and not all of them started again";
+            let message = "not all stopped plugins were restarted";
             self.instance.fail_service(self.reporter, SERVICE, message);
         }
     }

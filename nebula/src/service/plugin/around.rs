@@ -62,13 +62,13 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
     let watched = ReplyHeadersGuard::new(&mut cx, call.cx);
     let position = call.method.position();
     let Ok(mut handler) = service.dispatch().start_handler(position, cx, call.values) else {
-        return Err(Refusal::Unavailable("takes no calls now".into()));
+        return Err(Refusal::Unavailable("is not accepting calls".into()));
     };
     call.progress.ran = true;
     // Only the handler of a keyed service can reject a call or stop its method.
     if let Err(failure) = poll_fn(|task| handler.as_mut().poll(task, call.values)).await {
         let Failure::Refused { refusal, executed } = *failure else {
-            return Err(Refusal::Unavailable("has stopped the method".into()));
+            return Err(Refusal::Unavailable("aborted the method".into()));
         };
         call.progress.ran = executed;
         return Err(refusal);
@@ -78,11 +78,11 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
 }
 
 fn already_continued() -> Refusal {
-    Refusal::Failed("a plugin went on with a call twice".into())
+    Refusal::Failed("a plugin called `next` twice for one call".into())
 }
 
 fn unanswered(plugin: &str) -> Refusal {
-    let reason = format!("the plugin `{plugin}` neither answered the call nor went on with it");
+    let reason = format!("plugin `{plugin}` neither answered the call nor called `next`");
     Refusal::Failed(reason)
 }
 
@@ -130,7 +130,7 @@ impl AroundCall {
                     // The caller catches this panic, as it does for a method without plugins.
                     resume_unwind(Box::new(message));
                 }
-                Some(Refusal::Failed(format!("a plugin around it panicked: {message}")))
+                Some(Refusal::Failed(format!("a plugin's `around` hook panicked: {message}")))
             }
         };
         let has_returned = self.values.reply().is_some();

@@ -178,7 +178,7 @@ impl fmt::Debug for Inbound<'_> {
 
 /// The error of a value that is not a reply of the method.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("a {} is no reply of this method", type_name::<T>())]
+#[error("`{}` is not a valid reply for this method", type_name::<T>())]
 pub struct WrongType<T>(pub T);
 
 /// How a call ended.

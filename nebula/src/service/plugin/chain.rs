@@ -200,7 +200,7 @@ impl AfterHooksGuard {
                     target: "nebula::service::plugin::chain",
                     %plugin,
                     %message,
-                    "a plugin panicked after a call"
+                    "a plugin's `after` hook panicked"
                 );
             }
         }

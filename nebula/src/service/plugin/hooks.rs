@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn each_hook_has_exactly_one_name() {
         let named = NAMES.iter().fold(Hooks::NONE, |all, (hook, _)| {
-            assert!(!all.has(*hook), "{hook:?} is there already");
+            assert!(!all.has(*hook), "duplicate hook {hook:?}");
             all | *hook
         });
         assert_eq!(named, Hooks::ALL);

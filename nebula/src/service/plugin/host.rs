@@ -190,7 +190,7 @@ impl Extensions {
         // The destructors may access these extensions, and may panic.
         let all = std::mem::take(&mut *self.0.write());
         for value in all.into_values() {
-            log_panic("drop what a service shared", || drop(value));
+            log_panic("drop a service extension", || drop(value));
         }
     }
 }

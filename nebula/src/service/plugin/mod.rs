@@ -12,14 +12,14 @@
 //! use nebula::plugin;
 //! use nebula::plugin::{Inbound, Plugin, Refusal};
 //!
-//! /// Refuses all deletions.
+//! /// Rejects all deletions.
 //! struct ReadOnly;
 //!
 //! #[plugin] // Sets `HOOKS` to the implemented hooks: `before`.
 //! impl Plugin for ReadOnly {
 //!     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
 //!         match call.method() {
-//!             "delete" => Err(Refusal::denied("nothing is deleted here")),
+//!             "delete" => Err(Refusal::denied("this service is read-only")),
 //!             _ => Ok(()),
 //!         }
 //!     }

@@ -102,11 +102,11 @@ impl Order {
 pub enum OrderError {
     /// The dependencies contain a cycle. Each plugin depends on the next one, and the last is the
     /// same as the first.
-    #[error("these plugins come after each other in a circle: {}", .0.join(" -> "))]
+    #[error("plugin dependency cycle: {}", .0.join(" -> "))]
     Cycle(Vec<String>),
     /// A required plugin is not listed, and cannot be created.
     #[error(
-        "the plugin `{plugin}` comes after `{missing}`, which the service does not have: add it with `.plugin(..)`"
+        "plugin `{plugin}` depends on `{missing}`, which the service does not have; add it with `.plugin(..)`"
     )]
     Missing {
         /// The plugin with the dependency.
@@ -115,10 +115,10 @@ pub enum OrderError {
         missing: String,
     },
     /// Two plugins have the same name.
-    #[error("two plugins are called `{0}`: give one of them another name")]
+    #[error("duplicate plugin name `{0}`; rename one of the plugins")]
     Twice(String),
     /// There are more than [`MAX_PLUGINS`] plugins.
-    #[error("the service has {0} plugins, more than {MAX_PLUGINS}")]
+    #[error("a service must have at most {MAX_PLUGINS} plugins, got {0}")]
     TooMany(usize),
 }
 

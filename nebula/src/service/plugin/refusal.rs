@@ -19,7 +19,7 @@ pub enum Refusal {
     Denied(Status),
     /// The service is overloaded: [`CallError::Overloaded`](crate::CallError::Overloaded). The call
     /// is retried on another node if there is one.
-    #[error("too many calls: try again after {retry_after:?}")]
+    #[error("too many calls; retry after {retry_after:?}")]
     Overloaded {
         /// The suggested delay before a retry.
         retry_after: Duration,
@@ -30,11 +30,11 @@ pub enum Refusal {
     /// An `around` hook that stops a running method for this reason drops the future of
     /// [`next`](crate::plugin::Around::next). In that case only an idempotent call is retried;
     /// other calls fail with [`CallError::Disconnected`](crate::CallError::Disconnected).
-    #[error("not available here: {}", Safe(.0))]
+    #[error("unavailable on this node: {}", Safe(.0))]
     Unavailable(String),
     /// The deadline has passed: [`CallError::Deadline`](crate::CallError::Deadline). The error
     /// reports whether the call has been executed.
-    #[error("the time of the call is over")]
+    #[error("the call timed out")]
     Expired,
     /// The plugin itself failed. If the method has not run, the caller receives
     /// [`CallError::Denied`](crate::CallError::Denied) with an internal error. If it has run, the
@@ -69,9 +69,9 @@ impl Refusal {
             Self::Denied(status) => status.to_string(),
             Self::Overloaded { .. } => "overloaded".to_owned(),
             Self::Unavailable(reason) | Self::Failed(reason) => reason.clone(),
-            Self::Expired => "its time was over".to_owned(),
+            Self::Expired => "timed out".to_owned(),
         };
-        format!("a plugin refused the reply: {why}")
+        format!("a plugin rejected the reply: {why}")
     }
 }
 

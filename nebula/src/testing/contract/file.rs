@@ -66,15 +66,16 @@ impl ContractFile {
         let text = match fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(format!("{} cannot be read: {error}", path.display())),
+            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
         };
         let advice = "restore it from the repository, or delete it and run the test again";
         let file: Self = toml::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| format!("{} is no contract: {error}\n{advice}", path.display()))?;
+            .map_err(|error| format!("invalid contract file {}: {error}\n{advice}", path.display()))?;
         match file.format {
             FORMAT => Ok(Some(file)),
             other => Err(format!(
-                "{} has the format {other}, and this release of nebula knows {FORMAT}: use a later one",
+                "cannot read {}: it has format {other}, but this release of nebula supports \
+                 {FORMAT}; upgrade nebula",
                 path.display()
             )),
         }
@@ -85,7 +86,7 @@ impl ContractFile {
         let written = folder.map_or(Ok(()), fs::create_dir_all);
         written
             .and_then(|()| fs::write(path, self.to_toml()))
-            .map_err(|error| format!("{} cannot be written: {error}", path.display()))
+            .map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 
     fn to_toml(&self) -> String {

@@ -68,8 +68,8 @@ fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> 
         let methods = service.info().methods().iter().filter_map(|info| describe(&*service, info));
         ContractFile::new(service.info(), methods.collect()).save(path)?;
         return Err(format!(
-            "there was no contract of `{name}` to compare with: today's is now in {file}; add that file to the \
-             repository and run the test again"
+            "no contract of `{name}` to compare with, so the current one was written to \
+             {file}; add that file to the repository and run the test again"
         ));
     };
     let breaks = compare(&last, &*service);
@@ -77,14 +77,15 @@ fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> 
         return Ok(());
     }
     let mut report =
-        format!("the service `{name}` cannot talk to nodes of the release in {file}:\n");
+        format!("service `{name}` is incompatible with the release in {file}:\n");
     for reason in breaks {
         let _ = writeln!(report, "  - {reason}");
     }
     report.push_str(
-        "Give what is new a default (`#[serde(default)]`), keep what the old release needs, and add a second \
-         method for another signature: see \"Changing a contract\" in the guide. To accept all of this, \
-         delete the file and run the test again.",
+        "Give new fields a default (`#[serde(default)]`), keep the fields that the old \
+         release requires, and add a second method instead of changing a signature: see \
+         \"Changing a contract\" in the guide. To accept these changes, delete the file and \
+         run the test again.",
     );
     Err(report)
 }
@@ -164,25 +165,25 @@ fn samples(
 fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
     let (info, mut breaks) = (service.info(), Vec::new());
     if last.service != info.service_name() {
-        breaks.push(format!("it was called `{}`", last.service));
+        breaks.push(format!("the service was renamed from `{}`", last.service));
     }
     if last.global && !info.is_global() {
         breaks
-            .push("it is not `#[service(global)]` any more, so no other node finds it".to_owned());
+            .push("the service is no longer `#[service(global)]`, so other nodes cannot find it".to_owned());
     }
     for method in &last.methods {
         let name = &method.name;
         let today = info.methods().iter().find(|today| today.method_name() == name);
         let Some((today, values)) = today.and_then(|today| Some((today, values(service, today)?)))
         else {
-            breaks.push(format!("`{name}` is gone"));
+            breaks.push(format!("`{name}` was removed"));
             continue;
         };
         if !keys(today).iter().any(|key| method.keys.contains(key)) {
             let (signature, last) = (today.signature(), &method.signature);
             breaks.push(match signature == last {
-                true => format!("`{name}` has another version (`#[api(version = ..)]`)"),
-                false => format!("`{name}` is `{signature}` and was `{last}`"),
+                true => format!("`{name}` has a different version (`#[api(version = ..)]`)"),
+                false => format!("the signature of `{name}` changed from `{last}` to `{signature}`"),
             });
             continue;
         }
@@ -215,12 +216,12 @@ fn compare_values(
     let (mut reasons, mut old) = (BTreeSet::new(), FieldPaths::default());
     for sample in &last.samples {
         let Some(sample) = from_hex(sample) else {
-            reasons.insert(format!("`{sample}` in the file is no sample"));
+            reasons.insert(format!("invalid sample `{sample}` in the file"));
             continue;
         };
         old.add(&sample);
         if let Err(why) = read(&mut *values.empty(), &sample) {
-            reasons.insert(format!("today's types cannot read the old ones: {why}"));
+            reasons.insert(format!("the current types cannot decode old values: {why}"));
         }
     }
     for sample in today {
@@ -230,12 +231,12 @@ fn compare_values(
         let missing = last.needs.iter().filter(|entry| new.lacks(entry));
         reasons.extend(missing.map(|entry| {
             let entry = entry.trim_start_matches('/');
-            format!("the old types need `{entry}`, which is not there any more")
+            format!("the old types require `{entry}`, which is no longer sent")
         }));
         for map in &last.closed {
             reasons.extend(new.added(map, &old).map(|entry| {
                 let entry = entry.trim_start_matches('/');
-                format!("`{entry}` is new, and the old type refuses it (`deny_unknown_fields`)")
+                format!("`{entry}` is new, and the old type rejects it (`deny_unknown_fields`)")
             }));
         }
     }

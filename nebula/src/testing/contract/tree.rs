@@ -1,10 +1,12 @@
-//! A CBOR value, split into its fields.
+//! Parses CBOR samples into trees, so that the contract test can add and remove fields, and compare
+//! the fields of two releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use nebula_codec::cbor::{self, ARRAY, BREAK, CborToken, MAP, SOME, put_head, put_text};
 
-/// A CBOR value as this process encodes it.
+/// A parsed CBOR value. Leaves keep their encoded bytes. Only the encoding that this process writes
+/// is supported.
 #[derive(Clone)]
 pub(super) enum CborTree<'b> {
     Leaf(&'b [u8]),
@@ -14,7 +16,8 @@ pub(super) enum CborTree<'b> {
 }
 
 impl<'b> CborTree<'b> {
-    /// Takes a value off the front of `bytes`; `None` if they are invalid.
+    /// Parses one value from the front of `bytes` and advances the slice. Returns `None` if the
+    /// bytes are invalid.
     pub(super) fn take(bytes: &mut &'b [u8]) -> Option<Self> {
         let whole = *bytes;
         match cbor::take(bytes).ok()? {
@@ -28,8 +31,8 @@ impl<'b> CborTree<'b> {
         }
     }
 
-    /// Passes to `see` the value without one of its entries, for each entry, with the path of that
-    /// entry.
+    /// For each map entry in the tree, calls `see` with the entry's path and the tree encoded
+    /// without that entry.
     pub(super) fn without_each(&self, mut see: impl FnMut(String, &[u8])) {
         self.walk("", &mut |path, part| {
             let Self::Map(map) = part else { return };
@@ -42,8 +45,8 @@ impl<'b> CborTree<'b> {
         });
     }
 
-    /// Passes to `see` the value with an additional entry in one of its maps, for each map that is
-    /// not empty, with the path of that map.
+    /// For each non-empty map in the tree, calls `see` with the map's path and the tree encoded
+    /// with an unknown entry added to that map.
     pub(super) fn with_one_more(&self, mut see: impl FnMut(String, &[u8])) {
         let mut key = Vec::new();
         put_text(UNKNOWN, &mut key);
@@ -57,7 +60,7 @@ impl<'b> CborTree<'b> {
         });
     }
 
-    /// Passes to `see` this value, which is at `path`, and each value inside it, with their paths.
+    /// Calls `see` for this value, which is at `path`, and for each nested value with its path.
     fn walk(&self, path: &str, see: &mut dyn FnMut(&str, &Self)) {
         see(path, self);
         match self {
@@ -68,7 +71,7 @@ impl<'b> CborTree<'b> {
         }
     }
 
-    /// Appends the encoded value, with `new` in the place of `old`, which is a part of it.
+    /// Appends the encoded tree to `out`, with the subtree `old` replaced by `new`.
     fn write_replacing(&self, old: &Self, new: &Self, out: &mut Vec<u8>) {
         match if std::ptr::eq(self, old) { new } else { self } {
             Self::Leaf(bytes) => out.extend_from_slice(bytes),
@@ -90,7 +93,7 @@ impl<'b> CborTree<'b> {
         }
     }
 
-    /// The kind of this value. Null has none, and that of a `Some` is the kind of its content.
+    /// The CBOR type of this value: `None` for null, and the type of the content for a `Some`.
     fn kind(&self) -> Option<CborValueKind> {
         Some(match self {
             Self::Leaf(bytes) => match cbor::take(&mut &**bytes).ok()? {
@@ -107,11 +110,12 @@ impl<'b> CborTree<'b> {
         })
     }
 
-    /// The path of the entry with this key in the map at the path `map`.
+    /// Treats this value as a map key, and returns the path of its entry in the map at the path
+    /// `map`.
     fn entry_path(&self, map: &str) -> String {
         let Self::Leaf(bytes) = self else { return format!("{map}/?") };
         match cbor::take(&mut &**bytes) {
-            // No field has an empty name: it is a map key of the samples.
+            // Struct fields never have an empty name, so this is a sample key of a map type.
             Ok(CborToken::Text("")) => format!("{map}/*"),
             Ok(CborToken::Text(name)) => format!("{map}/{}", name.replace('/', "\\/")),
             other => format!("{map}/{other:?}"),
@@ -119,7 +123,8 @@ impl<'b> CborTree<'b> {
     }
 }
 
-/// Takes `length` items off the front of `bytes`, or without a length those before the end marker.
+/// Parses `length` items from the front of `bytes`. If the length is indefinite, parses up to the
+/// end marker.
 fn take_each<'b, T>(
     bytes: &mut &'b [u8],
     length: Option<usize>,
@@ -136,16 +141,16 @@ fn take_each<'b, T>(
     Some(items)
 }
 
-/// The fields of values and their kinds, by path.
+/// The fields that occur in a set of samples, and their CBOR types, by path.
 #[derive(Default)]
 pub(super) struct FieldPaths {
-    /// All entries of maps.
+    /// The paths of all map entries.
     entries: BTreeSet<String>,
-    /// All values but null, with the kinds that were found.
+    /// The CBOR types seen at each path, excluding null.
     kinds: BTreeMap<String, BTreeSet<CborValueKind>>,
 }
 
-/// The kind of a value. Bytes are a list of numbers.
+/// The CBOR type of a value. A byte string counts as a list of numbers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum CborValueKind {
     Bool,
@@ -157,7 +162,7 @@ enum CborValueKind {
 }
 
 impl FieldPaths {
-    /// Adds the fields of this value, if it is valid.
+    /// Records the fields of this encoded sample. An invalid sample is ignored.
     pub(super) fn add(&mut self, mut value: &[u8]) {
         let Some(tree) = CborTree::take(&mut value) else { return };
         tree.walk("", &mut |path, part| {
@@ -170,14 +175,14 @@ impl FieldPaths {
         });
     }
 
-    /// Whether the map that should contain this entry exists without it.
+    /// Whether the samples contain the parent map of the path `entry`, but not the entry itself.
     pub(super) fn lacks(&self, entry: &str) -> bool {
         let map = entry.rsplit_once('/').map_or("", |(map, _)| map);
         let is_map = self.kinds.get(map).is_some_and(|kinds| kinds.contains(&CborValueKind::Map));
         is_map && !self.entries.contains(entry)
     }
 
-    /// The entries of this map that are not in `last`.
+    /// The entries of the map at the path `map` that the last release (`last`) does not have.
     pub(super) fn added<'a>(
         &'a self,
         map: &'a str,
@@ -190,14 +195,14 @@ impl FieldPaths {
         self.entries.iter().filter(is_new).map(String::as_str)
     }
 
-    /// Lists values whose kind differs from that of the last release at the same path.
+    /// Describes each field whose CBOR type has changed so that the last release cannot decode it.
     pub(super) fn changes_since(&self, last: &Self) -> Vec<String> {
         let changed = self.kinds.iter().filter_map(|(path, now)| {
             let was = last.kinds.get(path)?;
             let kind = now.iter().find(|kind| !was.iter().any(|was| was.reads(**kind)))?;
             let path = path.trim_start_matches('/');
             let kind = kind.name();
-            Some(format!("`{path}` has become {kind}, which the old types cannot read there"))
+            Some(format!("`{path}` is now {kind}, which the old types cannot decode"))
         });
         changed.collect()
     }
@@ -206,16 +211,17 @@ impl FieldPaths {
 impl CborValueKind {
     fn name(self) -> &'static str {
         match self {
-            Self::Bool => "a truth value",
+            Self::Bool => "a boolean",
             Self::Number => "an integer",
             Self::Fraction => "a floating-point number",
-            Self::Text => "a text",
+            Self::Text => "a string",
             Self::List => "a list",
             Self::Map => "a map",
         }
     }
 
-    /// Whether a type that has values of this kind may read one of the other kind.
+    /// Whether a Rust type that encodes as `self` may be able to decode a value of the CBOR type
+    /// `other`.
     fn reads(self, other: Self) -> bool {
         // A unit variant is a string, and a variant with content is a map.
         let is_variant = |kind| matches!(kind, Self::Text | Self::Map);
@@ -225,5 +231,5 @@ impl CborValueKind {
     }
 }
 
-/// The key of an entry that no type has.
+/// A map key that no type has as a field, used to detect `deny_unknown_fields`.
 const UNKNOWN: &str = "unknown to all releases";

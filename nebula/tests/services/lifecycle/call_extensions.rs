@@ -31,7 +31,7 @@ fn said(cx: &Context) -> String {
     let steps = cx.extension::<Steps>().map_or(0, |steps| steps.0);
     match cx.extension::<User>() {
         Some(User(name)) => format!("{name} after {steps}"),
-        None => format!("nobody after {steps}"),
+        None => format!("anonymous after {steps}"),
     }
 }
 
@@ -47,7 +47,7 @@ impl Plugin for Door {
     const HOOKS: Hooks = Hooks::BEFORE;
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
-        assert_eq!(said(call.context()), "nobody after 0");
+        assert_eq!(said(call.context()), "anonymous after 0");
         if let Some(token) = call.header("token") {
             let user = User(token.to_uppercase());
             call.leave(user);
@@ -100,11 +100,11 @@ async fn value_attached_by_a_plugin_is_visible_to_lower_plugins_and_the_method()
             let whose = async |token: &'static str| client.whose().header("token", token).await;
             let steps = if with_desk { 3 } else { 1 };
             assert_eq!(whose("ada").await.unwrap(), format!("ADA after {steps}"));
-            assert_eq!(client.whose().await.unwrap(), format!("nobody after {steps}"));
+            assert_eq!(client.whose().await.unwrap(), format!("anonymous after {steps}"));
             if with_desk {
                 let ada = ["ADA after 1", "ADA after 3", "ADA after 3"];
-                let nobody = ["nobody after 1", "nobody after 3", "nobody after 3"];
-                assert_eq!(notes.take(), [ada, nobody].concat());
+                let anonymous = ["anonymous after 1", "anonymous after 3", "anonymous after 3"];
+                assert_eq!(notes.take(), [ada, anonymous].concat());
                 whose("eve").await.unwrap_err();
                 assert_eq!(notes.take(), ["EVE after 1", "EVE after 3", "EVE after 3"]);
             }

@@ -109,7 +109,7 @@ async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
     let way = Way(place.clone(), notes.clone());
     server.serve(Service::new::<ErrandsClient>(way.clone()).plugin(way)).await.unwrap();
     let far = ErrandsClient::new(&caller);
-    until("it is known", || !far.run().available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.run().available_nodes().is_empty()).await;
     let noted = || {
         let mut noted = notes.take();
         noted.sort();

@@ -55,7 +55,7 @@ async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let service = Service::new(Gate(ends.clone())).plugin(Counts(notes.clone()));
     let service = server.serve(service).await.unwrap();
     let (near, far) = (TurnsClient::new(&server), TurnsClient::new(&caller));
-    until("it is known", || !far.turn().available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.turn().available_nodes().is_empty()).await;
 
     let calls = [near.clone(), near, far].map(|client| {
         tokio::spawn(async move { client.turn().timeout(60 * SECOND).await.unwrap() })
@@ -66,14 +66,14 @@ async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     });
     // In virtual time all calls have arrived by then.
     tokio::time::sleep(SECOND).await;
-    assert_eq!(notes.take().len(), 1, "one runs, and three wait");
+    assert_eq!(notes.take().len(), 1, "one call runs, and three are queued");
     service.remove_plugin("Counts").await.unwrap();
     ends.add_permits(4);
     for call in calls {
         assert_eq!(call.await.unwrap(), 7);
     }
     assert_eq!(by_name.await.unwrap().unwrap(), json!(7));
-    assert!(notes.take().is_empty(), "a plugin that had gone saw a call");
+    assert!(notes.take().is_empty(), "a removed plugin saw a call");
 }
 
 /// Rejects each call after acquiring a permit.
@@ -100,7 +100,7 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let service = Service::new(Gate(ends)).plugin(Counts(notes.clone()));
     let service = here.serve(service).await.unwrap();
     let client = TurnsClient::new(&here);
-    until("both are known", || client.turn().available_nodes().len() == 2).await;
+    until("both providers are discovered", || client.turn().available_nodes().len() == 2).await;
     let call = || {
         let client = client.clone();
         tokio::spawn(async move {
@@ -119,7 +119,7 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     service.remove_plugin("Counts").await.unwrap();
     may.add_permits(1);
     assert_eq!(late.await.unwrap(), 7);
-    assert!(notes.take().is_empty(), "a plugin that had gone saw a call");
+    assert!(notes.take().is_empty(), "a removed plugin saw a call");
 }
 
 /// Keeps the contexts of calls.
@@ -162,7 +162,7 @@ async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
         let front = FrontClient::new(&node);
         async move { front.ask().timeout(60 * SECOND).await }
     });
-    until("it has begun", || !kept.lock().unwrap().is_empty()).await;
+    until("the call has started", || !kept.lock().unwrap().is_empty()).await;
     let inner = kept.lock().unwrap().pop().unwrap();
     assert!(inner.remaining() <= SECOND);
     assert_eq!(inner.extend(SECOND), Ok(SECOND));
@@ -196,7 +196,7 @@ async fn failure_in_a_plugin_does_not_count_as_a_run_of_the_method() {
         let (server, caller) = (site.node("server").await, site.node("caller").await);
         server.serve(Service::new(Plain::new()).plugin(Stuck { panics })).await.unwrap();
         let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
-        until("it is known", || !far.whoami().available_nodes().is_empty()).await;
+        until("the service is discovered", || !far.whoami().available_nodes().is_empty()).await;
         let by_name =
             server.call_raw("Sums", "whoami", json!([])).timeout(SECOND).await.unwrap_err();
         assert_ne!(by_name.executed(), Executed::Yes, "{by_name}");
@@ -239,7 +239,7 @@ async fn waiting_call_finds_a_service_that_starts_meanwhile() {
         caller.call_raw("Sums", "add", json!([1.0, 2.0])).timeout(30 * SECOND).await
     });
     tokio::time::sleep(3 * SECOND).await;
-    assert!(!call.is_finished() && !by_name.is_finished(), "it did not wait");
+    assert!(!call.is_finished() && !by_name.is_finished(), "the calls did not wait for a provider");
     node.serve(Plain::new()).await.unwrap();
     assert_eq!(call.await.unwrap().unwrap(), 3.0);
     assert_eq!(by_name.await.unwrap().unwrap(), json!(3.0));

@@ -122,7 +122,7 @@ async fn plugin_applies_its_new_configuration() {
     assert_eq!(notes.take(), ["starts with 2", "takes 4"]);
     service.reconfigure("path = \"/var\"").await.unwrap();
     service.reconfigure("plugins.round.decimals = 4").await.unwrap();
-    assert_eq!(notes.take(), [""; 0], "who is not concerned hears nothing");
+    assert_eq!(notes.take(), [""; 0], "an unaffected plugin is not notified");
     service.reconfigure("plugins.round.decimals = 5").await.unwrap();
     assert_eq!(notes.take(), ["takes 5", "stops", "starts with 5"], "CFG-11");
     service.reset_config().await.unwrap();

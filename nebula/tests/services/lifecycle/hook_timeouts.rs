@@ -59,7 +59,7 @@ impl Plugin for Slow {
                 let notes = notes.clone();
                 async move {
                     stop.cancelled().await;
-                    notes.note(format!("{name} {number} told"));
+                    notes.note(format!("{name} {number} notified"));
                     sleep(50 * SECOND).await;
                     notes.note(format!("{name} {number} ends"));
                 }
@@ -163,7 +163,7 @@ async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
     timeout(1000 * SECOND, service.deactivate("rest")).await.unwrap().unwrap();
     let mut seen = notes.take();
     seen.retain(|note| !note.contains("ing"));
-    let told = ["many stopped", "many 3 told", "many 3 ends", "many 2 told"];
+    let told = ["many stopped", "many 3 notified", "many 3 ends", "many 2 notified"];
     assert_eq!(seen[..4], told);
     // The stop takes 59 s for the hook, 50 s for the last child, 10 s for the next one, and 50 s
     // for the remaining ones.

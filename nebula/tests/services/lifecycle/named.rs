@@ -75,13 +75,13 @@ fn on(node: &Node, name: &str) -> ShardClient {
 
 /// Waits until `node` knows this number of nodes that serve `name`.
 async fn knows(node: &Node, name: &str, nodes: usize) {
-    until("it is known", || on(node, name).which().available_nodes().len() == nodes).await;
+    until("the service is discovered", || on(node, name).which().available_nodes().len() == nodes).await;
 }
 
 /// Waits for this number of notes.
 async fn noted(notes: &Notes, many: usize) -> Vec<String> {
     let mut noted = Vec::new();
-    until("all is noted", || {
+    until("all notes are recorded", || {
         noted.extend(notes.take());
         noted.len() >= many
     })
@@ -178,7 +178,7 @@ async fn services_with_one_contract_are_independent() {
     assert_eq!(waits.await.unwrap(), "b");
 
     b.pause("for a while").await.unwrap();
-    until("it is told", || on(&tool, "b").which().available_nodes().is_empty()).await;
+    until("the service is withdrawn", || on(&tool, "b").which().available_nodes().is_empty()).await;
     for node in [&server, &tool] {
         let gone = on(node, "b").which().await.unwrap_err();
         assert!(matches!(gone, CallError::NoProvider(_)), "{gone}");
@@ -257,7 +257,7 @@ async fn interceptors_see_the_service_name() {
     assert!(routes.contains("a.which") && !routes.contains("Shard"), "{routes}");
 }
 
-/// Available on its own node only.
+/// A local service, which other nodes cannot call.
 #[service]
 trait Inner {
     #[api]

@@ -70,7 +70,7 @@ async fn both(service: impl Fn(Notes) -> Service) -> [(SumsClient, Notes); 2] {
     let notes = Notes::default();
     server.serve(service(notes.clone())).await.unwrap();
     let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
-    until("it is known", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
     [(near, notes.clone()), (far, notes)]
 }
 
@@ -107,7 +107,7 @@ async fn before_and_around_hooks_run_top_down_and_after_hooks_bottom_up() {
         assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
         let seen = notes.clone();
         let mut last = Vec::new();
-        until("it is over", || {
+        until("the call is cancelled", || {
             last.extend(seen.take());
             last.last().is_some_and(|last| last == "a after Cancelled")
         })
@@ -142,7 +142,7 @@ async fn plugins_rewrite_arguments_and_replies() {
     .await
     {
         assert_eq!(client.add(1.4, 2.6).await.unwrap(), -4.0);
-        assert_eq!(client.divide(9.1, 3.2).await.unwrap(), -3.0, "what is in the Ok");
+        assert_eq!(client.divide(9.1, 3.2).await.unwrap(), -3.0, "the value inside `Ok` is rewritten");
         assert_eq!(client.divide(1.0, 0.1).await.unwrap_err().to_string(), "by zero");
     }
 }
@@ -305,7 +305,7 @@ async fn required_plugins_are_added_below_and_cannot_be_removed_while_needed() {
     assert_eq!(refused.to_string(), "the plugin `Lower` is needed by `Upper`: remove that first");
     service.replace_plugin(Lower).await.unwrap();
     service.remove_plugin("Upper").await.unwrap();
-    assert_eq!(service.plugins(), ["Lower"], "it was asked for since");
+    assert_eq!(service.plugins(), ["Lower"], "`Lower` has since been added explicitly");
 
     struct Strict;
     impl Plugin for Strict {

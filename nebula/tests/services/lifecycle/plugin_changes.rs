@@ -51,7 +51,7 @@ async fn plugin_is_added_restarted_replaced_and_removed_while_its_service_runs()
     service.restart_plugin("Positive").await.unwrap();
     assert_eq!(notes.take(), ["stops", "starts on Sums"]);
     service.replace_plugin(Positive(notes.clone())).await.unwrap();
-    assert_eq!(notes.take(), ["starts on Sums", "stops"], "the new one first");
+    assert_eq!(notes.take(), ["starts on Sums", "stops"], "the new plugin starts first");
     assert_eq!(client.add(-1.0, 2.0).await.unwrap(), 2.0);
     service.remove_plugin("Positive").await.unwrap();
     assert_eq!(notes.take(), ["stops"]);
@@ -106,11 +106,11 @@ async fn refused_plugin_operation_changes_nothing() {
     assert!(panicked.contains("it panicked: oh"), "{panicked}");
     let circle = service.add_plugin(Yin).await.unwrap_err().to_string();
     assert!(circle.contains("in a circle: Yang -> Yin -> Yang"), "{circle}");
-    let absent = service.remove_plugin("Nobody").await.unwrap_err().to_string();
-    assert_eq!(absent, "the service has no plugin called `Nobody`: it has `Positive`, `Yang`");
+    let absent = service.remove_plugin("Absent").await.unwrap_err().to_string();
+    assert_eq!(absent, "the service has no plugin called `Absent`: it has `Positive`, `Yang`");
     let absent = service.replace_plugin(Broken("x")).await.unwrap_err();
     assert!(matches!(absent, ServiceError::UnknownPlugin { .. }));
-    assert!(service.restart_plugin("Nobody").await.is_err());
+    assert!(service.restart_plugin("Absent").await.is_err());
     let config = service.add_plugin_with(Broken("fails"), "x = [").await.unwrap_err();
     assert!(matches!(config, ServiceError::Config(_)), "{config}");
     assert_eq!(service.plugins(), before);
@@ -203,7 +203,7 @@ async fn plugin_can_refuse_calls_by_their_request_headers() {
         assert_eq!(other, "forbidden (403): me is unknown");
         let known = client.with(|o| o.header("tenant", "acme"));
         assert_eq!(code(known.add(1.0, 2.0)).await, Ok(3.0));
-        assert!(code(known.add(1.0, 2.0).header("tenant", "me")).await.is_err(), "the call's wins");
+        assert!(code(known.add(1.0, 2.0).header("tenant", "me")).await.is_err(), "the call's header takes precedence");
         let bad = client.add(1.0, 2.0).header("Tenant", "x").await.unwrap_err();
         assert!(matches!(bad, CallError::Protocol(_)), "{bad:?}");
         assert!(format!("{bad:#}").contains("the header `Tenant`: a header's key has"), "{bad:#}");

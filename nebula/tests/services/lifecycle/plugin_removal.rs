@@ -95,13 +95,13 @@ async fn removed_plugin_keeps_its_configuration_for_running_calls() {
     begun().await;
     service.replace_plugin(round(5, false)).await.unwrap();
     service.reconfigure("plugins.round.decimals = 6").await.unwrap();
-    assert_eq!(notes.take(), ["4"], "it stops with it");
+    assert_eq!(notes.take(), ["4"], "the stop hook sees the plugin's last configuration");
     assert_eq!(goes_on(under_way).await, ["4"]);
 
     let under_way = call();
     begun().await;
     service.remove_plugin("round").await.unwrap();
-    assert_eq!(notes.take(), ["6"], "it stops with it");
+    assert_eq!(notes.take(), ["6"], "the stop hook sees the plugin's last configuration");
     assert_eq!(goes_on(under_way).await, ["6"]);
 }
 
@@ -133,7 +133,7 @@ async fn configuration_watch_ends_with_the_service() {
     service.stop().await.unwrap();
     let second = Duration::from_secs(1);
     let last = tokio::time::timeout(second, watched.changed()).await.unwrap();
-    assert_eq!(last.unwrap().decimals, 3, "what changed before the end is still told");
+    assert_eq!(last.unwrap().decimals, 3, "a change before the stop is still delivered");
     assert!(tokio::time::timeout(second, watched.changed()).await.unwrap().is_none());
     assert_eq!(watched.current().decimals, 3);
     drop(service);

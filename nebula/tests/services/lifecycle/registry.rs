@@ -27,7 +27,7 @@ impl Sums for Counted {
     }
 
     async fn divide(&self, _: f64, _: f64) -> Result<f64, String> {
-        Err("by nobody".into())
+        Err("not implemented".into())
     }
 
     async fn wait(&self) -> u32 {

@@ -77,7 +77,7 @@ async fn call_of_a_spawned_method_goes_to_another_node_when_its_own_refuses() {
         .unwrap();
     there.serve(office("there")).await.unwrap();
     let letters = LettersClient::new(&here);
-    until("both are known", || letters.post(String::new()).available_nodes().len() == 2).await;
+    until("both providers are discovered", || letters.post(String::new()).available_nodes().len() == 2).await;
     for before in [true, false] {
         at_once.store(before, SeqCst);
         assert_eq!(letters.post("sent".into()).await.unwrap(), "sent by there");
@@ -104,7 +104,7 @@ async fn context_is_cancelled_when_the_reply_is_refused() {
     let service = Service::new::<LettersClient>(Office("here", notes.clone()));
     here.serve(service.plugin(DeniesReply)).await.unwrap();
     let far = LettersClient::new(&there);
-    until("it is known", || !far.read(true).available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.read(true).available_nodes().is_empty()).await;
     for (letters, waits) in [
         (LettersClient::new(&here), false),
         (LettersClient::new(&here), true),
@@ -186,7 +186,7 @@ async fn idempotent_call_whose_method_is_stopped_goes_to_another_node() {
     new.serve(clerk("new", false)).await.unwrap();
     for from in [&old, &web] {
         let desk = DeskClient::new(from);
-        until("both are known", || desk.book(1).available_nodes().len() == 2).await;
+        until("both providers are discovered", || desk.book(1).available_nodes().len() == 2).await;
         // Some of these calls begin on the other node.
         let mut stopped = 0;
         for number in 0..12 {
@@ -219,7 +219,7 @@ async fn call_goes_to_a_larger_node_when_its_arguments_are_too_large_for_one() {
         nodes.push(node.start().await.unwrap());
     }
     let letters = LettersClient::new(&web);
-    until("both are known", || letters.weigh(String::new()).available_nodes().len() == 2).await;
+    until("both providers are discovered", || letters.weigh(String::new()).available_nodes().len() == 2).await;
     let text = "x".repeat(2 << 10);
     for _ in 0..20 {
         assert_eq!(letters.weigh(text.clone()).await.unwrap(), text.len());

@@ -19,7 +19,7 @@ trait Desk {
     /// Returns its own number, and a header with the number of calls so far.
     #[api(idempotent)]
     async fn count(&self, cx: &Context) -> u32;
-    /// Fails with an error of its own below seven.
+    /// Returns a method error for numbers below seven.
     #[api]
     async fn check(&self, cx: &Context, number: u32) -> Result<u32, String>;
     /// Like `check`, in a separate task.
@@ -103,7 +103,7 @@ impl Desk for DeskHandler {
 
 /// Returns the only entry and its reply headers.
 fn only<T: Clone, E: Clone>(replies: Replies<T, E>) -> (Entry<T, E>, Option<Headers>) {
-    let [entry] = &replies.iter().collect::<Vec<_>>()[..] else { panic!("one entry") };
+    let [entry] = &replies.iter().collect::<Vec<_>>()[..] else { panic!("expected one entry") };
     (Entry::clone(entry), replies.headers(entry.node.id).cloned())
 }
 
@@ -119,7 +119,7 @@ async fn pair(site: &mut Site, service: Service) -> [Node; 2] {
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     server.serve(service).await.unwrap();
     let far = DeskClient::new(&caller);
-    until("it is known", || !far.count().available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.count().available_nodes().is_empty()).await;
     [server, caller]
 }
 
@@ -226,7 +226,7 @@ impl Plugin for Knows {
         say(call.context(), "known", "yes");
         match call.args::<(u32,)>() {
             Some((9,)) => call.answer(9_u32).map_err(|wrong| Refusal::Failed(wrong.to_string())),
-            Some((10,)) => Err(Refusal::denied("nobody knows")),
+            Some((10,)) => Err(Refusal::denied("unknown number")),
             _ => Ok(()),
         }
     }
@@ -278,7 +278,7 @@ impl Plugin for Impatient {
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
         let beside = call.context().clone();
-        say(&beside, "clerk", "nobody");
+        say(&beside, "clerk", "fallback");
         let meanwhile = async {
             tokio::time::sleep(SECOND).await;
             say(&beside, "meanwhile", "1");
@@ -308,12 +308,12 @@ async fn headers_of_a_cancelled_method_are_dropped() {
         let desk = DeskClient::new(&node);
         let reply = desk.count().timeout(9 * SECOND).reply().await.unwrap();
         assert_eq!(reply.value, 0);
-        let said = [("clerk", "nobody"), ("late", "1"), ("meanwhile", "1")];
+        let said = [("clerk", "fallback"), ("late", "1"), ("meanwhile", "1")];
         assert_eq!(reply.headers, headers(&said));
         assert_eq!(told.take(), ["Err(Over)"]);
         // If the method is quick enough, its reply and headers are returned.
         let reply = desk.check(8).reply().await.unwrap();
-        assert_eq!(reply.headers, headers(&[("clerk", "nobody"), ("rows", "8")]));
+        assert_eq!(reply.headers, headers(&[("clerk", "fallback"), ("rows", "8")]));
     }
 }
 
@@ -327,7 +327,7 @@ async fn office(site: &mut Site, clerks: &[DeskHandler]) -> (Vec<Node>, Node) {
     }
     let web = site.node("web").await;
     let desk = DeskClient::new(&web);
-    until("all are known", || desk.count().available_nodes().len() == clerks.len()).await;
+    until("all providers are discovered", || desk.count().available_nodes().len() == clerks.len()).await;
     (nodes, web)
 }
 
@@ -342,7 +342,7 @@ async fn each_reply_of_a_fan_out_has_its_own_headers() {
     let (nodes, web) = office(&mut site, &[clerk(1), clerk(2), clerk(3)]).await;
     for node in [&nodes[1], &web] {
         let desk = DeskClient::new(node);
-        until("all are known", || desk.count().available_nodes().len() == 3).await;
+        until("all providers are discovered", || desk.count().available_nodes().len() == 3).await;
         let own = |value: u32, said: Option<&Headers>| {
             assert_eq!(said, Some(&headers(&[("clerk", &value.to_string())])));
         };
@@ -351,7 +351,7 @@ async fn each_reply_of_a_fan_out_has_its_own_headers() {
         for entry in &replies {
             own(*entry.result.as_ref().unwrap(), replies.headers(entry.node.id));
         }
-        assert_eq!(replies.headers(web.id()), None, "it was not asked");
+        assert_eq!(replies.headers(web.id()), None, "the node was not called");
         let votes = desk.count().quorum(at_least(3)).await.unwrap();
         assert_eq!(votes.successes().len(), 3);
         for reply in votes.successes() {
@@ -383,7 +383,7 @@ async fn retried_call_returns_the_headers_of_the_node_that_replied() {
     // The caller is another node, or the full node itself.
     for node in [&web, &nodes[0]] {
         let known = || DeskClient::new(node).count().available_nodes().len() == 2;
-        until("both are known", known).await;
+        until("both providers are discovered", known).await;
         let (desk, before) = (DeskClient::new(node), full.load(SeqCst));
         // The first target is chosen at random, so calls are repeated until it was the full node.
         while full.load(SeqCst) == before {

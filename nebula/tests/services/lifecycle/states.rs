@@ -124,7 +124,7 @@ async fn plugins_start_bottom_up_and_are_stopped_and_notified_top_down() {
     assert_eq!(
         notes.take(),
         ["upper pausing", "lower pausing", "upper paused", "lower paused"],
-        "what was started goes on"
+        "started plugins keep running"
     );
     service.activate("morning").await.unwrap();
     assert_eq!(
@@ -133,7 +133,7 @@ async fn plugins_start_bottom_up_and_are_stopped_and_notified_top_down() {
         "nothing is started twice"
     );
     service.activate("again").await.unwrap();
-    assert_eq!(notes.take(), [""; 0], "LC-10: the same again is no news");
+    assert_eq!(notes.take(), [""; 0], "LC-10: a repeated request calls no hook");
     service.deactivate("move").await.unwrap();
     assert_eq!(
         notes.take(),
@@ -213,7 +213,7 @@ async fn failed_start_stops_started_plugins_and_is_retried_for_a_launched_servic
     );
     let seen = notes.take();
     assert!(seen.contains(&"lower stops".to_owned()), "{seen:?}");
-    assert!(node.service("Sums").is_none(), "nothing of it is left");
+    assert!(node.service("Sums").is_none(), "the failed service is removed");
 
     let service = make(3).launch_on(&node).unwrap();
     let mut watch = service.watch();
@@ -251,13 +251,13 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     let missing = service.readiness().await;
     assert_eq!(missing.iter().map(ToString::to_string).collect::<Vec<_>>(), ["cache: cold"]);
     ready.store(true, SeqCst);
-    until("it is offered", offered).await;
+    until("the service is announced", offered).await;
     assert!(service.readiness().await.is_empty());
     assert_eq!(far.add(1.0, 1.0).await.unwrap(), 2.0);
     ready.store(false, SeqCst);
-    until("it is withdrawn", || !offered()).await;
+    until("the service is withdrawn", || !offered()).await;
     ready.store(true, SeqCst);
-    until("it is offered", offered).await;
+    until("the service is announced", offered).await;
 
     let waiting = tokio::spawn({
         let far = far.clone();
@@ -267,7 +267,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     busy.store(true, SeqCst);
     let left = service.drain(SECOND).await.unwrap_err().to_string();
     assert_eq!(left, "the service is not drained: calls: 1 still runs");
-    until("it is withdrawn", || !offered()).await;
+    until("the service is withdrawn", || !offered()).await;
     refused(&near).await;
     refused(&far).await;
     assert_eq!(service.running(), ServiceState::Running, "LC-23: draining stops nothing");
@@ -277,7 +277,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     busy.store(false, SeqCst);
     service.drain(SECOND).await.unwrap();
     service.activate("on we go").await.unwrap();
-    until("it is offered again", offered).await;
+    until("the service is announced again", offered).await;
     assert_eq!(far.add(1.0, 1.0).await.unwrap(), 2.0);
 }
 
@@ -289,13 +289,13 @@ async fn pause_activation_and_stop_of_a_service_reach_other_nodes() {
     let far = SumsClient::new(&caller);
     let offered = || !far.add(1.0, 1.0).available_nodes().is_empty();
     let service = server.serve(Plain::new()).await.unwrap();
-    until("it is offered", offered).await;
+    until("the service is announced", offered).await;
     service.pause("night").await.unwrap();
-    until("it is withdrawn", || !offered()).await;
+    until("the service is withdrawn", || !offered()).await;
     service.activate("morning").await.unwrap();
-    until("it is offered", offered).await;
+    until("the service is announced", offered).await;
     service.stop().await.unwrap();
-    until("it is gone", || !offered()).await;
+    until("the service is removed", || !offered()).await;
 }
 
 /// LC-2 and gotcha 20: a service given to the builder has the same lifecycle.
@@ -367,8 +367,8 @@ async fn singleton_stands_by_unless_it_is_deactivated() {
     assert!(service.stands_by() && !service.accepts_calls());
     assert!(!paused.stands_by() && !ordinary.stands_by());
     service.deactivate("maintenance").await.unwrap();
-    until("it takes no part", || !service.stands_by()).await;
+    until("the singleton leaves the election", || !service.stands_by()).await;
     // The singleton returns to standby, but does not run immediately.
     service.activate("done").await.unwrap_err();
-    until("it takes part", || service.stands_by()).await;
+    until("the singleton is on standby", || service.stands_by()).await;
 }

@@ -62,7 +62,7 @@ async fn queued_call_does_not_run_on_the_next_service() {
     let ends = Arc::clone(&slow.ends);
     let service = server.serve(Service::new(slow).grace(SECOND)).await.unwrap();
     let client = VaultClient::new(&caller);
-    until("it is offered", || !client.get(0).available_nodes().is_empty()).await;
+    until("the service is announced", || !client.get(0).available_nodes().is_empty()).await;
     let get = |id| {
         let client = client.clone();
         tokio::spawn(async move { client.get(id).timeout(60 * SECOND).await })
@@ -102,7 +102,7 @@ async fn stopped_service_is_dropped_while_handles_and_clients_exist() {
     sleep(SECOND).await;
     let service = node.service("Vault").unwrap();
     service.stop().await.unwrap();
-    assert_eq!(Arc::strong_count(&ends), 2, "by the call");
+    assert_eq!(Arc::strong_count(&ends), 2, "the running call keeps the service alive");
     ends.add_permits(1);
     assert_eq!(call.await.unwrap(), Ok(1));
     assert_eq!(Arc::strong_count(&ends), 1);
@@ -143,11 +143,11 @@ async fn name_is_free_when_destructors_of_the_service_panic() {
     let service = server.serve(Bad::<0>(notes.clone())).await.unwrap();
     service.extensions().insert(Bad::<1>(notes.clone()));
     service.extensions().insert(Bad::<2>(notes.clone()));
-    until("it is offered", is_offered).await;
+    until("the service is announced", is_offered).await;
     service.stop().await.unwrap();
     let mut gone = notes.take();
     gone.sort();
     assert_eq!(gone, ["0 goes", "1 goes", "2 goes"]);
-    until("it is offered no more", || !is_offered()).await;
+    until("the service is withdrawn", || !is_offered()).await;
     server.serve(other::Shred(notes.clone())).await.unwrap();
 }

@@ -68,8 +68,8 @@ impl SharedRecords {
     }
 
     fn of(host: &Host) -> Self {
-        let extensions = host.extensions().expect("a service that lives");
-        Self::clone(&extensions.get::<Self>().expect("a world"))
+        let extensions = host.extensions().expect("the service still exists");
+        Self::clone(&extensions.get::<Self>().expect("the service has the shared records"))
     }
 }
 
@@ -199,7 +199,7 @@ impl<const KIND: u8> Plugin for TestPlugin<KIND> {
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
         let world = SharedRecords::of(call.host());
         if !self.is_up.load(SeqCst) {
-            world.seen().wrong.push(format!("a call passed {}, which is not up", name(KIND)));
+            world.seen().wrong.push(format!("a call passed {}, which is not started", name(KIND)));
         }
         world.note();
         let mut seen = world.seen();

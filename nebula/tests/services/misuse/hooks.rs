@@ -395,7 +395,7 @@ async fn retried_call_has_its_original_arguments() {
     let (here, there) = (site.node("here").await, site.node("there").await);
     there.serve(Plain::new()).await.unwrap();
     let client = SumsClient::new(&here);
-    crate::fixture::until("it is offered", || !client.add(1.0, 1.0).available_nodes().is_empty())
+    crate::fixture::until("the service is announced", || !client.add(1.0, 1.0).available_nodes().is_empty())
         .await;
     let service = Service::new(Plain::new()).plugin(Doubles).plugin(Busy);
     let service = here.serve(service).await.unwrap();

@@ -94,7 +94,7 @@ async fn no_call_runs_while_a_plugin_restarts() {
     let slow = Service::new(Plain::new()).plugin(Slow::default());
     let service = node.serve(slow).await.unwrap();
     let (near, far) = (SumsClient::new(&node), SumsClient::new(&caller));
-    until("it is offered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
+    until("the service is announced", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
     let both = async |serves: bool| {
         for client in [&near, &far] {
             if serves { is_served(client).await } else { is_refused(client).await }
@@ -147,7 +147,7 @@ async fn calls_go_to_another_node_while_a_plugin_restarts() {
         nodes.push(node);
     }
     let client = SumsClient::new(&nodes[0]);
-    until("both are known", || client.whoami().available_nodes().len() == 2).await;
+    until("both providers are discovered", || client.whoami().available_nodes().len() == 2).await;
     let who = async || -> NodeId { client.whoami().await.unwrap() };
     assert_eq!(who().await, nodes[0].id());
     let asked = restart(&services[0]);
@@ -189,7 +189,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
     assert!(matches!(restarted, Err(ServiceError::NotRestarted { .. })), "{restarted:?}");
     assert!(added.unwrap());
     is_refused(&near).await;
-    until("it has failed", || service.running() == ServiceState::Failed).await;
+    until("the service has failed", || service.running() == ServiceState::Failed).await;
     is_refused(&near).await;
 
     service.remove_plugin("Slow").await.unwrap();
@@ -332,6 +332,6 @@ async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
     let restarted = service.restart_plugin("Crowd").await;
     assert!(matches!(restarted, Err(ServiceError::Panicked(_))), "{restarted:?}");
     is_refused(&near).await;
-    until("it takes calls again", || service.accepts_calls()).await;
+    until("the service accepts calls again", || service.accepts_calls()).await;
     is_served(&near).await;
 }

@@ -228,7 +228,7 @@ impl Fixture {
             0..=100 => Ok(()),
             _ => Err(Invalid::new("limit", "at most 100")),
         });
-        let service = self.server.serve(service.schema(limits)).await.expect("a service");
+        let service = self.server.serve(service.schema(limits)).await.expect("the service starts");
         world.seen().service = Some(service.clone());
         let (ends, called) = (AtomicBool::new(false), world.clone());
         let calls = |who, jobs| call(who, jobs, &called, &ends, &self.served);
@@ -419,7 +419,7 @@ impl Case<'_> {
             prop_assert_eq!(executed, Err(Executed::No));
             return Ok(());
         }
-        until("it is offered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
+        until("the service is announced", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
         self.world.seen().passed.clear();
         let sum = far.add(1.0, 2.0).timeout(SECOND).await;
         prop_assert_eq!(sum.map_err(|error| error.to_string()), Ok(3.0));
@@ -434,7 +434,7 @@ impl Case<'_> {
         prop_assert!(self.fixture.server.service("Jobs").is_none());
         let (far, near) = (&self.fixture.far, &self.fixture.near);
         prop_assert!(near.add(1.0, 2.0).timeout(SECOND).await.is_err());
-        until("it is withdrawn", || far.add(1.0, 1.0).available_nodes().is_empty()).await;
+        until("the service is withdrawn", || far.add(1.0, 1.0).available_nodes().is_empty()).await;
         let seen = self.world.seen();
         prop_assert!(seen.up.values().all(|up| *up == 0), "{:?}", seen.up);
         prop_assert_eq!(seen.children, 0);
@@ -460,5 +460,5 @@ fn service_matches_its_model_after_any_operations() {
     }
     let (steps, served) = (asked.load(SeqCst), fixture.served.load(SeqCst));
     println!("{steps} steps, {served} calls meanwhile");
-    assert!(served > steps, "nobody called meanwhile");
+    assert!(served > steps, "too few concurrent calls succeeded");
 }

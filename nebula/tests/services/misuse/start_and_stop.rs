@@ -98,7 +98,7 @@ async fn old_handle_does_not_affect_the_next_service() {
     asked_in_vain(&gone).await;
     let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
     assert_eq!(near.add(1.0, 1.0).await.unwrap(), 2.0);
-    until("it is offered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
+    until("the service is announced", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
     assert_eq!(far.add(1.0, 1.0).await.unwrap(), 2.0);
     assert!(server.service("Sums").is_some_and(|service| service.accepts_calls()));
     assert!(next.accepts_calls());
@@ -135,8 +135,8 @@ async fn service_drained_during_its_launch_still_starts() {
     service.drain(Duration::ZERO).await.unwrap();
     let mut watch = service.watch();
     let running = watch.wait_for(|status| status.running == ServiceState::Running);
-    timeout(10 * SECOND, running).await.expect("it starts").unwrap();
-    assert!(!service.accepts_calls(), "it drains");
+    timeout(10 * SECOND, running).await.expect("the service starts").unwrap();
+    assert!(!service.accepts_calls(), "the service is draining");
     service.activate("go").await.unwrap();
     assert_eq!(SumsClient::new(&node).add(1.0, 1.0).await.unwrap(), 2.0);
 }
@@ -235,11 +235,11 @@ async fn crash_ends_all_tasks_of_the_services_without_stop_hooks() {
     assert!(replacing.await.unwrap().is_err());
     sleep(SECOND).await;
     assert!(!ticks(&counts).await);
-    assert_eq!(counts.stops.load(SeqCst), 0, "a crash says nothing");
-    let asked = timeout(10 * SECOND, service.pause("x")).await.expect("an answer");
+    assert_eq!(counts.stops.load(SeqCst), 0, "a crash calls no stop hook");
+    let asked = timeout(10 * SECOND, service.pause("x")).await.expect("`pause` returns");
     assert!(asked.is_err());
     assert!(!service.accepts_calls());
-    let asked = timeout(10 * SECOND, service.stop()).await.expect("an answer");
+    let asked = timeout(10 * SECOND, service.stop()).await.expect("`stop` returns");
     assert!(asked.is_err());
 }
 
@@ -258,7 +258,7 @@ fn service_needs_a_runtime_to_start() {
     runtime.block_on(async {
         assert!(SumsClient::new(&node).add(1.0, 2.0).await.is_err());
         node.serve(Service::new(Plain::new())).await.unwrap();
-        until("it is offered", || !far.add(1.0, 2.0).available_nodes().is_empty()).await;
+        until("the service is announced", || !far.add(1.0, 2.0).available_nodes().is_empty()).await;
         assert_eq!(far.add(1.0, 2.0).await.unwrap(), 3.0);
     });
 }

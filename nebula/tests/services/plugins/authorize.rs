@@ -20,7 +20,7 @@ async fn authorize_plugin_applies_the_first_matching_rule() {
     let add = Rule::deny(Who::name("call*")).method("add");
     let authorize = Authorize::new().rule(add).allow_tag("web");
     let both = Fixture::of(|service| service.plugin(authorize)).await;
-    assert_eq!(both.near.add(1.0, 2.0).await.unwrap(), 3.0, "its own node is not asked about");
+    assert_eq!(both.near.add(1.0, 2.0).await.unwrap(), 3.0, "local calls are not checked");
     assert_eq!(both.far.divide(1.0, 2.0).await.unwrap(), 0.5);
     both.notes.take();
     let status = denied(&both.far).await;

@@ -62,7 +62,7 @@ async fn cache_drops_replies_on_clear_over_capacity_and_on_deactivation() {
     assert!(handle.is_empty());
     assert_eq!((add(1.0).await, add(1.0).await), (1, 0));
     assert_eq!((add(2.0).await, add(3.0).await, handle.len()), (1, 1, 2));
-    assert_eq!((add(3.0).await, add(2.0).await, add(1.0).await), (0, 0, 1), "the oldest has gone");
+    assert_eq!((add(3.0).await, add(2.0).await, add(1.0).await), (0, 0, 1), "the oldest reply is evicted");
     both.service.reconfigure("plugins.cache.capacity = 1").await.unwrap();
     assert_eq!(handle.len(), 1);
     both.service.deactivate("move").await.unwrap();
@@ -104,10 +104,10 @@ async fn cached_reply_is_reused_only_for_equal_vary_headers() {
     for (at, client) in both.each().into_iter().enumerate() {
         for headers in headers {
             let runs = add(client, headers).await;
-            assert_eq!(runs, 1 - at, "{headers:?}: one reply for all callers that say this");
+            assert_eq!(runs, 1 - at, "{headers:?}: callers with these headers share one reply");
             assert_eq!(add(client, headers).await, 0);
             let other = [headers, &[("other", "x")]].concat();
-            assert_eq!(add(client, &other).await, 0, "nothing depends on it");
+            assert_eq!(add(client, &other).await, 0, "other headers are not part of the key");
         }
     }
     // Replies that were stored with other `vary` headers are not used.
@@ -169,7 +169,7 @@ async fn single_flight_runs_equal_concurrent_calls_once_unless_the_first_fails()
     let (count, handle) = (Count::default(), cache.clone());
     server.serve(Service::new(count.clone()).plugin(cache)).await.unwrap();
     let far = SlowClient::new(&caller);
-    until("it is known", || !far.slow(0).available_nodes().is_empty()).await;
+    until("the service is discovered", || !far.slow(0).available_nodes().is_empty()).await;
     for client in [SlowClient::new(&server), far] {
         count.0.store(0, SeqCst);
         let replies = join_all((0..5).map(|_| client.slow(0).into_future())).await;
@@ -186,8 +186,8 @@ async fn single_flight_runs_equal_concurrent_calls_once_unless_the_first_fails()
         let mut told: Vec<_> = replies.into_iter().filter_map(Result::ok).collect();
         told.sort_unstable();
         assert_eq!(told, [2, 3, 4]);
-        assert!(began.elapsed() < 3 * SECOND, "nobody waits for more than one");
-        assert!(matches!(client.slow(2).await, Ok(2..=4)), "it is kept");
+        assert!(began.elapsed() < 3 * SECOND, "no call waits for more than one other call");
+        assert!(matches!(client.slow(2).await, Ok(2..=4)), "the reply is cached");
         handle.clear();
     }
 }

@@ -31,7 +31,7 @@ async fn passes(client: &SumsClient) {
         }
         tokio::time::sleep(SECOND / 1000).await;
     }
-    panic!("a place was not given back");
+    panic!("a permit was not released");
 }
 
 #[tokio::test(start_paused = true)]

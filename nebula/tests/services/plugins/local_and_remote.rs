@@ -28,7 +28,7 @@ impl Fixture {
         let plain = Plain(notes.clone(), NodeId::from_bytes([0; 32]));
         let service = server.serve(plugins(Service::new(plain))).await.unwrap();
         let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
-        until("it is known", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
+        until("the service is discovered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
         Self { service, near, far, notes, nodes: [server, caller] }
     }
 
@@ -50,6 +50,6 @@ pub(crate) fn retry_after<T: std::fmt::Debug, E: std::fmt::Debug>(
 ) -> Duration {
     match ended {
         Err(CallError::Overloaded { retry_after, .. }) => retry_after,
-        ended => panic!("it is not overloaded: {ended:?}"),
+        ended => panic!("expected `Overloaded`, got {ended:?}"),
     }
 }

@@ -102,7 +102,7 @@ async fn metrics_plugin_counts_calls_by_method_and_outcome() {
         let recorded = recorded.0.lock().unwrap();
         recorded.keys().filter(|name| name.contains(" Sums ")).count()
     };
-    assert_eq!(series(), 5 * 11, "those of each method are there from the start");
+    assert_eq!(series(), 5 * 11, "all series are registered at the start");
     for (client, times) in both.each().into_iter().zip([1.0, 2.0]) {
         client.add(1.0, 2.0).await.unwrap();
         client.divide(1.0, 0.0).await.unwrap_err();
@@ -126,5 +126,5 @@ async fn metrics_plugin_counts_calls_by_method_and_outcome() {
     both.service.reconfigure("plugins.access.others = 'deny'").await.unwrap();
     both.far.add(1.0, 2.0).await.unwrap_err();
     assert_eq!(recorded.get("nebula_calls_total Sums add denied"), 1.0);
-    assert_eq!(series(), 5 * 11, "no series came later");
+    assert_eq!(series(), 5 * 11, "no series was registered later");
 }

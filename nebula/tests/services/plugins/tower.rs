@@ -102,7 +102,7 @@ async fn tower_layer_can_observe_answer_refuse_and_time_out_calls() {
         assert_eq!(client.add(1.0, 2.0).await.unwrap(), 3.0);
         assert_eq!(count.load(SeqCst), 0);
         assert_eq!(client.divide(1.0, 0.0).await.unwrap_err().to_string(), "by zero");
-        assert_eq!(count.load(SeqCst), 1000, "it was told of the error");
+        assert_eq!(count.load(SeqCst), 1000, "the layer saw the error");
         both.notes.take();
 
         let refused = client.add(7.0, 0.0).await.unwrap_err();

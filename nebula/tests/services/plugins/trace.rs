@@ -160,7 +160,7 @@ async fn tracing_plugin_records_the_outcome_of_each_call() {
         }
         assert_eq!(ends[0].get("caller_id"), format!("{:?}", node.id()));
         assert_eq!(ends[3].get("elapsed_us"), "2000000");
-        assert!(ends.iter().all(|end| end.values.len() <= 7), "nothing else is told");
+        assert!(ends.iter().all(|end| end.values.len() <= 7), "no other fields are recorded");
     }
 }
 
@@ -175,7 +175,7 @@ async fn tracing_plugin_records_the_trace_id_and_span_id_of_the_caller() {
         recorded.take();
         client.add(1.0, 2.0).header("traceparent", format!("00-{trace}-{span}-01")).await.unwrap();
         client.add(1.0, 2.0).await.unwrap();
-        let [with, without] = &recorded.take()[..] else { panic!("two spans") };
+        let [with, without] = &recorded.take()[..] else { panic!("expected two spans") };
         assert_eq!((with.get("trace_id"), with.get("span_id")), (trace, span));
         assert_eq!((without.get("trace_id"), without.get("span_id")), ("", ""));
     }
@@ -189,7 +189,7 @@ async fn tracing_plugin_reports_refusals_as_events_at_a_configurable_level() {
     let authorize = Authorize::new().deny_name("caller");
     let both = Fixture::of(|service| service.plugin(Tracing::new()).plugin(authorize)).await;
     both.far.add(1.0, 2.0).await.unwrap_err();
-    let [event] = &recorded.take()[..] else { panic!("one event") };
+    let [event] = &recorded.take()[..] else { panic!("expected one event") };
     assert_eq!((event.get("outcome"), event.get("error")), ("denied", "forbidden"));
     assert!(event.get("caller").starts_with("caller"), "{}", event.get("caller"));
     both.service.reconfigure("plugins.tracing.level = 'debug'").await.unwrap();

@@ -52,7 +52,7 @@ fn sort_reports_the_path_of_the_shortest_cycle() {
     let below = numbered(&[("a", "b"), ("b", "c d"), ("c", "b"), ("d", "")]);
     assert_eq!(sort(&below), Err(vec![1, 2, 1]));
     let below = numbered(&[("a", "b"), ("b", "c"), ("c", "a x"), ("x", "y"), ("y", "x")]);
-    assert_eq!(sort(&below), Err(vec![3, 4, 3]), "the shortest of two");
+    assert_eq!(sort(&below), Err(vec![3, 4, 3]), "the shorter of two cycles");
 }
 
 #[test]
