@@ -29,8 +29,8 @@ pub enum StartError {
     },
     /// The advertised address is not a valid node address.
     #[error(
-        "nobody can reach a node at {addr}: leave `advertise` out, or give the address and the port at which other \
-         nodes reach this one"
+        "invalid advertised address {addr}: not reachable by any node; omit `advertise`, \
+         or set the address and port at which other nodes reach this node"
     )]
     Advertise {
         /// The address.
@@ -52,7 +52,7 @@ pub enum StartError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// TLS could not be set up.
-    #[error("TLS cannot be set up: {reason}")]
+    #[error("cannot set up TLS: {reason}")]
     Crypto {
         /// The error of the TLS library.
         reason: String,
@@ -62,7 +62,8 @@ pub enum StartError {
     Serve(#[from] ServeError),
     /// The I/O thread cannot be started. See [`Io::Thread`](crate::Io::Thread).
     #[error(
-        "cannot start a thread for I/O: {source}; raise the limits of this process, or share the runtime"
+        "cannot spawn the I/O thread: {source}; raise the process limits, or use the \
+         shared runtime"
     )]
     Thread {
         /// The error of the operating system.
@@ -78,7 +79,7 @@ fn tcp_remedy(error: &io::Error) -> &'static str {
         io::ErrorKind::PermissionDenied => {
             "ports below 1024 need root or, on Linux, the capability CAP_NET_BIND_SERVICE"
         }
-        _ => "give `relay_tcp` another address, or end the program that has this one",
+        _ => "set `relay_tcp` to another address, or stop the program that is using it",
     }
 }
 
@@ -87,18 +88,19 @@ fn tcp_remedy(error: &io::Error) -> &'static str {
 #[non_exhaustive]
 pub enum ServeError {
     /// Two services have the same name.
-    #[error("two services named `{0}` on one node: give one of them another name")]
+    #[error("duplicate service name `{0}` on this node; rename one of the services")]
     DuplicateService(String),
     /// Two methods have the same wire id.
-    #[error("`{0}` and `{1}` have the same wire id: rename one of them")]
+    #[error("methods `{0}` and `{1}` have the same wire id; rename one of them")]
     MethodCollision(String, String),
     /// The node is [hidden](crate::MeshBuilder::hidden).
     #[error(
-        "a hidden node serves nothing, since no other node knows it: leave out `.hidden(true)`"
+        "cannot serve on a hidden node: other nodes cannot discover it; remove \
+         `.hidden(true)`"
     )]
     Hidden,
     /// There is no service of this name.
-    #[error("no service named `{}` on this node: offer it first", Safe(.0))]
+    #[error("unknown service `{}` on this node; register it first", Safe(.0))]
     UnknownService(String),
     /// The record of the node would be invalid.
     #[error(transparent)]

@@ -132,11 +132,11 @@ fn frame(bytes: &[u8]) {
         buffer.push(Bytes::copy_from_slice(half));
         let _ = buffer.too_long_call(64);
         while let Ok(Some(frame)) = buffer.next_frame() {
-            assert!(frame.len() <= LIMIT, "a frame over the limit");
+            assert!(frame.len() <= LIMIT, "frame exceeds the limit");
             taken += 4 + frame.len();
         }
     }
-    assert_eq!(taken + buffer.len(), bytes.len(), "no byte is lost or made up");
+    assert_eq!(taken + buffer.len(), bytes.len(), "decoder lost or added bytes");
 }
 
 fn frames() -> Vec<Vec<u8>> {
@@ -152,7 +152,7 @@ fn message(bytes: &[u8]) {
     assert!(message.body_len() <= bytes.len());
     let mut again = Vec::with_capacity(bytes.len() + 64);
     message.encode(&mut again);
-    assert_eq!(Message::decode(again.into()), Ok(message), "it reads back");
+    assert_eq!(Message::decode(again.into()), Ok(message), "message must round-trip");
 }
 
 fn messages() -> Vec<Vec<u8>> {
@@ -252,7 +252,7 @@ fn introductions() -> Vec<Vec<u8>> {
 fn record(bytes: &[u8]) {
     if let Ok(sealed) = SignedRecord::open(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
         assert!(sealed.bytes().len() <= MAX_RECORD_BYTES);
-        assert_eq!(sealed.bytes(), bytes, "it is passed on as it came");
+        assert_eq!(sealed.bytes(), bytes, "record must be forwarded unchanged");
     }
 }
 

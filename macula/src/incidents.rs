@@ -78,7 +78,8 @@ incident_kinds! {
     Resumed = "resumed",
     /// A node at this address has a different realm, cluster secret or protocol.
     Refused = "refused",
-    /// A peer at this address was not admitted for another reason, or is only a tool.
+    /// A peer at this address was not admitted for another reason, or is a hidden node, such as the
+    /// CLI.
     NotAdmitted = "not_admitted",
     /// This seed is unresponsive, but another seed responds.
     SilentSeed = "silent_seed",
@@ -180,8 +181,8 @@ impl IncidentLog {
         self.0.push_back(incident);
     }
 
-    /// Returns whether there is capacity. Ongoing overloads are not evicted, or with many of them
-    /// none would show as ongoing.
+    /// Evicts an incident of this kind if necessary, and returns whether there is capacity. Ongoing
+    /// overloads are not evicted, because with many overloads none would then show as ongoing.
     fn make_room(&mut self, kind: IncidentKind, now: Instant) -> bool {
         let most = if kind.is_about_members() { KEPT_OF_MEMBERS } else { KEPT };
         if self.0.iter().filter(|known| known.kind == kind).count() >= most

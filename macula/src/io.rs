@@ -107,7 +107,7 @@ impl IoThread {
         if tokio::time::timeout(max_wait, self.ended.cancelled()).await.is_ok()
             && let Some(thread) = self.thread.lock().take()
         {
-            // The thread has no work left. A panic there would have been the panic of a task.
+            // The thread has no work left. A join error could only come from a task's panic.
             let _ = thread.join();
         }
     }

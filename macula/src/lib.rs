@@ -57,6 +57,6 @@ pub use reports::{MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
 
 /// The former name of [`TrafficCount`].
-#[deprecated(note = "write `TrafficCount`")]
+#[deprecated(note = "use `TrafficCount` instead")]
 pub type Sent = TrafficCount;
 pub use transport::{Faults, MemoryNetwork, NatMapping};

@@ -72,7 +72,7 @@ pub(crate) const TUNNEL_DATAGRAM: u16 = 8 << 10;
 /// Maximum size of the HTTP request or response that opens a TCP connection: 8 KiB.
 pub(crate) const TUNNEL_HEAD: usize = 8 << 10;
 
-/// A body of up to this length is always sent on the lane: 32 KiB.
+/// A body of up to this length is always sent on the lane, the connection's shared stream: 32 KiB.
 pub(crate) const LANE_THRESHOLD: usize = 32 << 10;
 /// A longer body is always sent on its own stream, to avoid head-of-line blocking: 96 KiB.
 pub(crate) const LANE_BODY: usize = 96 << 10;

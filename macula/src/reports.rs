@@ -71,8 +71,8 @@ pub struct Traffic {
     pub unused: u64,
     /// Packets that this node forwarded as a relay.
     pub relayed: TrafficCount,
-    /// Packets that the relay dropped, because the sender exceeded its rate limit or the
-    /// destination was absent.
+    /// Packets that the relay dropped, because the sender was unknown or exceeded its rate limit,
+    /// the destination was not connected, or the OS send buffer was full.
     pub not_relayed: u64,
 }
 

@@ -3,19 +3,19 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
-#[deprecated(note = "write `BTreeMap`")]
+#[deprecated(note = "use `BTreeMap` instead")]
 pub type SortedMap<K, V> = BTreeMap<K, V>;
-#[deprecated(note = "write `BTreeSet`")]
+#[deprecated(note = "use `BTreeSet` instead")]
 pub type SortedSet<T> = BTreeSet<T>;
-#[deprecated(note = "write `btree_map::Entry`")]
+#[deprecated(note = "use `btree_map::Entry` instead")]
 pub type Entry<'m, K, V> = btree_map::Entry<'m, K, V>;
 
-#[deprecated(note = "write `items.sort_by(..)`")]
+#[deprecated(note = "use `items.sort_by(..)` instead")]
 pub fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
     items.sort_by(compare);
 }
 
-#[deprecated(note = "write `items.sort_by_cached_key(..)`")]
+#[deprecated(note = "use `items.sort_by_cached_key(..)` instead")]
 pub fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl FnMut(&T) -> K) {
     items.sort_by_cached_key(key);
 }

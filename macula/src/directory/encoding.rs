@@ -114,7 +114,7 @@ impl<'de> Visitor<'de> for MetadataVisitor {
     type Value = Metadata;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {MAX_METADATA} pairs, in the order of their keys, each once")
+        write!(f, "at most {MAX_METADATA} pairs with unique, sorted keys")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Metadata, A::Error> {
@@ -130,7 +130,7 @@ impl<'de> Visitor<'de> for MetadataVisitor {
         while let Some((key, value)) = from.next_entry::<String, String>()? {
             if making.ends.len() == 2 * MAX_METADATA || last.is_some_and(|last| last >= key) {
                 return Err(A::Error::custom(
-                    "pairs that are too many, or not in the order of their keys",
+                    "invalid metadata: too many pairs, or duplicate or unsorted keys",
                 ));
             }
             making.push(&key);
@@ -145,10 +145,10 @@ impl<'de> Visitor<'de> for MetadataVisitor {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum ListCodecError {
     /// The list has more entries than its limit.
-    #[error("the list has {count} entries, more than {most}: split it")]
+    #[error("list has {count} entries, exceeding the limit of {most}; split it")]
     TooMany { count: usize, most: usize },
     /// The bytes are not exactly one list of this kind.
-    #[error("the bytes are not one list: check that all nodes run compatible releases")]
+    #[error("cannot decode list: malformed data; check that all nodes run compatible releases")]
     Malformed,
 }
 
@@ -311,7 +311,7 @@ mod tests {
         struct Undecoded;
         impl<'de> Deserialize<'de> for Undecoded {
             fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-                panic!("an entry of a list that is too long was decoded")
+                panic!("decoded an entry of an oversized list")
             }
         }
         let mut from = postcard::Deserializer::from_bytes(&[4, 1, 2, 3, 4]);

@@ -138,7 +138,7 @@ impl LoadReportTable {
             .collect();
         let order = |entry: &(Duration, u32, &NodeId, &StoredLoadReport)| (entry.0, entry.1);
         if fit < others.len() {
-            // Only these can be sent, so the rest need not be sorted.
+            // Only the freshest `fit` facts can be sent, so the rest need not be sorted.
             others.select_nth_unstable_by_key(fit, order);
             others.truncate(fit);
         }
@@ -250,7 +250,7 @@ mod blob {
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
         let bytes = <&[u8]>::deserialize(from)?;
         if bytes.len() > MAX_FACT_BYTES {
-            return Err(Error::invalid_length(bytes.len(), &"a shorter fact"));
+            return Err(Error::invalid_length(bytes.len(), &"a shorter load report"));
         }
         Ok(Bytes::copy_from_slice(bytes))
     }
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     /// Returns an arbitrary base time for the tests.
-    #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
+    #[expect(clippy::disallowed_methods, reason = "the only way to create an `Instant`")]
     fn origin() -> Instant {
         Instant::now()
     }
@@ -401,7 +401,7 @@ mod tests {
         let further = || vec![entry(most + 1, 1, 1, 0), entry(most + 2, 1, 1, 0)];
         facts.merge(further(), now);
         assert_eq!(facts.get(&id(most + 1), now), None);
-        // The oldest fact has expired by then, which makes room for one.
+        // The oldest fact has expired by then, which frees one slot.
         let later = now + MAX_AGE - ms(most.into()) + Duration::from_micros(1);
         facts.merge(further(), later);
         assert_eq!(facts.get(&id(most), later), None);

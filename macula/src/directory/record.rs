@@ -253,15 +253,15 @@ impl SignedRecord {
 pub enum RecordError {
     /// The whole record is too large.
     #[error(
-        "the record of a node takes {bytes} bytes, more than {MAX_RECORD_BYTES}: serve fewer \
-         methods on this node or shorten their names"
+        "node record is {bytes} bytes, exceeding the limit of {MAX_RECORD_BYTES}; serve \
+         fewer methods on this node or shorten their names"
     )]
     TooLarge {
         /// The size of the record, including its signature.
         bytes: usize,
     },
     /// There are too many entries of one kind.
-    #[error("the node has {count} {field} entries, more than {most}: remove some of them")]
+    #[error("node has {count} {field} entries, exceeding the limit of {most}; remove some")]
     TooMany {
         /// The kind of the entries.
         field: Field,
@@ -271,7 +271,7 @@ pub enum RecordError {
         most: usize,
     },
     /// A string is empty or too long.
-    #[error("a {field} takes {bytes} bytes: give it {least} to {most}")]
+    #[error("invalid {field}: length is {bytes} bytes, but must be {least} to {most}")]
     Length {
         /// The offending field.
         field: Field,
@@ -283,7 +283,7 @@ pub enum RecordError {
         most: usize,
     },
     /// A string contains an invisible character.
-    #[error("a {field} has the character {}, which is not seen: leave it out", character.escape_default())]
+    #[error("invalid {field}: contains the invisible character {}; remove it", character.escape_default())]
     Hidden {
         /// The offending field.
         field: Field,
@@ -292,15 +292,18 @@ pub enum RecordError {
     },
     /// The signature is not valid for the record's node and this realm.
     #[error(
-        "the record of node {node:?} is not signed by it for this realm: check that the node \
-         which passed it on belongs to the same realm"
+        "invalid record of node {node:?}: not signed by that node for this realm; check \
+         that the forwarding node belongs to the same realm"
     )]
     Signature {
         /// The node in the record.
         node: NodeId,
     },
     /// The bytes are not exactly one record, or one of its lists exceeds its limit.
-    #[error("the bytes are not one record of a node: check that all nodes run compatible releases")]
+    #[error(
+        "cannot decode node record: malformed data; check that all nodes run compatible \
+         releases"
+    )]
     Malformed,
 }
 

@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     /// Returns an arbitrary base time for the tests.
-    #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
+    #[expect(clippy::disallowed_methods, reason = "the only way to create an `Instant`")]
     fn origin() -> Instant {
         Instant::now()
     }
@@ -484,7 +484,7 @@ mod tests {
         assert_eq!(
             replica.insert(sealed(0, 1, 2), later),
             RecordInsertResult::New,
-            "the oldest made room"
+            "the oldest tombstone was evicted"
         );
         assert_eq!(replica.insert(sealed(1, 1, 1), later), RecordInsertResult::Stale);
     }
@@ -552,14 +552,14 @@ mod tests {
         let comparison = left.compare(&right.digest());
         for node in &comparison.wanted {
             let sealed = right.get(node).unwrap().clone();
-            assert_ne!(left.insert(sealed, now), RecordInsertResult::Stale, "it was asked for");
+            assert_ne!(left.insert(sealed, now), RecordInsertResult::Stale, "requested record is stale");
         }
         for node in &comparison.newer_here {
             let sealed = left.get(node).unwrap().clone();
             assert_ne!(
                 right.insert(sealed, now),
                 RecordInsertResult::Stale,
-                "it was announced as newer"
+                "record announced as newer is stale"
             );
         }
     }

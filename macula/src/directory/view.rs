@@ -66,8 +66,8 @@ impl View {
         }
         let mut providers = self.providers.clone();
         for (method, new) in touched {
-            // A node with an unchanged record is in no list that is rebuilt because of it, but may
-            // be in one that is rebuilt because of another node.
+            // An unchanged record triggers no rebuild of a provider list, but its node may appear
+            // in a list that another node's change rebuilds.
             let moved = |one: &Provider| {
                 new.binary_search_by_key(&one.node, |new| new.node).is_ok()
                     || changes.get(&one.node).is_some_and(|after| !serves(after, method))

@@ -22,10 +22,10 @@ pub struct Cookie(Zeroizing<Vec<u8>>);
 #[non_exhaustive]
 pub enum CookieError {
     /// The secret is empty after trimming trailing line endings.
-    #[error("the cookie is empty: give it at least one byte, or leave it out to have one made")]
+    #[error("cluster secret must not be empty; set at least one byte, or omit it to generate one")]
     Empty,
     /// The secret is too long.
-    #[error("the cookie is {len} bytes long, but {} are the most", Cookie::LIMIT)]
+    #[error("cluster secret is {len} bytes, exceeding the limit of {}", Cookie::LIMIT)]
     TooLong {
         /// Its length in bytes.
         len: usize,
@@ -37,15 +37,18 @@ pub enum CookieError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The file contains no secret. It was not changed.
-    #[error("`{}` holds no cookie: write one there, or remove it to have one made", path.display())]
+    #[error(
+        "cluster secret file `{}` is empty; write a secret to it, or delete it to \
+         generate one", path.display()
+    )]
     EmptyFile {
         /// The cookie file.
         path: PathBuf,
     },
     /// The file is unusable, and there is no other source for the secret.
     #[error(
-        "{source}; set MACULA_COOKIE to the cookie, or MACULA_CONFIG_DIR to a directory that this user can \
-         write to"
+        "{source}; set MACULA_COOKIE to the cluster secret, or MACULA_CONFIG_DIR to a \
+         directory that this user can write to"
     )]
     NoPlace {
         /// The underlying OS error.
@@ -53,8 +56,9 @@ pub enum CookieError {
     },
     /// No secret exists, and a hidden node does not create one.
     #[error(
-        "there is no cookie of the realm `{realm}`: check its name, or set MACULA_COOKIE to the cookie of its \
-         nodes, or copy their file to `{}`", path.display()
+        "cannot find the cluster secret of realm `{realm}`; check the realm name, set \
+         MACULA_COOKIE to the secret of its nodes, or copy their cookie file to `{}`",
+        path.display()
     )]
     Missing {
         /// The realm.
@@ -64,8 +68,8 @@ pub enum CookieError {
     },
     /// No secret was given, and there is no directory to store one in.
     #[error(
-        "no cookie is given and there is no directory to keep one in: set MACULA_COOKIE, \
-         MACULA_CONFIG_DIR or HOME"
+        "no cluster secret is configured, and no directory is available to store one; \
+         set MACULA_COOKIE, MACULA_CONFIG_DIR or HOME"
     )]
     NoDirectory,
 }
@@ -93,7 +97,7 @@ impl Cookie {
     /// Panics if the OS random number generator fails, because no node can be secure without it.
     pub fn generate() -> Self {
         let mut random = Zeroizing::new([0u8; 32]);
-        SysRng.try_fill_bytes(&mut *random).expect("the operating system gives randomness");
+        SysRng.try_fill_bytes(&mut *random).expect("OS random number generator failed");
         let mut digits = hex_line(&random);
         digits.pop();
         Self(digits)
@@ -169,8 +173,8 @@ impl Cookie {
             tracing::warn!(
                 target: "macula::identity::cookie",
                 path = %path.display(),
-                "the cookie in this file begins with a byte order mark or ends with a space, which is part \
-                 of it: the other nodes must have the same"
+                "cluster secret in this file starts with a byte order mark or ends with a \
+                 space, which counts as part of the secret; other nodes must use the same bytes"
             );
         }
         Self::trimmed(line).map_err(|error| match error {
@@ -271,7 +275,7 @@ mod tests {
         let resolve = |explicit, env| Cookie::resolve(explicit, "r", env, Some(&dir)).unwrap();
         assert_eq!(resolve(explicit(), env()).as_bytes(), b"builder");
         assert_eq!(resolve(None, env()).as_bytes(), b"env");
-        assert!(!dir.exists(), "nothing is kept that nobody needs");
+        assert!(!dir.exists(), "no file is created when a secret is configured");
 
         let made = resolve(None, None);
         assert_eq!(resolve(None, None).as_bytes(), made.as_bytes());

@@ -76,19 +76,19 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 pub(super) fn signing_key(seed: &[u8; 32]) -> Arc<dyn SigningKey> {
     let pkcs8 = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX[..], seed].concat());
     let key = PROVIDER.key_provider.load_private_key(pkcs8.into());
-    key.expect("the TLS provider has Ed25519, and any seed is valid")
+    key.expect("the TLS provider supports Ed25519, and any seed is valid")
 }
 
 /// Returns the public key of a key from [`signing_key`].
 pub(super) fn public_key_of(key: &dyn SigningKey) -> NodeId {
     let id = key.public_key().and_then(|spki| public_key(&spki));
-    id.expect("an Ed25519 key has a public key of 32 bytes")
+    id.expect("an Ed25519 public key is 32 bytes")
 }
 
 pub(super) fn sign(key: &dyn SigningKey, message: &[u8]) -> [u8; 64] {
     let signer = key.choose_scheme(&[SignatureScheme::ED25519]);
     let signature = signer.and_then(|signer| signer.sign(message).ok()?.try_into().ok());
-    signature.expect("an Ed25519 key signs any message with 64 bytes")
+    signature.expect("Ed25519 signing cannot fail and yields 64 bytes")
 }
 
 /// Returns the SubjectPublicKeyInfo of a public key.
@@ -131,7 +131,7 @@ mod tests {
         let suites = provider().cipher_suites.clone();
         let suites: Vec<_> = suites.iter().map(|suite| suite.suite()).collect();
         assert_eq!(suites.first(), Some(&CipherSuite::TLS13_AES_128_GCM_SHA256));
-        assert!(suites.contains(&CipherSuite::TLS13_AES_256_GCM_SHA384), "older nodes prefer it");
+        assert!(suites.contains(&CipherSuite::TLS13_AES_256_GCM_SHA384), "older nodes prefer AES-256");
     }
 
     #[test]

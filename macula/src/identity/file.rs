@@ -31,7 +31,7 @@ pub enum FileError {
     },
     /// The secret is readable by other users and may have leaked. Nothing was changed.
     #[error(
-        "`{}` is a secret that others may read (mode {mode:03o}): run `chmod 600 '{}'`",
+        "secret file `{}` is readable by other users (mode {mode:03o}); run `chmod 600 '{}'`",
         path.display(), path.display()
     )]
     Exposed {
@@ -41,7 +41,7 @@ pub enum FileError {
         mode: u32,
     },
     /// The file exceeds the maximum valid size. Nothing was changed.
-    #[error("`{}` is longer than {limit} bytes, so it is not the file it should be", path.display())]
+    #[error("invalid file `{}`: larger than the expected maximum of {limit} bytes", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
@@ -204,7 +204,7 @@ fn check_mode(path: &Path, meta: &fs::Metadata) -> Result<(), FileError> {
         tracing::warn!(
             target: "macula::identity::file",
             path = %path.display(),
-            "the group of this file may read the secret in it: run `chmod 600` unless that is meant"
+            "secret file is group-readable; run `chmod 600` unless this is intended"
         );
     }
     Ok(())

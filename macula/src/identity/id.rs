@@ -46,7 +46,7 @@ impl fmt::Debug for NodeId {
 
 /// The string is not 64 hexadecimal digits.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{text}` is not a node id: 64 hexadecimal digits are expected")]
+#[error("invalid node id `{text}`: expected 64 hexadecimal digits")]
 pub struct ParseNodeIdError {
     text: String,
 }
@@ -132,6 +132,6 @@ mod tests {
         assert!(later.win_addr_conflict(&former));
         assert!(!former.win_addr_conflict(&later) && !former.win_addr_conflict(&former));
         let last = Member { generation: u64::MAX, ..former };
-        assert_eq!(last.renew(), Some(last), "there is no later life than the last");
+        assert_eq!(last.renew(), Some(last), "the generation saturates at its maximum");
     }
 }

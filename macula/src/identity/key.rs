@@ -35,8 +35,8 @@ pub enum KeyError {
     File(#[from] FileError),
     /// The key file does not contain a valid key. It was not changed.
     #[error(
-        "`{}` does not hold a key: one line of 64 hexadecimal digits is expected; \
-         move it away to get a new identity", path.display()
+        "invalid key file `{}`: expected one line of 64 hexadecimal digits; move the \
+         file away to generate a new identity", path.display()
     )]
     MalformedKey {
         /// The key file.
@@ -44,7 +44,8 @@ pub enum KeyError {
     },
     /// Another node on this machine uses this key.
     #[error(
-        "another running node uses the key in `{}`: give each node an identity file of its own",
+        "key file `{}` is in use by another running node; give each node its own \
+         identity file",
         path.display()
     )]
     InUse {
@@ -53,7 +54,7 @@ pub enum KeyError {
     },
     /// The environment variable is unset or does not contain a valid key.
     #[error(
-        "the environment variable `{variable}` does not hold a key: 64 hexadecimal digits are expected"
+        "invalid key in environment variable `{variable}`: expected 64 hexadecimal digits"
     )]
     Variable {
         /// The name of the variable.
@@ -61,8 +62,8 @@ pub enum KeyError {
     },
     /// The generation file is malformed or holds the maximum generation. It was not changed.
     #[error(
-        "`{}` does not hold a generation: one line with a whole number is expected; \
-         remove it to begin again from the clock", path.display()
+        "invalid generation file `{}`: expected one line with an integer; delete the \
+         file to restart from the wall clock", path.display()
     )]
     MalformedGeneration {
         /// The generation file.
@@ -83,7 +84,7 @@ impl SecretKey {
     /// Panics if the OS random number generator fails, because no node can be secure without it.
     pub fn generate() -> Self {
         let mut seed = Zeroizing::new([0; 32]);
-        SysRng.try_fill_bytes(&mut *seed).expect("the operating system gives randomness");
+        SysRng.try_fill_bytes(&mut *seed).expect("OS random number generator failed");
         Self::from_bytes(*seed)
     }
 
@@ -206,7 +207,7 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
             tracing::debug!(
                 target: "macula::identity::key",
                 path = %path.display(),
-                "the clock alone counts the starts of this node"
+                "cannot write the generation file; deriving the generation from the clock only"
             );
             Ok(generation)
         }

@@ -29,8 +29,8 @@ pub struct Realm {
 /// The string is not a valid realm name. Nothing was changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "`{name}` cannot name a realm: 1 to 64 letters, digits, `.`, `_` and `-` are expected, \
-     with no `.` in front"
+    "invalid realm name `{name}`: expected 1 to 64 letters, digits, `.`, `_` or `-`, \
+     not starting with `.`"
 )]
 pub struct RealmNameError {
     name: String,

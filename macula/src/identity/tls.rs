@@ -49,10 +49,10 @@ pub(crate) struct TlsIdentity {
 #[non_exhaustive]
 pub enum TlsError {
     /// The provider does not support the key, or TLS 1.3.
-    #[error("the TLS provider cannot serve Ed25519 keys over TLS 1.3: {0}")]
+    #[error("TLS provider does not support Ed25519 keys with TLS 1.3: {0}")]
     Provider(#[from] rustls::Error),
     /// The provider lacks QUIC's initial cipher suite.
-    #[error("the TLS provider lacks the first cipher of QUIC (AES-128-GCM with SHA-256): {0}")]
+    #[error("TLS provider lacks QUIC's initial cipher suite (AES-128-GCM with SHA-256): {0}")]
     Cipher(#[from] NoInitialCipherSuite),
 }
 
@@ -294,7 +294,7 @@ mod tests {
     fn reason(error: &ConnectionError) -> String {
         match error {
             ConnectionError::TransportError(error) => error.reason.clone(),
-            other => panic!("not refused by the handshake: {other}"),
+            other => panic!("expected a handshake rejection, got: {other}"),
         }
     }
 
@@ -311,7 +311,7 @@ mod tests {
             let data = accepted.handshake_data().unwrap();
             let data = data.downcast::<HandshakeData>().unwrap();
             assert_eq!(data.protocol.as_deref(), Some(ALPN));
-            assert_eq!(data.server_name, None, "the name must not be sent");
+            assert_eq!(data.server_name, None, "SNI must not be sent");
             assert!(!has_hidden_node(&dialled) && !has_hidden_node(&accepted));
         }
     }

@@ -199,7 +199,7 @@ impl JoinRetries {
         let pause = RETRY_PAUSE.0.saturating_mul(1 << self.failures.min(8)).min(RETRY_PAUSE.1);
         self.failures = self.failures.saturating_add(1);
         self.retry = now + pause.mul_f64(factor);
-        self.outcome = result.reason.or_else(|| Some("nobody answered".into()));
+        self.outcome = result.reason.or_else(|| Some("no node responded".into()));
         let should_log = !self.was_member || self.failures > 1;
         should_log && !std::mem::replace(&mut self.is_logged, true)
     }
@@ -267,13 +267,13 @@ mod tests {
         let nobody = live_nodes(&[], &[]);
         assert_eq!(wait(&seed, &nobody, now), Some(0));
         seed.begin();
-        assert_eq!(wait(&seed, &nobody, now), None, "it is being asked");
+        assert_eq!(wait(&seed, &nobody, now), None, "an attempt is in flight");
         let mut waits = Vec::new();
         for n in 0..100 {
             assert_eq!(
                 seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0),
                 n == 0,
-                "told once"
+                "the failure is logged once"
             );
             waits.push(wait(&seed, &nobody, now).unwrap());
         }
@@ -281,14 +281,14 @@ mod tests {
         assert_eq!(waits[99], 15);
         assert_eq!(seed.outcome(), Some("1 is silent"));
         seed.finish(result(&[1], &[], &[1]), &nobody, now, 0.0);
-        assert_eq!(wait(&seed, &nobody, now), Some(8), "spread over the second half");
+        assert_eq!(wait(&seed, &nobody, now), Some(8), "jitter spans the upper half of the backoff");
         // An answer resets the backoff, and a loss is detected immediately.
         assert!(!seed.finish(result(&[1], &[(1, 1)], &[]), &nobody, now, 1.0));
         assert_eq!((seed.outcome(), wait(&seed, &nobody, now)), (None, Some(1)));
         assert_eq!(seed.progress(&nobody), None);
         seed.begin();
         assert_eq!(seed.progress(&nobody), Some("no answer yet"));
-        assert!(!seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0), "it may be restarting");
+        assert!(!seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0), "the seed may be restarting");
         assert!(seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0));
     }
 
@@ -318,7 +318,7 @@ mod tests {
         assert!(!seed.finish(result(&[1, 2], &[(1, 1)], &[2]), &live_nodes(&[], &[]), now, 1.0));
         let half = live_nodes(&[1], &[]);
         assert_eq!(wait(&seed, &half, now), Some(30));
-        assert!(!seed.finish(result(&[1, 2], &[], &[2]), &half, now, 0.0), "that is no failure");
+        assert!(!seed.finish(result(&[1, 2], &[], &[2]), &half, now, 0.0), "not a join failure");
         assert_eq!((wait(&seed, &half, now), seed.outcome()), (Some(15), None));
         // Members are known at all addresses, and the name may get more addresses.
         assert_eq!(wait(&seed, &live_nodes(&[1], &[2]), now), Some(15));
@@ -336,7 +336,7 @@ mod tests {
         assert_eq!((wait(&seed, &nobody, now), seed.outcome()), (Some(30), None));
         assert!(!seed.finish(result(&[9, 1], &[(9, 0)], &[1]), &nobody, now, 1.0));
         assert!(!seed.is_only(ME));
-        assert_eq!(wait(&seed, &nobody, now), Some(1), "it is alone");
+        assert_eq!(wait(&seed, &nobody, now), Some(1), "the node has no peers");
         assert_eq!(wait(&seed, &live_nodes(&[], &[1]), now), Some(30));
     }
 

@@ -77,7 +77,7 @@ impl LanDiscovery {
                 tracing::warn!(
                     target: "macula::join::lan",
                     %error,
-                    "this node is not announced in the local network"
+                    "cannot announce this node on the LAN"
                 );
             }
         }

@@ -46,7 +46,7 @@ pub(crate) struct RealmDir {
     read: Mutex<BTreeMap<OsString, (NodeId, SocketAddr)>>,
 }
 
-/// A node's address file. Dropping this value removes the file and the program file beside it.
+/// A node's address file. Dropping this value removes the file and its sibling program file.
 #[derive(Debug)]
 pub(crate) struct AddressFile {
     path: PathBuf,
@@ -65,8 +65,9 @@ pub enum LocalError {
     File(#[from] FileError),
     /// Other users could write addresses there. Nothing was changed.
     #[error(
-        "`{}` {reason}, so others could plant addresses there: make it a directory of your own \
-         with mode 700, or set MACULA_RUNTIME_DIR", path.display()
+        "insecure runtime directory: `{}` {reason}, so other users could inject \
+         addresses; make it a directory that you own with mode 700, or set \
+         MACULA_RUNTIME_DIR", path.display()
     )]
     Unsafe {
         /// The directory.
@@ -115,7 +116,7 @@ impl RealmDir {
                 return Ok(published);
             }
         }
-        Err(failed("keep a file in", &self.path, io::ErrorKind::WouldBlock.into()).into())
+        Err(failed("create an address file in", &self.path, io::ErrorKind::WouldBlock.into()).into())
     }
 
     /// Returns the live nodes that others have published here, by id. Removes the files of dead
@@ -318,7 +319,7 @@ fn check_private(path: &Path, uid: u32) -> Result<(), LocalError> {
     } else if meta.uid() != uid {
         "belongs to another user"
     } else if meta.mode() & 0o077 != 0 {
-        "is open to other users"
+        "is accessible to other users"
     } else {
         return Ok(());
     };
@@ -413,7 +414,7 @@ mod tests {
         symlink("notes", directory.path.join(format!("{}.0.addr", id(9)))).unwrap();
         fs::create_dir(directory.path.join(format!("{}.0.addr", id(10)))).unwrap();
         assert_eq!(directory.peers().unwrap(), []);
-        assert_eq!(files(&directory), 10, "what is not the dead's stays");
+        assert_eq!(files(&directory), 10, "only the files of dead nodes are removed");
     }
 
     #[test]

@@ -108,9 +108,9 @@ impl LocalDiscovery {
         if let Some(fault) = fault.as_ref().filter(|fault| self.fault.as_ref() != Some(fault)) {
             tracing::warn!(
                 target: "macula::join::local_peers",
-                "{fault}; so other nodes of this machine are not found without seeds: set \
-                 MACULA_RUNTIME_DIR to a directory that this user can write to, or switch it off with \
-                 `.local_discovery(false)`"
+                "local discovery failed, so nodes on this machine need seeds: {fault}; set \
+                 MACULA_RUNTIME_DIR to a directory that this user can write to, or disable \
+                 local discovery with `.local_discovery(false)`"
             );
         }
         self.fault = fault;
@@ -129,8 +129,8 @@ impl LocalDiscovery {
         tracing::info!(
             target: "macula::join::local_peers",
             program = %Safe(&program),
-            "nodes of another program are in the same realm, `{DEFAULT_REALM}`, and call each other: \
-             programs that do not belong together need realms of their own, as `.realm(\"{own}\")`"
+            "nodes of another program share the realm `{DEFAULT_REALM}`, so the programs call \
+             each other; give unrelated programs separate realms, such as `.realm(\"{own}\")`"
         );
     }
 
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(
             (live(&mut b).len(), live(&mut a).len()),
             (0, 0),
-            "who has left is not published again"
+            "a stopped node is not published again"
         );
         assert_eq!(fs::read_dir(base.join("r")).unwrap().count(), 1);
     }

@@ -80,7 +80,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         let (sender, receiver) = oneshot::channel();
         let receiver = receiver.map(|receiver| {
             receiver
-                .unwrap_or_else(|_| Err(Arc::new(io::Error::other("the lookup came to no end"))))
+                .unwrap_or_else(|_| Err(Arc::new(io::Error::other("lookup did not complete"))))
         });
         let answer = receiver.boxed().shared();
         hosts.insert(
@@ -206,7 +206,7 @@ mod tests {
         for _ in 0..9 {
             assert!(timeout(SECOND, next()).await.is_err());
         }
-        assert_eq!(begun.load(SeqCst), 1, "nobody waits for it, and it goes on");
+        assert_eq!(begun.load(SeqCst), 1, "the lookup continues without callers");
         assert_eq!(lookups.run("plain", async { Ok(7) }).await.unwrap(), 7);
         let [one, other] = [0, 1].map(|value| lookups.run("site", async move { Ok(value) }));
         let (both, sent) = (join(one, other), async { answer.send(9) });

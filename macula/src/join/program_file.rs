@@ -17,8 +17,8 @@ const MAX_NAME_BYTES: u64 = 255;
 /// Length of the hash that Cargo appends to the names of test binaries.
 const HASH_DIGITS: usize = 16;
 
-/// Writes this program's name beside an address file. The name is only informational, so errors are
-/// ignored.
+/// Writes this program's name to a sibling of an address file. The name is only informational, so
+/// errors are ignored.
 pub(super) fn write_beside(address: &Path) {
     let _ = fs::write(address.with_extension(KIND), own_program().unwrap_or_default());
 }

@@ -51,15 +51,15 @@ pub(crate) trait NameResolver: fmt::Debug + Send + Sync {
 /// An error resolving a seed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SeedLookupError {
-    #[error("its name was not found: {0}")]
+    #[error("cannot resolve the host name: {0}")]
     Failed(#[source] io::Error),
-    #[error("its name has no address")]
+    #[error("host name resolves to no address")]
     NoAddress,
-    #[error("DNS says that there is no such service at that host")]
+    #[error("DNS reports that the host does not offer the service")]
     NoService,
-    #[error("DNS did not answer in time")]
+    #[error("DNS lookup timed out")]
     Slow,
-    #[error("its name waits behind other lookups")]
+    #[error("DNS lookup is queued behind other lookups")]
     Behind,
 }
 
@@ -171,7 +171,7 @@ async fn hosts(
             target: "macula::join::resolve",
             %name,
             error = %Safe(&error),
-            "the records of a service were not found"
+            "SRV lookup failed"
         );
         Vec::new()
     });
@@ -286,7 +286,7 @@ mod tests {
         for seed in ["good:1", "silent0:1"] {
             assert_eq!(found(&queue, seed).await.unwrap(), ["10.0.0.1:1"]);
         }
-        assert_eq!(began.elapsed(), Duration::ZERO, "it is known");
+        assert_eq!(began.elapsed(), Duration::ZERO, "the result is cached");
     }
 
     /// CL-1: the records of `_name._udp.host`, else the addresses of the host.

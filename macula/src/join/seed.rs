@@ -56,8 +56,8 @@ pub enum SeedError {
     /// The string is not a valid seed. This is fatal at startup. A running node keeps the previous
     /// seeds from the same file.
     #[error(
-        "{}`{}` is not a seed: write `10.0.0.1:9443`, `[::1]:9443`, `host:port`, `host` or \
-        `name@host`",
+        "{}invalid seed `{}`: expected `10.0.0.1:9443`, `[::1]:9443`, `host:port`, `host` \
+         or `name@host`",
         prefix(at),
         Safe(text)
     )]
@@ -68,7 +68,7 @@ pub enum SeedError {
         text: String,
     },
     /// The list is not valid UTF-8.
-    #[error("{}this is not UTF-8: write one seed a line, such as `host:port`", prefix(at))]
+    #[error("{}invalid seed list: not UTF-8; write one seed per line, such as `host:port`", prefix(at))]
     Text {
         /// The file, or the variable.
         at: String,
@@ -84,13 +84,13 @@ pub enum SeedError {
     },
     /// A seed file is too large. This is fatal at startup. A running node keeps the seeds that it
     /// last read.
-    #[error("the seed file `{}` has more than {SEED_FILE} bytes: name fewer seeds", path.display())]
+    #[error("seed file `{}` exceeds the limit of {SEED_FILE} bytes; list fewer seeds", path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
     },
     /// There are too many seeds. This is fatal at startup. A running node keeps its previous seeds.
-    #[error("these are {0} seeds, and a node takes {SEEDS} at most: a few that are usually up do")]
+    #[error("too many seeds: {0} exceeds the limit of {SEEDS}; a few that are usually up suffice")]
     TooMany(usize),
 }
 
@@ -229,7 +229,7 @@ pub struct AddrError(String);
 pub fn parse_listen(text: &str) -> Result<SocketAddr, AddrError> {
     parse(text, |port| {
         format!(
-            "write `0.0.0.0:{port}` to listen on all addresses, or `127.0.0.1:{port}` for this \
+            "use `0.0.0.0:{port}` to listen on all addresses, or `127.0.0.1:{port}` for this \
              machine only"
         )
     })
@@ -243,8 +243,8 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, AddrError> {
 pub fn parse_advertise(text: &str) -> Result<SocketAddr, AddrError> {
     parse(text, |port| {
         format!(
-            "write the IP address at which others reach this node, such as `203.0.113.7:{port}`, or \
-             leave it out"
+            "use the IP address at which other nodes reach this node, such as \
+             `203.0.113.7:{port}`, or omit the setting"
         )
     })
 }
@@ -256,7 +256,7 @@ fn parse(text: &str, remedy: fn(u16) -> String) -> Result<SocketAddr, AddrError>
     }
     if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         let addr = SocketAddr::new(ip, DEFAULT_PORT);
-        return Err(AddrError(format!("the port is missing: write one, as in `{addr}`")));
+        return Err(AddrError(format!("missing port; add one, as in `{addr}`")));
     }
     let (host, port) = match text.rsplit_once(':') {
         Some(parts) => parts,
@@ -265,11 +265,11 @@ fn parse(text: &str, remedy: fn(u16) -> String) -> Result<SocketAddr, AddrError>
     };
     let port = port.parse().ok();
     let fault = match host {
-        "" if port.is_some() => "the IP address is missing",
-        host if named(host).is_some() => "names are not looked up here",
-        _ => "this is no IP address with a port",
+        "" if port.is_some() => "missing IP address",
+        host if named(host).is_some() => "host names are not resolved here",
+        _ => "expected an IP address with a port",
     };
-    Err(AddrError(format!("{fault}: {}", remedy(port.unwrap_or(DEFAULT_PORT)))))
+    Err(AddrError(format!("{fault}; {}", remedy(port.unwrap_or(DEFAULT_PORT)))))
 }
 
 /// An SRV record (RFC 2782).
@@ -484,11 +484,11 @@ mod tests {
     #[test]
     fn srv_record_weight_sets_its_probability_of_coming_first() {
         let times = first(&[record(1, 1, "a"), record(1, 3, "b"), record(2, 100, "c")], 4000);
-        assert!((900..1100).contains(&times[0]), "a quarter of 4000: {times:?}");
+        assert!((900..1100).contains(&times[0]), "expected 25% of 4000: {times:?}");
         assert_eq!(times[2], 0);
         // A record of weight 0 is selected by one number in 101.
         let times = first(&[record(1, 100, "a"), record(1, 0, "b")], 10_000);
-        assert!((50..200).contains(&times[1]), "a hundredth of 10 000: {times:?}");
+        assert!((50..200).contains(&times[1]), "expected 1% of 10 000: {times:?}");
         // If no record has a weight, all have the same probability.
         let times = first(&[record(1, 0, "a"), record(1, 0, "b"), record(1, 0, "c")], 3000);
         assert!(times.iter().all(|times| (850..1150).contains(times)), "{times:?}");

@@ -109,7 +109,7 @@ impl NameResolver for FakeResolver {
             return Box::pin(std::future::pending());
         }
         let records = match self.srv_fails {
-            true => Err(io::Error::other("no server answers")),
+            true => Err(io::Error::other("no name server responded")),
             false => Ok(self.services.get(name).cloned().unwrap_or_default()),
         };
         Box::pin(async move { records })

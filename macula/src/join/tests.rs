@@ -73,7 +73,7 @@ async fn reach(nodes: &[&Mesh], count: usize) -> Duration {
             }
         };
         let reached = timeout(TEST_TIMEOUT, wait).await;
-        assert!(reached.is_ok(), "{node:?} knows {} and not {count}", size(node));
+        assert!(reached.is_ok(), "{node:?} knows {} nodes, expected {count}", size(node));
     }
     began.elapsed()
 }
@@ -104,7 +104,7 @@ async fn a_name_at_a_host_connects_to_each_host_of_its_service() {
     let began = Instant::now();
     let c = site.start(3, &["users@site"]).await;
     assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
-    assert_eq!(size(&c), 2, "the first one that answered");
+    assert_eq!(size(&c), 2, "joins the first host that responds");
     assert!(c.view().nodes().iter().any(|node| node.id == a.id()));
     reach(&[&a, &b, &c], 3).await;
 }
@@ -247,9 +247,9 @@ async fn seed_file_changes_apply_while_the_node_runs() {
     let site = Site::new(FakeResolver::default());
     let a = site.start(1, &[]).await;
     let b = site.node(2).seed_file(&path).start().await.unwrap();
-    assert!(b.has_joined(), "there is nobody to be met");
+    assert!(b.has_joined(), "a node without seeds counts as joined");
     tokio::time::sleep(HOUR / 4).await;
-    assert_eq!((size(&a), size(&b)), (1, 1), "nobody knows whom to ask");
+    assert_eq!((size(&a), size(&b)), (1, 1), "neither node has a seed");
     write(&path, "# of a test\n10.0.0.1:9443\n");
     assert!(reach(&[&a, &b], 2).await < 10 * SECOND);
 

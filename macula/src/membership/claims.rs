@@ -197,15 +197,15 @@ impl<'p> Packet<'p> {
         let header: Option<Header<Member>> = PostcardCodec.decode_header(packet).ok();
         match header.map(|header| header.message) {
             Some(Message::Ping(_)) => "probe",
-            Some(Message::Ack(_)) => "answer",
-            Some(Message::PingReq { .. }) => "probe through another, asked for",
-            Some(Message::IndirectPing { .. }) => "probe for another",
-            Some(Message::IndirectAck { .. }) => "answer to another's probe",
-            Some(Message::ForwardedAck { .. }) => "answer passed on",
-            Some(Message::Announce) => "question for members",
-            Some(Message::Feed) => "members",
-            Some(Message::Gossip | Message::Broadcast) => "news",
-            Some(Message::TurnUndead) => "you are dead",
+            Some(Message::Ack(_)) => "ack",
+            Some(Message::PingReq { .. }) => "indirect probe request",
+            Some(Message::IndirectPing { .. }) => "indirect probe",
+            Some(Message::IndirectAck { .. }) => "indirect ack",
+            Some(Message::ForwardedAck { .. }) => "forwarded ack",
+            Some(Message::Announce) => "member list request",
+            Some(Message::Feed) => "member list",
+            Some(Message::Gossip | Message::Broadcast) => "gossip",
+            Some(Message::TurnUndead) => "death notice",
             None => "none",
         }
     }
@@ -326,7 +326,7 @@ mod tests {
 
     use super::*;
 
-    #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
+    #[expect(clippy::disallowed_methods, reason = "the only way to create an `Instant`")]
     fn origin() -> Instant {
         Instant::now()
     }
@@ -372,7 +372,7 @@ mod tests {
             assert_eq!(judged(3, generation, incarnation, state), unknown);
         }
         for state in [Alive, Suspect, Down] {
-            assert_eq!(judged(9, 6, 0, state), Drop, "nobody else knows this node's life");
+            assert_eq!(judged(9, 6, 0, state), Drop, "only this node decides its generation");
             assert_eq!(judged(9, 5, 0, state), Accept);
         }
         assert_eq!(judged(9, 5, u16::MAX, Suspect), Drop);
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Drop);
         assert_eq!(filter.settle(&life(2, 5), false), None);
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Verify);
-        assert_eq!(filter.settle(&life(2, 5), true), None, "that is another life");
+        assert_eq!(filter.settle(&life(2, 5), true), None, "a different generation is pending");
         assert_eq!(filter.settle(&life(2, 6), true), Some(MemberClaim::down(life(2, 6))));
         assert_eq!(filter.settle(&life(2, 6), true), None);
     }

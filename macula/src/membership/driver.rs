@@ -27,7 +27,7 @@ impl MembershipHandle {
         if self.0.try_send(input).is_err() {
             tracing::debug!(
                 target: "macula::membership::driver",
-                "a membership packet was dropped: the queue is full"
+                "membership queue is full; dropping packet"
             );
         }
     }

@@ -132,7 +132,7 @@ impl MembershipMachine {
             tracing::debug!(
                 target: "macula::membership::machine",
                 %error,
-                "a member that is down was not spoken to"
+                "cannot contact down member"
             );
         }
         let seeks = |timer: &Timer<Member>| matches!(timer, Timer::PeriodicAnnounceDown(_));
@@ -147,7 +147,7 @@ impl MembershipMachine {
             tracing::debug!(
                 target: "macula::membership::machine",
                 %error,
-                "a membership timer was refused"
+                "membership timer rejected"
             );
         }
     }
@@ -159,7 +159,7 @@ impl MembershipMachine {
         if late < PAUSE_THRESHOLD {
             return;
         }
-        tracing::debug!(target: "macula::membership::machine", ?late, "this process stood still");
+        tracing::debug!(target: "macula::membership::machine", ?late, "process stalled");
         for ((at, number), timer) in std::mem::take(&mut self.timers) {
             let more = match timer {
                 Timer::ChangeSuspectToDown { .. } => late + READ_TIME,
@@ -225,7 +225,7 @@ impl MembershipMachine {
                         tracing::warn!(
                             target: "macula::membership::machine",
                             left_out,
-                            "the cluster is at its limit of {most} nodes"
+                            "cluster has reached its limit of {most} nodes"
                         );
                     }
                     return;
@@ -290,7 +290,7 @@ impl MembershipMachine {
             tracing::debug!(
                 target: "macula::membership::machine",
                 %error,
-                "a membership input was refused"
+                "membership input rejected"
             );
         }
     }
@@ -316,7 +316,7 @@ impl MembershipMachine {
                 tracing::debug!(
                     target: "macula::membership::machine",
                     %error,
-                    "membership does not go on under a new name"
+                    "cannot resume membership under the new identity"
                 );
             }
             self.emit(now, news);

@@ -170,10 +170,10 @@ impl ChannelProvider for MeshInner {
         async move {
             let addr = self.view.load().node(&node).map(|node| node.addr);
             let Some(addr) = addr else {
-                return Err(RpcError::Unreachable("no such node is alive in this cluster".into()));
+                return Err(RpcError::Unreachable("not a live member of this cluster".into()));
             };
             if node == self.me().id {
-                return Err(RpcError::Unreachable("it is this node itself".into()));
+                return Err(RpcError::Unreachable("the target is the local node".into()));
             }
             let channel = self.channel_to(node, addr).await;
             channel.map_err(|error| RpcError::Unreachable(error.to_string()))

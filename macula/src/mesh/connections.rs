@@ -35,7 +35,7 @@ impl MeshInner {
     pub(crate) async fn accept_peers(self: Arc<Self>) {
         while let Some(incoming) = self.endpoint.accept().await {
             let Ok(permit) = self.admissions.clone().try_acquire_owned() else {
-                self.refused(incoming.remote_address(), "too many peers at once".into());
+                self.refused(incoming.remote_address(), "too many concurrent handshakes".into());
                 incoming.refuse();
                 continue;
             };
@@ -73,7 +73,7 @@ impl MeshInner {
                             target: "macula::mesh::connections",
                             %addr,
                             %reason,
-                            "a peer did not stay"
+                            "connection closed during admission"
                         );
                     }
                     _ => inner.not_admitted(addr, &reason, is_tool),
@@ -101,8 +101,9 @@ impl MeshInner {
         Introduction { member: self.me(), joining: alone || !*self.introduced.borrow() }
     }
 
-    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only that node is accepted.
-    /// The address may stand for a node if a relay to it has been chosen.
+    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
+    /// that node is accepted. The address may be a node's virtual address, if a relay to that node
+    /// has been chosen.
     pub(super) async fn connect(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -189,7 +190,7 @@ impl MeshInner {
                         %peer,
                         %addr,
                         %error,
-                        "a dial failed"
+                        "dial failed"
                     );
                     let jitter = rand::rng().random_range(0.0..1.0);
                     inner.pool().dial_failed(peer, &own, Instant::now(), jitter);
@@ -299,7 +300,7 @@ impl MeshInner {
                         target: "macula::mesh::connections",
                         generation,
                         left_out,
-                        "declared dead by others, and back"
+                        "declared dead by other nodes; rejoined"
                     );
                 }
                 *self.me.lock() = me;

@@ -93,7 +93,7 @@ impl MeshInner {
                         from = %self.name_of(&link.peer.id),
                         %error,
                         left_out,
-                        "a record was refused"
+                        "directory record rejected"
                     );
                 }
                 return;
@@ -122,7 +122,7 @@ impl MeshInner {
                     tracing::warn!(
                         target: "macula::mesh::directory_sync",
                         left_out,
-                        "the directory is full: a record was refused"
+                        "directory is full; record rejected"
                     );
                 }
             }
@@ -143,7 +143,7 @@ impl MeshInner {
             Err(error) => tracing::error!(
                 target: "macula::mesh::directory_sync",
                 %error,
-                "the directory's digest cannot be told"
+                "cannot encode directory digest"
             ),
         }
     }
@@ -157,7 +157,7 @@ impl MeshInner {
                     target: "macula::mesh::directory_sync",
                     from = %self.name_of(&link.peer.id),
                     left_out,
-                    "a digest does not decode"
+                    "cannot decode directory digest"
                 );
             }
             return;
@@ -251,7 +251,7 @@ impl MeshInner {
             Err(error) => tracing::debug!(
                 target: "macula::mesh::directory_sync",
                 %error,
-                "a batch of facts does not decode"
+                "cannot decode load report batch"
             ),
         }
     }

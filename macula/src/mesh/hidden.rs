@@ -144,7 +144,7 @@ impl ControlMessageHandler for MemberMessageHandler {
                     target: "macula::mesh::hidden",
                     peer = %link.peer.id,
                     %error,
-                    "no table of members"
+                    "cannot decode member table"
                 ),
             },
             Message::Goodbye => node.note_down(link.peer),
@@ -167,7 +167,7 @@ impl MeshInner {
     /// Serves the connection of a hidden node, if a permit is available.
     pub(super) fn serve_hidden_node(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) {
         let Ok(place) = self.hidden_peers.clone().try_acquire_owned() else {
-            self.refused(link.0.remote_addr(), "too many hidden nodes at once".into());
+            self.refused(link.0.remote_addr(), "too many hidden nodes are connected".into());
             self.unlink(&link.0);
             return link.0.close();
         };
@@ -176,7 +176,7 @@ impl MeshInner {
         tracing::debug!(
             target: "macula::mesh::hidden",
             peer = %channel.link.peer.id,
-            "linked with a hidden node"
+            "hidden node connected"
         );
         // No outgoing call uses the channel, and it closes gracefully when this node stops.
         self.pool().retire(channel);

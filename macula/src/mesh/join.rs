@@ -84,7 +84,7 @@ pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_
         let left = max_wait - soon;
         tracing::info!(
             target: "macula::mesh::join",
-            "looking for other nodes; if none answers, the start goes on in {left:?}"
+            "looking for other nodes; startup continues in {left:?} if none responds"
         );
     }
     let max_wait = max_wait - soon;
@@ -172,7 +172,7 @@ impl JoinTask {
         let Ok((lists, errors)) = read else { return };
         let errors: Vec<String> = errors.iter().map(SeedError::to_string).collect();
         for error in errors.iter().filter(|fault| !self.errors.contains(fault)) {
-            tracing::warn!(target: "macula::mesh::join", %error, "a seed file counts as it was");
+            tracing::warn!(target: "macula::mesh::join", %error, "cannot reload seed file; keeping its previous seeds");
         }
         self.errors = errors;
         self.seeds = lists.seeds();
@@ -260,7 +260,7 @@ impl JoinTask {
                 target: "macula::mesh::join",
                 %target,
                 reason = %Safe(reason),
-                "cannot join through it; trying on"
+                "cannot join via seed or local node; retrying"
             );
         }
     }
@@ -307,7 +307,7 @@ impl JoinTask {
         });
         let unseen =
             self.sources.local_peers.as_ref().and_then(LocalDiscovery::fault).map(|fault| Tried {
-                target: "other nodes of this machine".to_owned(),
+                target: "other nodes on this machine".to_owned(),
                 outcome: fault.to_owned(),
             });
         let tried: Vec<_> = failed.chain(unseen).collect();

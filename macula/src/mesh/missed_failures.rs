@@ -38,7 +38,7 @@ impl MeshInner {
                         target: "macula::mesh::directory_sync",
                         peer = %member.id,
                         %error,
-                        "a member is gone"
+                        "member is unreachable; declaring it dead"
                     );
                     inner.membership.send(MembershipInput::Dead(member)).await;
                 }

@@ -201,8 +201,8 @@ impl MeshInner {
             _ => &[],
         });
         let in_own_network = addrs.copied().filter(|addr| NodeIdPrefix::relay_at(addr).is_none());
-        // The connection through this relay is unresponsive, so the relay ranks above unresponsive
-        // relays only.
+        // If the node's connection through a relay is unresponsive, that relay is ranked last
+        // except for relays that are themselves unresponsive.
         let silent = node.and_then(|node| self.channel(&node));
         let silent = silent.filter(|channel| channel.link.is_relayed && channel.is_silent());
         let silent =

@@ -235,7 +235,7 @@ impl MeshInner {
                             target: "macula::mesh::over_tcp",
                             %error,
                             left_out,
-                            "a TCP connection was not accepted"
+                            "cannot accept TCP connection"
                         );
                     }
                 }
@@ -258,10 +258,10 @@ impl MeshInner {
         if uses_tcp {
             tracing::info!(
                 target: "macula::mesh::over_tcp",
-                "UDP does not reach a relay: this node uses TCP until it does"
+                "relay is unreachable over UDP; using TCP until UDP recovers"
             );
         } else if !changed.link.is_tunnelled {
-            tracing::info!(target: "macula::mesh::over_tcp", "UDP reaches a relay again");
+            tracing::info!(target: "macula::mesh::over_tcp", "relay is reachable over UDP again");
         }
     }
 

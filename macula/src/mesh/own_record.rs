@@ -26,7 +26,7 @@ impl MeshInner {
             tracing::error!(
                 target: "macula::mesh::own_record",
                 %error,
-                "this node's record cannot be told"
+                "cannot publish this node's record"
             );
         }
     }
@@ -107,7 +107,7 @@ impl MeshInner {
                 SharedKeyVerdict::EarlierRun => {
                     tracing::warn!(
                         target: "macula::mesh::own_record",
-                        "others know a newer record of this node than its own"
+                        "other nodes have a newer record of this node than the local record"
                     );
                 }
                 verdict => {
@@ -123,8 +123,8 @@ impl MeshInner {
                             ?addr,
                             own = %ours.name,
                             left_out,
-                            "another node has the key of this one, so that one of them gets no calls: \
-                             give each node an identity file or key of its own"
+                            "another node has the same identity key, so one of the two receives no \
+                             calls; give each node its own identity file or key"
                         );
                     }
                     if verdict == SharedKeyVerdict::Yield {
@@ -253,7 +253,7 @@ impl MeshInner {
 
 /// A guard that defers publishing service changes: see [`Mesh::hold_services`].
 #[derive(Debug)]
-#[must_use = "the changes are told as soon as this is dropped"]
+#[must_use = "the changes are published as soon as this guard is dropped"]
 pub struct HeldServices(Mesh);
 
 impl Drop for HeldServices {

@@ -97,7 +97,7 @@ impl MeshInner {
                 tracing::info!(
                     target: "macula::mesh::own_relays",
                     %seen,
-                    "this node is behind a NAT: others reach it through relays first"
+                    "node is behind a NAT; peers connect through relays first"
                 );
             }
             self.change_addr(NodeIdPrefix::new(&me.id).addr()).await;
@@ -105,7 +105,7 @@ impl MeshInner {
             tracing::info!(
                 target: "macula::mesh::own_relays",
                 addr = %seen,
-                "others reach this node directly"
+                "node is directly reachable"
             );
             self.change_addr(seen).await;
         }
@@ -195,7 +195,7 @@ impl MeshInner {
         if relays.is_empty() && !former.is_empty() && needs_relay(&self.me()) {
             tracing::warn!(
                 target: "macula::mesh::own_relays",
-                "no relay answers: nodes without a connection to this one cannot reach it"
+                "no relay responds; peers without an existing connection cannot reach this node"
             );
         }
         if self.reach.set_relays(relays) {

@@ -51,7 +51,7 @@ impl MeshInner {
                 target: "macula::mesh::troubles",
                 node = %name,
                 left_out,
-                "a node does not answer"
+                "node is unresponsive"
             );
         }
     }
@@ -63,7 +63,7 @@ impl MeshInner {
                 target: "macula::mesh::troubles",
                 node = %name,
                 left_out,
-                "a node answers again"
+                "node is responsive again"
             );
         }
     }

@@ -219,7 +219,7 @@ impl MeshInner {
                 target: "macula::mesh::reach",
                 %addr,
                 former = %known,
-                "peers reach this node at another address"
+                "advertised address changed"
             );
         }
         self.is_addr_guess.store(false, Ordering::Release);
@@ -227,7 +227,8 @@ impl MeshInner {
 }
 
 /// Returns the default listen address. This is loopback, unless a seed is on another machine or may
-/// be later (as with a seed file), or the node `looks_further` than its seeds.
+/// be later (as with a seed file), or `looks_further` says that the node has remote peers other
+/// than its seeds.
 pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {
     let any = |ip: IpAddr| SocketAddr::new(ip, 0);
     let (seeds, may_change) = (lists.seeds(), lists.has_files() || looks_further);

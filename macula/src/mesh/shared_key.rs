@@ -16,8 +16,8 @@ use tokio::time::Instant;
 /// both nodes would reclaim it endlessly, sending new records to all other nodes each time.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The number of such records that may come from earlier runs, one for each start since the clock
-/// was set back.
+/// The number of newer records signed with this node's key that may come from earlier runs: one for
+/// each start since the clock was set back.
 const MAX_EARLIER_RUNS: u32 = 3;
 
 /// Counts newer records that are signed with this node's key.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn repeated_newer_records_mean_that_another_node_has_the_same_key() {
         let (mut key, now) = (SharedKeyDetector::default(), Instant::now());
         let second = Duration::from_secs(1);

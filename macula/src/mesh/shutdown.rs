@@ -56,7 +56,7 @@ impl Mesh {
                 tracing::warn!(
                     target: "macula::mesh::shutdown",
                     calls = self.serving(),
-                    "calls were still running after the grace period"
+                    "calls still running after the shutdown grace period"
                 );
             }
             self.0.leave(GOODBYE_TIMEOUT).await;

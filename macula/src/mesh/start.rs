@@ -75,8 +75,8 @@ pub(crate) fn start(
             tracing::warn!(
                 target: "macula::mesh::start",
                 realm = %Safe(&builder.realm),
-                "the cookie has fewer than 16 bytes: a peer that this node dials can guess it; take a \
-                 random one, or give none to have one made"
+                "cluster secret is shorter than 16 bytes, so a peer that this node dials can \
+                 guess it; use a random secret, or omit it to generate one"
             );
         }
         let realm = Realm::new(builder.realm, cookie)?;
@@ -231,7 +231,7 @@ fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
             tracing::warn!(
                 target: "macula::mesh::start",
                 %error,
-                "nodes in the local network are not found"
+                "cannot start LAN discovery"
             )
         })
         .ok()

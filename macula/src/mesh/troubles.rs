@@ -63,14 +63,15 @@ impl MeshInner {
         self.incidents.lock().note((kind, subject, detail), 1, Instant::now());
     }
 
-    /// Records a peer that failed admission. A tool tries once, whereas a node keeps retrying.
+    /// Records a peer that failed admission. `is_tool` marks a hidden node, such as the CLI, which
+    /// tries once, whereas a member keeps retrying.
     pub(super) fn not_admitted(&self, addr: SocketAddr, error: &AdmissionError, is_tool: bool) {
         use AdmissionError::{FalseName, OtherRealm, OwnKey, Version, WrongCookie};
         let reason = error.to_string();
         match error {
             OwnKey(at) => self.note_same_key(*at),
             _ if is_tool => {
-                let tool = format!("a tool at {}", self.host_at(addr));
+                let tool = format!("a CLI or other hidden node at {}", self.host_at(addr));
                 self.note_incident(IncidentKind::NotAdmitted, &tool, &reason);
             }
             OtherRealm | WrongCookie | Version(..) | FalseName(_) => {
@@ -95,7 +96,7 @@ impl MeshInner {
                 %addr,
                 reason = %Safe(&reason),
                 left_out,
-                "a peer was refused"
+                "peer rejected"
             );
         }
         let mut refusals = self.refusals.lock();

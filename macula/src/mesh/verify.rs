@@ -1,8 +1,10 @@
-//! Verifies a member's claims about another node.
+//! Verifies gossiped membership claims: that a node is dead, or that it has a new generation (which
+//! increases when a node restarts or rejoins).
 //!
-//! A node that responds on its own connection is not dead, whatever others claim. Without a
-//! connection or a response, the claim is accepted. A new generation of a known node is verified
-//! against a record signed by that node, which the claiming member has.
+//! A claim that a node is dead is checked with a ping on the existing connection to that node. A
+//! response refutes the claim; without a connection or a response, the claim is accepted. A claim
+//! of a new generation is accepted only with a directory record that the node signed for that
+//! generation. The record is pulled from the member that sent the claim.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +18,19 @@ use crate::mesh::MeshInner;
 use crate::rpc::client::ChannelProvider;
 use crate::wire::Message;
 
-/// The interval at which the ping is resent. Each new packet is sent immediately, and its
-/// acknowledgement makes QUIC retransmit lost packets. Without new packets, QUIC backs off
-/// exponentially.
+/// Interval at which the ping is resent. QUIC retransmits with exponential backoff, but sends a new
+/// packet immediately, and the acknowledgement of that packet triggers retransmission of the lost
+/// ones.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// The polling interval for the answer.
+/// Interval at which the ping is checked for a response.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for the record of a claimed generation to arrive.
 pub(crate) const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MeshInner {
-    /// Returns whether the claim is true. A generation later than `known` must have begun. If
-    /// `dead` is set, the node must not answer.
+    /// Returns whether the claim about `claimed` is true. A generation later than `known` requires
+    /// a signed record. If the claim is that the node is `dead`, the node must also fail to answer
+    /// a ping. `from` is the member that sent the claim, or `None` for a local suspicion.
     pub(crate) async fn verify(
         &self,
         claimed: Member,
@@ -49,7 +52,7 @@ impl MeshInner {
                 teller,
                 later,
                 dead,
-                "not true of a node"
+                "membership claim rejected after verification"
             );
         }
         is_true
@@ -82,7 +85,8 @@ impl MeshInner {
         timeout(RECORD_TIMEOUT, arrived).await.unwrap_or(false)
     }
 
-    /// Returns whether the node answers now: a ping, or a dial if there is no connection to it.
+    /// Returns whether the node is reachable now: by a ping, or by a dial if there is no
+    /// connection.
     pub(crate) async fn is_reached(self: &Arc<Self>, node: &NodeId, within: Duration) -> bool {
         if *node == self.me().id || self.channel(node).is_some() {
             return *node == self.me().id || self.answers(node, within).await;
@@ -90,12 +94,12 @@ impl MeshInner {
         self.clone().connect(*node).await.is_ok()
     }
 
-    /// Returns whether the node answers a new ping on the existing connection. A peer that closes
-    /// the connection gracefully in the meantime is alive as well.
+    /// Returns whether the node answers a new ping on the existing connection. A graceful close by
+    /// the peer in the meantime also counts as an answer.
     async fn answers(&self, node: &NodeId, within: Duration) -> bool {
         let Some(channel) = self.channel(node) else { return false };
         let link = &channel.link;
-        // No other `Ping` has this number.
+        // A random number distinguishes this ping from all others.
         let number = rand::rng().random_range(1..=u64::MAX);
         let ping = link.pings.open(number);
         let within = within.max(6 * link.round_trip());

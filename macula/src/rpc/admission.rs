@@ -96,8 +96,8 @@ impl Gate {
         })
     }
 
-    /// Requests a slot. `fits` receives the expected wait and hold time, and returns whether to
-    /// wait.
+    /// Requests a slot. `fits` receives the expected wait and hold time, and returns whether the
+    /// call should queue.
     fn enter_if(self: &Arc<Self>, fits: impl Fn(Duration, Duration) -> bool) -> Entry {
         let waiting = match self.take_or_join(None, &fits) {
             QueueOutcome::Free => return self.enter_outer(fits),

@@ -261,8 +261,9 @@ impl CallControl {
         self.set_reply_header(|reply_headers| reply_headers.insert(key, value).map(|()| true))
     }
 
-    /// Inserts a reply header on behalf of the call's body. Also returns `false` once the body has
-    /// been [abandoned](Self::give_up_body), which can happen during the call.
+    /// Inserts a reply header on behalf of the method body, as opposed to the code that wraps it.
+    /// Also returns `false` once the body has been [abandoned](Self::give_up_body), which can
+    /// happen during the call.
     ///
     /// # Errors
     ///

@@ -96,12 +96,12 @@ impl Channel {
                     %peer,
                     reason = %violation,
                     left_out,
-                    "closing a connection"
+                    "closing connection after a protocol violation"
                 );
             }
         }
         let lost = match self.is_done() {
-            true => RpcError::Unreachable("it gave up the connection before the call came".into()),
+            true => RpcError::Unreachable("peer closed the connection before the call arrived".into()),
             false => RpcError::Disconnected,
         };
         let lost = self.calls().close(|call| call.end(Err(lost.clone())));

@@ -38,7 +38,7 @@ pub(super) async fn ready_channel<C: ChannelProvider + ?Sized>(
         None => timeout_at(term.deadline(), connector.connect(node)).await.map_err(late)??,
     };
     let ready = timeout_at(term.deadline(), channel.link.lane.ready()).await;
-    let gone = |_| RpcError::Unreachable("the connection has just closed".into());
+    let gone = |_| RpcError::Unreachable("connection just closed".into());
     ready.map_err(late)?.map_err(gone)?;
     Ok(channel)
 }
@@ -75,7 +75,7 @@ impl Channel {
                     target: "macula::rpc::client",
                     peer = %self.link.peer.id,
                     id,
-                    "a reply came that nobody waits for"
+                    "received reply without a pending call"
                 );
             }
         }
@@ -93,13 +93,13 @@ impl Channel {
                 %peer,
                 id,
                 %refused,
-                "a call is not extended"
+                "deadline extension rejected"
             ),
             None => tracing::debug!(
                 target: "macula::rpc::client",
                 %peer,
                 id,
-                "an extension came that nobody waits for"
+                "received deadline extension without a pending call"
             ),
         }
     }

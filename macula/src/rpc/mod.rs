@@ -45,25 +45,25 @@ pub use service::{
 pub use streaming_call::{CallInput, ReplyItems, StartInput};
 
 /// The former name of [`DeadlineBudget`].
-#[deprecated(note = "write `DeadlineBudget`")]
+#[deprecated(note = "use `DeadlineBudget` instead")]
 pub type Term = DeadlineBudget;
 /// The former name of [`CallControl`].
-#[deprecated(note = "write `CallControl`")]
+#[deprecated(note = "use `CallControl` instead")]
 pub type Lease = CallControl;
 /// The former name of [`DeadlineExtension`].
-#[deprecated(note = "write `DeadlineExtension`")]
+#[deprecated(note = "use `DeadlineExtension` instead")]
 pub type Moved = DeadlineExtension;
 /// The former name of [`SentFlag`].
-#[deprecated(note = "write `SentFlag`")]
+#[deprecated(note = "use `SentFlag` instead")]
 pub type Sent = SentFlag;
 /// The former name of [`ResponseFuture`].
-#[deprecated(note = "write `ResponseFuture`")]
+#[deprecated(note = "use `ResponseFuture` instead")]
 pub type Calling = ResponseFuture;
 /// The former name of [`HandlerError`].
-#[deprecated(note = "write `HandlerError`")]
+#[deprecated(note = "use `HandlerError` instead")]
 pub type Fault = HandlerError;
 /// The former name of [`RpcError`].
-#[deprecated(note = "write `RpcError`")]
+#[deprecated(note = "use `RpcError` instead")]
 pub type Failure = RpcError;
 
 /// A request to one node.

@@ -208,7 +208,7 @@ fn send(
 }
 
 pub(super) fn gone() -> RpcError {
-    RpcError::Unreachable("the connection has just closed".into())
+    RpcError::Unreachable("connection just closed".into())
 }
 
 /// Registers a request as pending on this channel. The request must be sent next: on the lane if

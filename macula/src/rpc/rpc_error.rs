@@ -33,37 +33,37 @@ pub enum Phase {
 #[non_exhaustive]
 pub enum RpcError {
     /// No connection could be established. Not executed.
-    #[error("the node cannot be reached: {}", Safe(.0))]
+    #[error("node is unreachable: {}", Safe(.0))]
     Unreachable(String),
     /// The connection closed after the request was handed to it. Outcome unknown.
-    #[error("the connection was lost while the call was under way")]
+    #[error("connection lost while the call was in flight")]
     Disconnected,
     /// The node became unresponsive. Outcome unknown.
-    #[error("the node stopped answering")]
+    #[error("node is unresponsive")]
     Silent,
     /// The deadline passed. Not executed in `Dial` and `Queue`; outcome unknown in `Run`.
-    #[error("the deadline passed")]
+    #[error("deadline exceeded")]
     Deadline {
         /// The phase that the call had reached.
         phase: Phase,
     },
     /// The node has too many running and queued calls. Not executed.
-    #[error("too many calls are running and waiting there")]
+    #[error("node is overloaded: too many running and queued calls")]
     Overloaded {
         /// The time after which a retry is likely to be admitted.
         retry_after: Duration,
     },
     /// The node does not serve the method. Not executed.
-    #[error("the node does not serve this method")]
+    #[error("node does not serve this method")]
     UnknownMethod,
     /// The method has a different signature on the remote node. Not executed.
-    #[error("the method has another shape there")]
+    #[error("method has an incompatible signature on the remote node")]
     Incompatible {
         /// The remote node's signature hash.
         theirs: [u8; 8],
     },
     /// The node is shutting down, or the service is not accepting calls. Not executed.
-    #[error("the node is draining")]
+    #[error("node is draining")]
     Draining,
     /// The remote node has abandoned the connection that carried the call. Not executed.
     ///
@@ -78,46 +78,46 @@ pub enum RpcError {
     ///
     /// Contains the unmodified bytes of the handler's
     /// [`HandlerError::Denied`](super::HandlerError::Denied): at most 4 KiB, possibly empty.
-    #[error("the node denies this call")]
+    #[error("node denied the call")]
     Denied(Bytes),
     /// The remote node could not decode the arguments, or its release does not support the headers.
     /// Not executed.
-    #[error("the node could not decode the arguments: {}", Safe(.0))]
+    #[error("node cannot decode the arguments: {}", Safe(.0))]
     Malformed(String),
     /// The arguments are longer than `limit` bytes. Not executed.
-    #[error("the arguments are longer than the limit of {limit} bytes")]
+    #[error("arguments exceed the limit of {limit} bytes")]
     RequestTooLarge {
         /// The limit that was exceeded, in bytes.
         limit: usize,
     },
     /// The result is longer than `limit` bytes. Executed.
-    #[error("the reply is longer than the limit of {limit} bytes")]
+    #[error("reply exceeds the limit of {limit} bytes")]
     ReplyTooLarge {
         /// The limit that was exceeded, in bytes.
         limit: usize,
     },
     /// The handler panicked. Executed.
-    #[error("the handler panicked: {}", Safe(.0))]
+    #[error("handler panicked: {}", Safe(.0))]
     Panicked(String),
     /// The result could not be serialized. Executed.
-    #[error("the reply cannot be written: {}", Safe(.0))]
+    #[error("cannot serialize the reply: {}", Safe(.0))]
     ReplyUnwritable(String),
     /// The handler started, and was aborted before it returned.
-    #[error("the handler was stopped before it returned")]
+    #[error("handler was aborted before it returned")]
     Aborted,
     /// The call's input stream failed, either locally or because the remote node could not read an
     /// item. The handler started.
-    #[error("the input of the call has failed: {}", Safe(.0))]
+    #[error("input stream failed: {}", Safe(.0))]
     Input(String),
     /// A stream of the call made no progress for longer than its idle timeout. The handler started.
-    #[error("nothing has moved on the stream for too long")]
+    #[error("stream exceeded its idle timeout")]
     Idle,
     /// The handler started, and was aborted because it exceeded the remote node's time limit.
-    #[error("the handler took longer than it may there, and was stopped")]
+    #[error("handler exceeded the remote node's time limit and was aborted")]
     Overran,
     /// The node forwarded the call to another node and got no reply, for the given reason. Outcome
     /// unknown.
-    #[error("the node passed the call on, and does not know its outcome: {}", Safe(.0))]
+    #[error("node forwarded the call, and its outcome is unknown: {}", Safe(.0))]
     OutcomeUnknown(String),
 }
 
@@ -171,9 +171,10 @@ impl RpcError {
 fn parted(held_for_dead: &bool) -> &'static str {
     match held_for_dead {
         true => {
-            "the node held this one for dead and gave up the connection, which can be made anew"
+            "remote node considered this node dead and closed the connection, which can be \
+             reopened"
         }
-        false => "the node gave up this connection for another one",
+        false => "remote node replaced this connection with another",
     }
 }
 

@@ -267,7 +267,7 @@ pub trait Handler: Send + Sync + 'static {
 pub(super) fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    let text = text.unwrap_or("with something that is not text");
+    let text = text.unwrap_or("non-string panic payload");
     HandlerError::Panicked(text.chars().take(512).collect())
 }
 

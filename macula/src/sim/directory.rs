@@ -233,7 +233,7 @@ impl Directory {
             node.stamps.removed(&gone);
             self.world
                 .trace
-                .line(self.world.now(), format_args!("{index} forgets {}", self.by_id[&gone]));
+                .line(self.world.now(), format_args!("{index} removes {}", self.by_id[&gone]));
         }
         let (summary, life) = (node.replica.summary(), node.life);
         let peers = self.peers(index);

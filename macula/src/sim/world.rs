@@ -89,7 +89,7 @@ impl<E> World<E> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source; any will do")]
+#[expect(clippy::disallowed_methods, reason = "the only way to create an arbitrary `Instant`")]
 fn origin() -> Instant {
     Instant::now()
 }

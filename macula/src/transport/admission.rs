@@ -35,37 +35,41 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
 /// The reason why a peer was not admitted, or did not admit this node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
-    #[error("the connection failed: {}", without_code(.0))]
+    #[error("connection failed: {}", without_code(.0))]
     Connection(ConnectionError),
-    #[error("it closed the connection during admission: are realm and cookie the same there?")]
+    #[error(
+        "peer closed the connection during admission; check that it has the same realm \
+         and cluster secret"
+    )]
     ClosedByPeer,
-    #[error("it takes no connections now: it is shutting down, or has too many")]
+    #[error("peer is not accepting connections: it is shutting down or has too many")]
     Leaving,
     #[error("this node is shutting down")]
     Ending,
-    #[error("it waited too long for this node to prove itself: one of them is overloaded")]
+    #[error("peer timed out waiting for this node to authenticate: one of the two is overloaded")]
     GaveUp,
-    #[error("it looks for a node with another key, which may have had this address before")]
+    #[error("peer expected a node with another key, which may have had this address before")]
     WantsOtherKey,
-    #[error("it has no key of its own")]
+    #[error("peer presented no identity key")]
     NoIdentity,
     #[error(
-        "the node at {0} has this node's own key: give each node an identity file or key of its own"
+        "node at {0} has the same identity key as this node; give each node its own \
+         identity file or key"
     )]
     OwnKey(SocketAddr),
-    #[error("it accepts no hidden nodes: its release is older than they are, or it is no node")]
+    #[error("peer does not accept hidden nodes: its release predates them, or it is not a node")]
     NoHiddenNodes,
-    #[error("it belongs to another realm")]
+    #[error("peer belongs to another realm")]
     OtherRealm,
-    #[error("its cookie is not that of this realm")]
+    #[error("peer has a different cluster secret")]
     WrongCookie,
-    #[error("it speaks versions {0} to {1} of the protocol, and this node {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
+    #[error("peer supports protocol versions {0} to {1}, but this node supports {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
     Version(u16, u16),
-    #[error("it introduced itself as {0}, which is not its key")]
+    #[error("peer claimed the node id {0}, which does not match its key")]
     FalseName(NodeId),
-    #[error("it sent something else than a handshake: {0}")]
+    #[error("peer sent an invalid handshake: {0}")]
     Wire(#[from] WireError),
-    #[error("it took too long to prove itself")]
+    #[error("peer did not authenticate in time")]
     TooSlow,
 }
 

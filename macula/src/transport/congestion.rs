@@ -140,7 +140,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn min_rtt_follows_the_shortest_recent_round_trip() {
         let (start, mut min_rtt) = (Instant::now(), MinRtt::default());
         assert_eq!(min_rtt.bytes(), u64::MAX);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn congestion_window_is_the_smaller_of_that_of_cubic_and_the_min_rtt_bound() {
         let now = Instant::now();
         let window = |min_rtt, cubic| {

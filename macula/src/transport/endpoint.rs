@@ -189,7 +189,8 @@ impl Endpoint {
         if NodeIdPrefix::at(&addr).is_some() {
             let is_off = self.relays.is_none();
             return is_off.then(|| {
-                "it is only reached through relays, and this node uses none: start it with `Reach::Auto`".to_owned()
+                "peer is reachable only through relays, which this node does not use; start \
+                 this node with `Reach::Auto`".to_owned()
             });
         }
         let own = self.local_addr().ok().filter(|_| self.is_udp)?;
@@ -256,8 +257,8 @@ fn unreachable_reason(own: SocketAddr, addr: SocketAddr) -> Option<String> {
     (!any && is_v4(own) != is_v4(addr)).then(|| {
         let (theirs, ours) = (name(is_v4(addr)), name(is_v4(own)));
         format!(
-            "it is an address of {theirs}, and this node listens on {own}, which is {ours}: let it listen on \
-             `[::]:{}`, which is both, or the other one on {ours}",
+            "the address is {theirs}, but this node listens on {own}, which is {ours}; \
+             listen on `[::]:{}`, which is dual-stack, or make the peer listen on {ours}",
             own.port()
         )
     })
@@ -305,8 +306,9 @@ fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
             target: "macula::transport::endpoint",
             given,
             wanted = SOCKET_BUFFER,
-            "the system gives a small buffer for UDP, so that bursts of large messages are slower: on Linux, \
-             `sysctl -w net.core.rmem_max={SOCKET_BUFFER} net.core.wmem_max={SOCKET_BUFFER}` raises it"
+            "OS granted a small UDP buffer, which slows bursts of large messages; on Linux, \
+             raise it with \
+             `sysctl -w net.core.rmem_max={SOCKET_BUFFER} net.core.wmem_max={SOCKET_BUFFER}`"
         );
     }
     socket.bind(&addr.into())?;

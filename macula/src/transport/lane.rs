@@ -295,12 +295,12 @@ mod tests {
             ..LaneBuffer::default()
         };
         lane.trim();
-        assert!(room().0 >= 64 << 10, "it was needed since the last time");
+        assert!(room().0 >= 64 << 10, "capacity used since the last trim is kept");
         lane.trim();
         assert!(room().0 + room().1 <= 2 * MIN_CAPACITY);
         lane.push(&Message::Record(vec![0; 4 << 10].into())).unwrap();
         lane.trim();
-        assert!(room().0 >= 4 << 10, "what waits stays");
+        assert!(room().0 >= 4 << 10, "queued bytes are kept");
     }
 
     #[test]

@@ -83,7 +83,7 @@ pub(crate) struct PeerLink {
     version: u16,
     /// Something was received from the peer since the last check.
     heard: AtomicBool,
-    /// The time at which that was last noticed, in milliseconds since the link was created.
+    /// When `heard` was last found set, in milliseconds since the link was created.
     heard_at: AtomicU64,
     /// The number of large incoming messages in flight.
     arriving: AtomicUsize,
@@ -122,7 +122,7 @@ pub(crate) enum ProtocolViolation {
     /// A [`LinkHandler`] found a message that is not allowed in this state.
     #[error("{0}")]
     Unexpected(&'static str),
-    #[error("it does not read what it is sent")]
+    #[error("peer is not reading its messages")]
     NotReading,
 }
 
@@ -286,7 +286,7 @@ impl PeerLink {
                         target: "macula::transport::link",
                         peer = ?link.peer.id,
                         %error,
-                        "a large message was not sent"
+                        "cannot send large message"
                     );
                 }
                 drop(transfer);
@@ -303,7 +303,7 @@ impl PeerLink {
                 target: "macula::transport::link",
                 peer = ?self.peer.id,
                 %error,
-                "a datagram was not sent"
+                "cannot send datagram"
             );
         }
     }

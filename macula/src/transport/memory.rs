@@ -1,9 +1,9 @@
 //! An in-memory datagram network with fault injection, for tests and simulations.
 //!
 //! Addresses have no meaning outside the network, and the unspecified address (`0.0.0.0`) is not
-//! special. Without faults, a datagram arrives intact, exactly once, in order and immediately.
-//! Faults are set per direction between two addresses, apply to datagrams sent afterwards, and may
-//! change at any time.
+//! special. Without faults, a datagram arrives intact, exactly once, immediately and without
+//! reordering. Faults are set per direction between two addresses, apply to datagrams sent
+//! afterwards, and may change at any time.
 //!
 //! Delays use tokio's clock, so they take no real time when it is paused. Random decisions are
 //! derived from the seed, per direction and in send order.

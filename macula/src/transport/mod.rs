@@ -36,23 +36,23 @@ pub(crate) const CLOSE_GAVE_UP: VarInt = VarInt::from_u32(3);
 /// The reason why a connection to a peer failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum DialError {
-    #[error("no answer within {0:?}")]
+    #[error("timed out after {0:?}")]
     Timeout(Duration),
-    #[error("no program listens there")]
+    #[error("no process is listening on the port")]
     NotListening,
     #[error("{0}")]
     Refused(#[from] AdmissionError),
-    #[error("the address cannot be dialled: {0}")]
+    #[error("cannot dial the address: {0}")]
     Address(String),
     #[error("{udp}; over TCP, {}", Safe(tcp))]
     NeitherUdpNorTcp { udp: Box<DialError>, tcp: String },
-    #[error("earlier dials failed, and the next one is not due yet")]
+    #[error("backing off after failed dials")]
     Backoff,
-    #[error("no relay is known that could reach it")]
+    #[error("no known relay can reach the peer")]
     NoRelay,
-    #[error("its relay has no connection to it")]
+    #[error("relay has no connection to the peer")]
     NotAtRelay,
-    #[error("this address is the node's own")]
+    #[error("the address belongs to this node")]
     OwnAddress,
     #[error("this node is shutting down")]
     Closed,

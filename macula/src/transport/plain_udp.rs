@@ -29,7 +29,7 @@ pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSo
             tracing::info!(
                 target: "macula::transport::plain_udp",
                 %error,
-                "the system refuses an option for UDP, so large messages are slower"
+                "OS rejected a UDP socket option; large messages will be slower"
             );
             Ok(Arc::new(PlainSocket::new(socket)?))
         }

@@ -1,7 +1,7 @@
 //! A scope guard: runs a function however the scope exits.
 
 /// Calls a function when dropped, including when its enclosing future is cancelled.
-#[must_use = "the function is called as soon as this is dropped"]
+#[must_use = "the function is called as soon as this guard is dropped"]
 pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> OnDrop<F> {

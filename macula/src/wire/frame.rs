@@ -17,7 +17,7 @@ const ROOM_FACTOR: usize = 16;
 pub(crate) struct FrameDecoder {
     /// A partial frame that spans several reads.
     begun: BytesMut,
-    /// The bytes that follow it.
+    /// The received bytes that follow the partial frame.
     rest: Bytes,
     limit: usize,
 }

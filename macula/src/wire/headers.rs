@@ -179,24 +179,26 @@ impl fmt::Debug for Headers {
 pub enum HeaderError {
     /// The key is empty, too long, or not a token in lower case.
     #[error(
-        "a header's key has 1 to {MAX_HEADER_KEY_BYTES} bytes of `a`-`z`, `0`-`9` and \
-         `!#$%&'*+-.^_`|~`: write it so"
+        "header key must be 1 to {MAX_HEADER_KEY_BYTES} bytes of `a`-`z`, `0`-`9` and \
+         `!#$%&'*+-.^_`|~`"
     )]
     Key,
     /// The value is too long.
     #[error(
-        "a header's value takes {bytes} bytes, more than {MAX_LONG_HEADER_VALUE_BYTES}: shorten it"
+        "header value is {bytes} bytes, exceeding the limit of \
+         {MAX_LONG_HEADER_VALUE_BYTES}; shorten it"
     )]
     Value {
         /// The value's length in bytes.
         bytes: usize,
     },
     /// The maximum number of headers is reached.
-    #[error("a message has {MAX_HEADERS} headers at most: remove another one first")]
+    #[error("too many headers: the limit is {MAX_HEADERS} per message; remove one first")]
     TooMany,
     /// The total size limit would be exceeded.
     #[error(
-        "the headers would take {bytes} bytes, more than {MAX_LONG_HEADERS_BYTES}: shorten them"
+        "headers would total {bytes} bytes, exceeding the limit of \
+         {MAX_LONG_HEADERS_BYTES}; shorten them"
     )]
     TooLarge {
         /// The resulting total size in bytes.
@@ -204,8 +206,8 @@ pub enum HeaderError {
     },
     /// The headers are [long](Headers::is_long), which the remote node does not support.
     #[error(
-        "the other node runs a release whose headers have at most {MAX_HEADER_VALUE_BYTES} bytes in \
-         a value and {MAX_HEADERS_BYTES} in all: shorten them, or upgrade that node"
+        "remote node's release limits headers to {MAX_HEADER_VALUE_BYTES} bytes per value \
+         and {MAX_HEADERS_BYTES} in total; shorten them, or upgrade that node"
     )]
     OldRelease,
 }

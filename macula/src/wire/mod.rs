@@ -30,16 +30,16 @@ pub(crate) use reply_status::ReplyStatus;
 /// An error decoding data from a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("a frame of {length} bytes is longer than the limit of {limit}")]
+    #[error("frame of {length} bytes exceeds the limit of {limit}")]
     FrameTooLong { length: usize, limit: usize },
-    #[error("a message ends before its last field")]
+    #[error("message is truncated")]
     Truncated,
-    #[error("a message has bytes after its last field")]
+    #[error("message has trailing bytes")]
     Trailing,
-    #[error("a message of unknown kind {0}")]
+    #[error("unknown message kind {0}")]
     UnknownKind(u8),
-    #[error("a field has a value that is out of its range")]
+    #[error("field value is out of range")]
     BadField,
-    #[error("this is not the macula protocol")]
+    #[error("not the macula protocol")]
     NotMacula,
 }

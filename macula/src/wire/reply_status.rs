@@ -46,8 +46,8 @@ pub(crate) enum ReplyStatus {
     /// The handler started, and was aborted because an input item could not be read; the body
     /// contains the reason.
     InputUnreadable,
-    /// The handler started, and was aborted because the caller did not read the response stream for
-    /// too long.
+    /// The handler started, and was aborted because a stream of the call exceeded its idle timeout:
+    /// the caller did not read the output, or the handler did not read the input.
     Idle,
     /// The server forwarded the call and does not know whether it ran; the body contains the
     /// reason.

@@ -46,10 +46,10 @@ async fn hello(listener: &Endpoint) -> (Connection, FrameStream, Vec<u8>) {
         let connection = listener.accept().await.unwrap().await.unwrap();
         let (send, recv) = connection.accept_bi().await.unwrap();
         let mut lane = FrameStream { send, recv };
-        let hello = lane.frame().await.expect("a hello");
+        let hello = lane.frame().await.expect("expected a `Hello`");
         (connection, lane, hello)
     };
-    timeout(PATIENCE, wait).await.expect("nobody dials")
+    timeout(PATIENCE, wait).await.expect("timed out waiting for a dial")
 }
 
 #[tokio::test(start_paused = true)]
@@ -70,7 +70,7 @@ async fn listener_without_the_cookie_receives_only_the_hello() {
             _ => hello[10..42].to_vec(),
         };
         lane.send_frame(&[&[1, 0][..], &proof].concat()).await;
-        assert!(lane.frame().await.is_none(), "no introduction");
+        assert!(lane.frame().await.is_none(), "the dialler must not send its introduction");
         let closed = timeout(PATIENCE, connection.closed()).await.unwrap();
         let quinn::ConnectionError::ApplicationClosed(close) = closed else { panic!("{closed:?}") };
         assert_eq!((close.error_code.into_inner(), close.reason.len()), (1, 0));
@@ -90,8 +90,8 @@ async fn silent_listener_does_not_delay_the_node_for_long() {
     let seeker = seeker.seed(address(50).to_string()).seed(victim.mesh.addr().to_string());
     let seeker = tokio::spawn(seeker.join_timeout(PATIENCE).start());
     let (_connection, _lane, _) = hello(&listener).await;
-    let seeker = timeout(Duration::from_secs(20), seeker).await.expect("it waits").unwrap();
-    assert!(seeker.unwrap().joining().borrow().joined, "by the other seed");
+    let seeker = timeout(Duration::from_secs(20), seeker).await.expect("startup hangs").unwrap();
+    assert!(seeker.unwrap().joining().borrow().joined, "the node joins via the other seed");
 }
 
 /// A member announces a false address: that of another member, an unused address, or that of a
@@ -112,7 +112,7 @@ async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PATIENCE, told).await.expect("the victim does not hear of it");
+        timeout(PATIENCE, told).await.expect("the victim did not receive the announcement");
         rude.connection.close(0_u32.into(), b"");
     }
     // The victim dials these members at their announced addresses and does not find them.
@@ -120,12 +120,12 @@ async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
         let mut knocks = 0;
         while let Some(incoming) = listener.accept().await {
             knocks += 1;
-            assert!(incoming.await.is_err(), "it takes the stranger for a member");
-            assert!(knocks < 40, "a dial has its pauses");
+            assert!(incoming.await.is_err(), "the victim accepted a non-member as a member");
+            assert!(knocks < 40, "dials must back off");
         }
     };
     assert!(timeout(Duration::from_secs(15), knocks).await.is_err());
-    assert_eq!(victim.mesh.view().nodes().len(), 2, "they are taken for dead");
+    assert_eq!(victim.mesh.view().nodes().len(), 2, "the false members are declared dead");
     victim.expect_healthy(0).await;
 }
 
@@ -144,7 +144,7 @@ async fn a_peer_with_the_key_of_this_node_is_refused() {
         }
         first.refusals().remove(0).reason
     };
-    let reason = timeout(PATIENCE, refused).await.expect("it is let in");
+    let reason = timeout(PATIENCE, refused).await.expect("the peer was not rejected");
     assert!(reason.contains("own key") || reason.contains("closed"), "{reason}");
     assert_eq!(first.view().nodes().len() + second.view().nodes().len(), 2);
 

@@ -71,7 +71,7 @@ impl Liar {
                 sleep(SECOND / 100).await;
             }
         };
-        timeout(PATIENCE, wait).await.expect("they have lost each other");
+        timeout(PATIENCE, wait).await.expect("the nodes no longer know each other");
         self.victim.expect_healthy(0).await;
     }
 }
@@ -86,7 +86,7 @@ async fn node_that_answers_probes_is_not_declared_dead_by_others() {
         sleep(SECOND / 10).await;
     }
     sleep(SECOND).await;
-    assert_eq!(liar.losses(), 0, "the victim asks the honest node");
+    assert_eq!(liar.losses(), 0, "the victim verifies the claim with the honest node");
     liar.expect_both_healthy().await;
 }
 
@@ -106,7 +106,7 @@ async fn generation_without_a_signed_record_is_ignored() {
     sleep(2 * SECOND).await;
     assert_eq!(liar.losses(), 0);
     let view = liar.victim.mesh.view();
-    assert_eq!(view.node(&honest.0).unwrap().addr, honest.1, "nor an address");
+    assert_eq!(view.node(&honest.0).unwrap().addr, honest.1, "a forged address is ignored too");
     liar.expect_both_healthy().await;
 }
 
@@ -124,7 +124,7 @@ async fn node_keeps_its_generation_when_a_member_sends_false_claims_about_it() {
     }
     sleep(3 * SECOND).await;
     assert_eq!(liar.losses(), 0);
-    assert_eq!(liar.lives().await.0, victim, "it lives on as it did");
+    assert_eq!(liar.lives().await.0, victim, "the victim keeps its identity");
     liar.expect_both_healthy().await;
 }
 
@@ -142,7 +142,7 @@ async fn node_that_is_declared_dead_renews_its_generation_at_most_once_a_second(
     }
     let (victim, _) = liar.lives().await;
     let lives = victim.2 - first;
-    assert!((1..=4).contains(&lives), "{lives} lives in three seconds");
+    assert!((1..=4).contains(&lives), "{lives} generations in three seconds");
     // The honest node is never marked as down in the meantime.
     liar.expect_both_healthy().await;
     assert_eq!(liar.losses(), 0);
@@ -188,7 +188,7 @@ async fn node_corrects_false_claims_from_before_it_joined() {
                 sleep(SECOND / 100).await;
             }
         };
-        timeout(2 * SECOND, seen).await.expect("the victim believes in the invention");
+        timeout(2 * SECOND, seen).await.expect("the victim still accepts the false claim");
     }
     liar.expect_both_healthy().await;
 }
@@ -243,7 +243,7 @@ async fn departure_and_restart_of_a_node_are_accepted_within_two_seconds() {
                 sleep(SECOND / 100).await;
             }
         };
-        timeout(PATIENCE, wait).await.expect("the victim does not hear of it");
+        timeout(PATIENCE, wait).await.expect("the victim did not receive the update");
     };
     let third = start(40, &liar.victim).await;
     sees(&liar.victim, Some(third.addr())).await;

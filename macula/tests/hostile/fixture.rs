@@ -102,8 +102,8 @@ impl Victim {
     /// Checks that the victim answers, and that the expected number of other calls has begun.
     pub(crate) async fn expect_healthy(&self, began: usize) {
         self.serves().await;
-        assert_eq!(self.began(), began, "handlers that ran");
-        assert_eq!(self.handler.running.load(Ordering::SeqCst), 0, "handlers that run");
+        assert_eq!(self.began(), began, "handlers started");
+        assert_eq!(self.handler.running.load(Ordering::SeqCst), 0, "handlers still running");
         let view = self.mesh.view();
         let honest = view.node(&self.honest.id()).unwrap();
         assert_eq!(honest.record.as_ref().unwrap().name, "honest");
@@ -147,7 +147,7 @@ impl Victim {
                 }
             }
         };
-        timeout(PATIENCE, wait).await.expect("nobody was refused")
+        timeout(PATIENCE, wait).await.expect("no peer was rejected")
     }
 
     /// Waits until no handler runs.
@@ -157,7 +157,7 @@ impl Victim {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(PATIENCE, wait).await.expect("a handler runs on");
+        timeout(PATIENCE, wait).await.expect("a handler is still running");
     }
 }
 

@@ -43,7 +43,7 @@ async fn streams_held_open_by_a_member_affect_only_it_and_end_with_its_connectio
     }
     let more = rude.connection.open_uni();
     let more = tokio::time::timeout(Duration::from_secs(2), more).await;
-    assert!(more.is_err(), "a 65th stream");
+    assert!(more.is_err(), "a 65th stream must not open");
     victim.expect_healthy(0).await;
     // A peer that does nothing else is disconnected with all its streams, since it answers no
     // probes.
@@ -251,7 +251,7 @@ async fn hello_with_one_changed_byte_is_refused() {
         let _ = lane.send.write_all(&frame).await;
         let _ = lane.send.finish();
         assert_eq!(rude.closed().await, 1, "{at}");
-        assert!(lane.frame().await.is_none(), "{at}: it is answered");
+        assert!(lane.frame().await.is_none(), "{at}: the corrupt `Hello` got a reply");
     }
     victim.expect_healthy(0).await;
 }

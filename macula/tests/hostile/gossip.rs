@@ -23,7 +23,7 @@ pub(crate) type Claim = (MemberIdentity, u16, State);
 
 /// The message kinds, in discriminant order.
 #[derive(Clone, Copy, Debug, Serialize)]
-#[expect(dead_code, reason = "they hold the places of those that are used")]
+#[expect(dead_code, reason = "unused variants preserve the discriminants of the others")]
 pub(crate) enum Kind {
     Ping(u8),
     Ack(u8),

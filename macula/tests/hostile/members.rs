@@ -155,8 +155,8 @@ async fn invalid_calls_are_refused_and_run_nothing() {
     let (_rude, mut lane) = RawPeer::member(&victim, 10).await;
     let calls = [
         (request(1, 99, KEY, 100, b""), 2, "an unknown method"),
-        (request(2, ECHO, [0; 8], 100, b""), 3, "another shape"),
-        (request(3, ECHO, KEY, 0, b""), 5, "no time left"),
+        (request(2, ECHO, [0; 8], 100, b""), 3, "an incompatible signature"),
+        (request(3, ECHO, KEY, 0, b""), 5, "an expired deadline"),
     ];
     for (call, status, what) in calls {
         lane.send_frame(&call).await;
@@ -289,7 +289,7 @@ async fn datagrams_with_any_content_do_no_harm() {
     victim.expect_healthy(0).await;
     assert!(began.elapsed() < Duration::from_secs(10));
     let view = victim.mesh.view();
-    assert!(view.nodes().len() <= 3, "nobody was invented: {view:?}");
+    assert!(view.nodes().len() <= 3, "no forged member is listed: {view:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -340,7 +340,7 @@ async fn call_ends_at_its_latest_allowed_deadline_when_the_peer_extends_it_endle
         let response = call.await.unwrap();
         assert_eq!(response.result, Err(RpcError::Deadline { phase: Phase::Run }));
         let took = began.elapsed();
-        assert!(took >= over * MS && took < (over + 5) * MS, "{took:?}, not {over} ms");
+        assert!(took >= over * MS && took < (over + 5) * MS, "{took:?}, expected {over} ms");
         assert_eq!(response.term.deadline(), began + over * MS);
     }
     expect_open(&mut lane).await;

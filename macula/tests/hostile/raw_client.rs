@@ -75,7 +75,7 @@ impl RawPeer {
     pub(crate) async fn member(victim: &Victim, host: u8) -> (Self, FrameStream) {
         let rude = Self::connect(victim, host).await;
         let mut lane = rude.hello(&rude.proof(1, COOKIE)).await;
-        let welcome = lane.frame().await.expect("a welcome");
+        let welcome = lane.frame().await.expect("expected a `Welcome`");
         assert_eq!(welcome.len(), 34);
         assert_eq!(welcome[2..], blake3_proof(&rude, 2, COOKIE));
         lane.send_frame(&rude.introduction(rude.key.id())).await;
@@ -108,7 +108,7 @@ impl RawPeer {
     /// Waits until the victim closes the connection and returns the code. The victim never sends a
     /// reason.
     pub(crate) async fn closed(&self) -> u64 {
-        match timeout(PATIENCE, self.connection.closed()).await.expect("it stays open") {
+        match timeout(PATIENCE, self.connection.closed()).await.expect("connection still open") {
             ConnectionError::ApplicationClosed(close) => {
                 assert!(close.reason.is_empty(), "{close:?}");
                 close.error_code.into_inner()
@@ -135,7 +135,7 @@ impl FrameStream {
             self.recv.read_exact(&mut content).await.ok()?;
             Some(content)
         };
-        timeout(PATIENCE, read).await.expect("neither a frame nor the end")
+        timeout(PATIENCE, read).await.expect("timed out waiting for a frame or EOF")
     }
 
     /// Returns the next frame of this kind.

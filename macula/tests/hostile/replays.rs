@@ -50,10 +50,10 @@ async fn replayed_record_neither_replaces_a_newer_one_nor_revives_a_node_that_le
     assert!(victim.mesh.view().node(&key.id()).is_none(), "a node that left serves nothing");
     // The first peer answers no probes and is dead by then, so another one connects.
     sleep(40 * SECOND).await;
-    assert!(victim.mesh.record(&key.id()).is_none(), "its record is forgotten");
+    assert!(victim.mesh.record(&key.id()).is_none(), "the record is removed");
     let (_rude, mut lane) = RawPeer::member(&victim, 11).await;
     lane.send_frame(&sealed(&last, &key, REALM)).await;
     expect_open(&mut lane).await;
-    assert!(victim.mesh.record(&key.id()).is_none(), "and stays away");
+    assert!(victim.mesh.record(&key.id()).is_none(), "a replay does not restore the record");
     victim.expect_healthy(0).await;
 }

@@ -75,10 +75,10 @@ async fn invalid_hello_ends_the_connection() {
         let began = Instant::now();
         let _ = lane.send.write_all(&bytes).await;
         assert_eq!(rude.closed().await, REFUSED);
-        assert!(began.elapsed() < ADMISSION / 2, "it is not waited for");
+        assert!(began.elapsed() < ADMISSION / 2, "the peer is rejected before the timeout");
         let reason = victim.refusal(rude.addr).await;
         assert!(reason.contains(expected), "{reason}");
-        assert!(lane.frame().await.is_none(), "nothing is answered");
+        assert!(lane.frame().await.is_none(), "the victim must not reply");
     }
     victim.expect_healthy(0).await;
 }
@@ -102,7 +102,7 @@ async fn invalid_proof_gets_no_reply() {
         lane.send_frame(&said).await;
         assert_eq!(rude.closed().await, REFUSED);
         assert!(victim.refusal(rude.addr).await.starts_with(expected));
-        assert!(lane.frame().await.is_none(), "nothing is answered");
+        assert!(lane.frame().await.is_none(), "the victim must not reply");
     }
     victim.expect_healthy(0).await;
 }
@@ -134,8 +134,8 @@ async fn stranger_can_open_only_one_stream_and_is_disconnected_without_a_proof()
     let rude = RawPeer::connect(&victim, 9).await;
     let mut lane = rude.open().await;
     let soon = ADMISSION / 4;
-    assert!(timeout(soon, rude.connection.open_bi()).await.is_err(), "a second stream");
-    assert!(timeout(soon, rude.connection.open_uni()).await.is_err(), "a stream for bodies");
+    assert!(timeout(soon, rude.connection.open_bi()).await.is_err(), "opened a second stream");
+    assert!(timeout(soon, rude.connection.open_uni()).await.is_err(), "opened a body stream");
     for kind in 0..=255 {
         let _ = rude.connection.send_datagram(vec![kind; 64].into());
     }
@@ -154,7 +154,7 @@ async fn many_strangers_do_not_block_a_member_for_long() {
         crowd.push(RawPeer::connect(&victim, host).await);
     }
     let late = RawPeer::try_connect(&victim, 14, SecretKey::generate(), true).await;
-    assert!(late.is_err(), "there is no place for a fifth");
+    assert!(late.is_err(), "no slot is free for a fifth peer");
     assert_eq!(victim.refusal(crate::fixture::address(14)).await, "too many peers at once");
     // Existing members are not affected.
     victim.expect_healthy(0).await;

@@ -119,9 +119,9 @@ async fn caller_learns_at_once_when_the_process_of_a_server_ends() {
     server.crash();
     let crashed = Instant::now();
     let lost = timeout(PATIENCE, call).await.unwrap().unwrap().result.unwrap_err();
-    println!("the caller knew after {:?}", crashed.elapsed());
+    println!("the caller detected the crash after {:?}", crashed.elapsed());
     assert_eq!((lost.executed(), lost), (Executed::Unknown, RpcError::Disconnected));
-    until(&client, PATIENCE, "it is no member", |mesh| mesh.view().nodes().len() == 1).await;
+    until(&client, PATIENCE, "the server is removed", |mesh| mesh.view().nodes().len() == 1).await;
     assert!(crashed.elapsed() < SOON, "{:?}", crashed.elapsed());
     // A new call to the node does not wait for it either.
     let refused = client.call_to(id, endless()).await.result.unwrap_err();
@@ -164,7 +164,7 @@ async fn all_of_many_lost_nodes_are_noticed_at_once_when_one_was_called() {
     let crashed = Instant::now();
     let lost = timeout(PATIENCE, call).await.unwrap().unwrap().result.unwrap_err();
     assert_eq!(lost, RpcError::Disconnected);
-    until(&client, PATIENCE, "it is alone", |mesh| mesh.view().nodes().len() == 1).await;
-    println!("all were gone after {:?}", crashed.elapsed());
+    until(&client, PATIENCE, "all servers are removed", |mesh| mesh.view().nodes().len() == 1).await;
+    println!("all servers were removed after {:?}", crashed.elapsed());
     assert!(crashed.elapsed() < SOON, "{:?}", crashed.elapsed());
 }

@@ -10,7 +10,7 @@ use macula::{Mesh, MeshBuilder};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 
-/// The shape key of all methods.
+/// The signature hash of all methods.
 pub(crate) const KEY: [u8; 8] = *b"a shape!";
 /// Timeout for expected events; only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -70,5 +70,5 @@ pub(crate) async fn until(
             changed.changed().await.unwrap();
         }
     };
-    timeout(patience, wait).await.unwrap_or_else(|_| panic!("{what}: not in time"));
+    timeout(patience, wait).await.unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
 }

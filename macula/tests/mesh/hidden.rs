@@ -85,7 +85,7 @@ async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
     // The member crashes instead of leaving gracefully.
     network.unplug(addr(2));
     members.remove(0).abort();
-    until(&hidden, PATIENCE, "the next has gone", |mesh| sees(mesh, 1)).await;
+    until(&hidden, PATIENCE, "the next contact has gone", |mesh| sees(mesh, 1)).await;
     let reply = hidden.call_to(members[0].id(), request(ECHO, "still there")).await;
     assert_eq!(reply.result.unwrap(), "still there");
 
@@ -182,12 +182,12 @@ async fn member_that_the_contact_does_not_know_leaves_the_view_when_it_is_silent
     // longer.
     network.unplug(addr(2));
     members[1].abort();
-    until(&hidden, Duration::from_secs(3), "the silent one has gone", lists(2)).await;
+    until(&hidden, Duration::from_secs(3), "the unresponsive member is removed", lists(2)).await;
     assert_eq!(events.try_recv(), Ok(MemberEvent::Down(members[1].id())));
     members[2].shutdown(Duration::ZERO).await;
     assert_eq!(events.try_recv(), Ok(MemberEvent::Down(members[2].id())));
     // The member is a seed, so it may be dialled once more before it has closed its socket.
-    until(&hidden, Duration::from_secs(2), "the other one has gone", lists(1)).await;
+    until(&hidden, Duration::from_secs(2), "the departed member is removed", lists(1)).await;
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn hidden_node_finds_its_machine_without_a_seed_and_serves_nothing() {
 
     let server = site.server("server").0.start().await.unwrap();
     let hidden = site.builder("tool").hidden(true).start().await.unwrap();
-    until(&hidden, PATIENCE, "it is known", |mesh| sees(mesh, 1)).await;
+    until(&hidden, PATIENCE, "the member is known", |mesh| sees(mesh, 1)).await;
     let reply = hidden.call_to(server.id(), request(ECHO, "hello")).await;
     assert_eq!(reply.result.unwrap(), "hello");
     let another = site.builder("another").start().await.unwrap();

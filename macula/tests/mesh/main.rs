@@ -141,14 +141,14 @@ async fn new_topology_is_announced_to_other_nodes() {
     let server = site.server("server").0.topology([1; 8]).start().await.unwrap();
     let client = site.builder("client").start().await.unwrap();
     let known = |mesh: &Mesh| mesh.record(&server.id()).map(|record| record.topology);
-    until(&client, PATIENCE, "the first", |mesh| known(mesh) == Some(Some([1; 8]))).await;
+    until(&client, PATIENCE, "the first topology", |mesh| known(mesh) == Some(Some([1; 8]))).await;
     for hash in [Some([2; 8]), None] {
         let before = server.record(&server.id()).unwrap();
         server.set_topology(hash).unwrap();
         let after = server.record(&server.id()).unwrap();
         assert_eq!((after.topology, after.version), (hash, before.version + 1));
         assert_eq!(after.services, before.services);
-        until(&client, PATIENCE, "the next", |mesh| known(mesh) == Some(hash)).await;
+        until(&client, PATIENCE, "the next topology", |mesh| known(mesh) == Some(hash)).await;
         // An unchanged topology is not announced again.
         server.set_topology(hash).unwrap();
         assert_eq!(server.record(&server.id()).unwrap(), after);
@@ -213,7 +213,7 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
         let later = Arc::new(Semaphore::new(0));
         let server = site.server_until("server", later.clone()).0.start().await.unwrap();
         for mesh in [&client, &other] {
-            until(mesh, PATIENCE, "it is known", |mesh| !mesh.view().providers(LATER).is_empty())
+            until(mesh, PATIENCE, "the service is known", |mesh| !mesh.view().providers(LATER).is_empty())
                 .await;
         }
         let body = Bytes::from(vec![7; size]);
@@ -236,7 +236,7 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
             assert_eq!(result.map(|reply| reply.len()), Ok(size));
         }
         for mesh in [&client, &other] {
-            until(mesh, PATIENCE, "it has gone", |mesh| mesh.view().nodes().len() == 2).await;
+            until(mesh, PATIENCE, "the server has left", |mesh| mesh.view().nodes().len() == 2).await;
         }
     }
 }
@@ -387,7 +387,7 @@ async fn nine_nodes_discover_the_service_of_a_new_node_and_forget_it_when_it_lea
 
     server.shutdown(Duration::ZERO).await;
     for node in &nodes {
-        until(node, PATIENCE, "it has gone", |mesh| mesh.view().nodes().len() == 9).await;
+        until(node, PATIENCE, "the new node has left", |mesh| mesh.view().nodes().len() == 9).await;
         assert!(node.view().providers(ECHO).is_empty());
     }
     until_event(&mut events, MemberEvent::Down(server.id())).await;
@@ -399,5 +399,5 @@ async fn until_event(
     wanted: MemberEvent,
 ) {
     let wait = async { while events.recv().await.unwrap() != wanted {} };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{wanted:?}: not in time"));
+    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out waiting for {wanted:?}"));
 }

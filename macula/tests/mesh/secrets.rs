@@ -90,15 +90,15 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
     }
     told.extend_from_slice(&log.0.lock().unwrap());
 
-    assert!(told.len() > 10_000, "the log is taken down: {} bytes", told.len());
-    assert!(holds(&told, keys[0].id().as_bytes()), "and what is no secret is found in it");
+    assert!(told.len() > 10_000, "the log was not captured: {} bytes", told.len());
+    assert!(holds(&told, keys[0].id().as_bytes()), "the search must find the public node id");
     let text = String::from_utf8_lossy(&told);
-    assert_eq!(text.matches("the cookie has fewer than 16 bytes").count(), 1, "of one it is said");
+    assert_eq!(text.matches("the cookie has fewer than 16 bytes").count(), 1, "one warning");
     for secret in [&cookie, &other, &short] {
-        assert!(!holds(&told, secret), "a cookie is told");
+        assert!(!holds(&told, secret), "a cluster secret leaked");
     }
     for key in &keys {
-        assert!(!holds(&told, &key.to_bytes()), "a key is told");
+        assert!(!holds(&told, &key.to_bytes()), "a private key leaked");
     }
     #[cfg(unix)]
     for entry in std::fs::read_dir(directory.path()).unwrap() {

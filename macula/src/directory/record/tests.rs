@@ -174,7 +174,7 @@ fn record_over_the_total_size_limit_is_refused_before_it_is_signed() {
     let mut large = record();
     large.services[0].methods = vec![large.services[0].methods[0].clone(); 256];
     large.services = vec![large.services[0].clone(); 256];
-    let refused = SignedRecord::seal(large, REALM, |_| panic!("it was signed"));
+    let refused = SignedRecord::seal(large, REALM, |_| panic!("oversized record was signed"));
     assert!(matches!(refused, Err(RecordError::TooLarge { bytes }) if bytes > 1 << 20));
 }
 

@@ -50,9 +50,10 @@ impl MembershipMachine {
         }
         let count = read.claims.len();
         let from = read.from.id;
-        // The sender claims that it leaves. The incarnation is replaced, so that the nodes that
-        // receive the claim from this node know that, too. A node sends the same claim about its
-        // former identity when it continues under another generation.
+        // The sender claims that it is leaving. The claim's incarnation is replaced with the marker
+        // for a departure, so that nodes to which this node forwards the claim see a departure too.
+        // A node sends the same claim about its former identity when it continues under another
+        // generation.
         let leaves =
             |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;
         let leave_claim = read.claims.iter_mut().find(leaves);
@@ -86,7 +87,7 @@ impl MembershipMachine {
                         %from,
                         %error,
                         left_out,
-                        "a member table does not decode"
+                        "cannot decode member table"
                     );
                 }
                 return None;
@@ -138,7 +139,7 @@ impl MembershipMachine {
         }
     }
 
-    /// Records that a node has left, if an accepted claim contains that.
+    /// Records a departure if the accepted claim says that its node has left.
     fn note_left(&mut self, claim: &MemberClaim) {
         if claim.state() == foca::State::Down && claim.incarnation() == LEFT {
             self.note_departure(claim.id());

@@ -36,7 +36,7 @@ impl MembershipMachine {
                 tracing::debug!(
                     target: "macula::membership::machine::probe",
                     %error,
-                    "a probe timer was refused"
+                    "probe timer rejected"
                 );
             }
             match &probe.ping {

@@ -9,7 +9,7 @@ use crate::membership::Packet;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+#[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
 fn start() -> Instant {
     Instant::now()
 }
@@ -71,7 +71,7 @@ fn node_declared_dead_continues_under_a_new_identity_when_its_first_packets_are_
         lost.iter().any(|news| matches!(news, MembershipOutput::Renewed(me) if me.generation == 2))
     );
     let later = run(&mut one, None, now, now + 2 * SECOND);
-    let ping = packets_to(&later, 2).pop().expect("it probes whom it knows");
+    let ping = packets_to(&later, 2).pop().expect("the node probes its known member");
     let now = now + 2 * SECOND;
     let back = run(&mut two, Some(MembershipInput::Datagram(ping)), now, now);
     let up =
@@ -95,7 +95,7 @@ fn other_members_are_probed_only_now_and_then_and_still_get_all_updates() {
         for (to, pings) in [2, 3].into_iter().zip(&mut pings) {
             let sent = packets_to(&news, to);
             *pings += sent.iter().filter(|packet| Packet::purpose(packet) == "probe").count();
-            gossip += sent.iter().filter(|packet| Packet::purpose(packet) == "news").count();
+            gossip += sent.iter().filter(|packet| Packet::purpose(packet) == "gossip").count();
             for packet in sent.iter().filter(|packet| Packet::purpose(packet) == "probe") {
                 let mut peer = machine(to);
                 let answer =
@@ -264,7 +264,7 @@ fn verification_of_one_claim_does_not_settle_another() {
     let news = run(&mut one, Some(settled), now, now);
     assert!(news.iter().any(|news| matches!(news, MembershipOutput::Down(down) if *down == two)));
     let up = |news: &MembershipOutput| matches!(news, MembershipOutput::Up(up) if *up == invented);
-    assert!(!news.iter().any(up), "an invented life is believed unseen");
+    assert!(!news.iter().any(up), "a forged generation was accepted unverified");
 }
 
 /// The claims in a member table are attributed to the member that sent the table. Only the
@@ -309,7 +309,7 @@ fn departed_member_is_not_contacted_after_another_sends_many_down_claims() {
         let moment = now + second * SECOND;
         for news in run(&mut one, Some(alive), moment, moment) {
             let sought = matches!(&news, MembershipOutput::Seek(sought) if *sought == member(3));
-            assert!(!sought, "it said goodbye");
+            assert!(!sought, "a member that left must not be contacted");
         }
     }
 }
@@ -333,7 +333,7 @@ fn member_that_answers_no_probes_is_pinged_at_a_constant_rate() {
         }
         asked.push(times);
     }
-    assert!(asked[50..].iter().all(|times| (1..=3).contains(times)), "a second: {asked:?}");
+    assert!(asked[50..].iter().all(|times| (1..=3).contains(times)), "pings per second: {asked:?}");
 }
 
 /// A cluster at its limit accepts no further node from any source. Its members can still restart.
@@ -348,12 +348,12 @@ fn full_cluster_accepts_no_further_nodes() {
     };
     let again = Member { generation: 2, ..member(2) };
     let news = run(&mut one, Some(MembershipInput::Alive(again)), now, now);
-    assert!(is_up(&news, again), "a member is back");
+    assert!(is_up(&news, again), "a restarted member is accepted");
     let news = run(&mut one, Some(MembershipInput::Alive(member(4))), now, now);
-    assert!(!is_up(&news, member(4)), "one too many, by its connection");
+    assert!(!is_up(&news, member(4)), "excess node accepted via its connection");
     let mut four = machine(4);
     run(&mut four, Some(MembershipInput::Alive(member(1))), now, now);
     let claimed = packets_to(&run(&mut four, None, now, now + 2 * SECOND), 1).pop().unwrap();
     let news = run(&mut one, Some(MembershipInput::Datagram(claimed)), now, now);
-    assert!(!is_up(&news, member(4)), "one too many, by what it says");
+    assert!(!is_up(&news, member(4)), "excess node accepted via its own claim");
 }

@@ -89,7 +89,7 @@ impl ControlMessageHandler for PeerMessageHandler {
             Some((&CANDIDATES, candidates)) => self.node.on_candidates(channel, candidates),
             _ => tracing::debug!(
                 target: "macula::mesh::connections::messages",
-                "a datagram of unknown kind"
+                "received datagram of unknown kind"
             ),
         }
     }

@@ -319,7 +319,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    #[expect(clippy::disallowed_methods, reason = "the test needs any time")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     async fn newer_dial_goes_on_when_an_older_one_ends() {
         let (id, now) = (NodeId::from_bytes([2; 32]), Instant::now());
         let addr = |port| SocketAddr::from(([10, 0, 0, 2], port));

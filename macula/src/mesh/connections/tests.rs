@@ -104,7 +104,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
             Err(failure) => {
                 assert_eq!(failure.executed(), Executed::No, "{round}: {failure}");
                 assert_eq!(began, 0, "{round}: {failure}");
-                assert_ne!(failure, crate::rpc::RpcError::Draining, "{round}: it is not");
+                assert_ne!(failure, crate::rpc::RpcError::Draining, "{round}: the server is not draining");
                 refused += 1;
             }
         }
@@ -194,7 +194,7 @@ async fn last_two_nodes_reconnect_after_a_partition_without_a_third_node() {
             return;
         }
     }
-    panic!("each is alone for good");
+    panic!("the nodes never reconnected");
 }
 
 /// A connection is in use from the first byte of a request, not only after the whole request has
@@ -269,9 +269,9 @@ async fn call_whose_reply_arrived_only_in_part_is_not_reported_as_not_executed()
     network.heal();
     network.faults(|_| crate::Faults::none().delay(10 * MS));
     let result = call.await.unwrap();
-    assert_eq!(echo.0.load(Ordering::SeqCst), 2, "it ran");
+    assert_eq!(echo.0.load(Ordering::SeqCst), 2, "the handler ran");
     match result {
-        Ok(_) => panic!("the test does not lose the reply"),
+        Ok(_) => panic!("test setup did not lose the reply"),
         Err(failure) => assert_ne!(failure.executed(), Executed::No, "{failure}"),
     }
 }

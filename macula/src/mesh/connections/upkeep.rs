@@ -123,7 +123,7 @@ impl MeshInner {
         tracing::debug!(
             target: "macula::mesh::connections::upkeep",
             peer = %channel.link.peer.id,
-            "the process of a peer has ended"
+            "peer process exited"
         );
         let (inner, channel) = (self.clone(), channel.clone());
         self.spawn(async move {
@@ -149,7 +149,7 @@ impl MeshInner {
             tracing::debug!(
                 target: "macula::mesh::connections::upkeep",
                 peer = %channel.link.peer.id,
-                "ending a connection that is not used"
+                "closing idle connection"
             );
             self.traffic.unused.fetch_add(1, Ordering::Relaxed);
             channel.forget_unanswered();

@@ -52,7 +52,7 @@ async fn ping_answer_is_not_confused_with_that_of_the_health_check() {
     });
     let answers = one.0.answers(&other.id(), CLAIM_TIMEOUT).await;
     asks.abort();
-    assert!(answers, "it answered each time");
+    assert!(answers, "the node answered every ping");
 }
 
 /// A suspicion of this node and a claim of another one may be verified at the same time. Then the
@@ -62,7 +62,7 @@ async fn simultaneous_pings_each_get_their_answer() {
     let (one, other, _channel) = two().await;
     let id = other.id();
     let answers = join_all((0..8).map(|_| one.0.answers(&id, CLAIM_TIMEOUT))).await;
-    assert_eq!(answers, [true; 8], "it answered each");
+    assert_eq!(answers, [true; 8], "the node answered every ping");
 }
 
 /// Time during which this process is paused does not count, because no answer can be received.
@@ -72,7 +72,7 @@ async fn pause_of_this_process_does_not_count_as_silence_of_the_pinged_node() {
     let asking = tokio::spawn(async move { one.0.answers(&other.id(), SUSPECT_TIMEOUT).await });
     sleep(MS).await;
     advance(Duration::from_secs(5)).await;
-    assert!(asking.await.unwrap(), "it answers as soon as it is heard");
+    assert!(asking.await.unwrap(), "the answer is received after the pause");
 }
 
 /// This node does not close a connection with an open ping. If the other node closes it gracefully,
@@ -125,5 +125,5 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
         }
         sleep(Duration::from_secs(5)).await;
     }
-    assert_eq!(wrong, [0; 0], "of {asked}: it is alive all along, and reachable");
+    assert_eq!(wrong, [0; 0], "of {asked} pings: the node was alive and reachable throughout");
 }

@@ -110,8 +110,8 @@ mod tests {
         assert_eq!(turn(Duration::MAX, usize::MAX, 1), Duration::MAX);
         assert!(fits(4 * MS, 5 * MS, 10 * MS));
         assert!(!fits(4 * MS, 6 * MS, 10 * MS));
-        assert!(fits(4 * MS, 60 * MS, 10 * MS), "its handler may move its deadline");
-        assert!(!fits(9 * MS, 60 * MS, 10 * MS), "nobody moves it before it begins");
+        assert!(fits(4 * MS, 60 * MS, 10 * MS), "the handler may extend the deadline");
+        assert!(!fits(9 * MS, 60 * MS, 10 * MS), "a queued call cannot extend its deadline");
     }
 
     proptest! {

@@ -214,7 +214,7 @@ async fn gate_counts_are_exact_when_threads_enter_and_leave_concurrently() {
     drop(all);
 }
 
-/// A model of a gate with a queue: the running calls, and the waiting ones in order.
+/// A model of a gate with a queue: the running calls, and the queued calls in FIFO order.
 #[derive(Default)]
 struct Model {
     running: Vec<u64>,
@@ -273,7 +273,7 @@ fn gate_behaves_like_its_model_in_random_steps() {
                 if let Some(ends) = pick(&model.running, draw) {
                     model.ends(ends);
                     let (permit, unseen) = (permits.remove(&ends), line.remove(&ends));
-                    assert!(permit.is_some() != unseen.is_some(), "{ends} is in one place");
+                    assert!(permit.is_some() != unseen.is_some(), "call {ends} must be in exactly one state");
                 }
             }
             _ => {

@@ -22,7 +22,7 @@ pub(crate) struct CallTable<W, E> {
 
 /// Ids are sequential and chosen by this node, so no peer can cause collisions. No result depends
 /// on the order of this map.
-#[expect(clippy::disallowed_types, reason = "whatever leaves it together is put in order")]
+#[expect(clippy::disallowed_types, reason = "entries are sorted wherever several are returned")]
 type CallMap<T> = std::collections::HashMap<u64, T, BuildHasherDefault<IdHasher>>;
 
 #[derive(Debug)]
@@ -294,7 +294,7 @@ mod tests {
                         if let (Some(waker), Some((known, woken))) = (waker, waited) {
                             waker.wake();
                             *known = Known::Ended;
-                            prop_assert_eq!(woken.0.load(Ordering::Relaxed), 1, "of another call");
+                            prop_assert_eq!(woken.0.load(Ordering::Relaxed), 1, "woke the waker of another call");
                         }
                     }
                     Step::Forget(id) => {
@@ -336,7 +336,7 @@ mod tests {
                                 *known = Known::Ended;
                             }
                         }
-                        prop_assert_eq!(ended, expected, "in order");
+                        prop_assert_eq!(ended, expected, "calls complete sorted by id");
                     }
                 }
                 let waiting = calls.values().filter(|(known, _)| *known == Known::Waiting).count();

@@ -132,9 +132,9 @@ mod tests {
         assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceEvent::FellSilent]);
         let mut health = SilenceDetector::default();
         assert!(health.needs_ping());
-        assert!(!health.needs_ping(), "it has been asked");
+        assert!(!health.needs_ping(), "a ping is already pending");
         assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceEvent::FellSilent]);
-        assert!(!health.needs_ping(), "it is asked now and then");
+        assert!(!health.needs_ping(), "an unresponsive peer is already pinged periodically");
         let mut health = SilenceDetector::default();
         assert!(health.needs_ping());
         assert_eq!(health.tick(false, true, SHORT), SilenceEvent::None);

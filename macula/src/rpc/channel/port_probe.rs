@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(
             tested(BUSY),
             PortEvidence::Testing(TEST_TICKS),
-            "nothing was heard from the peer"
+            "nothing was received from the peer"
         );
     }
 
@@ -140,7 +140,7 @@ mod tests {
             let mut port = PortEvidence::default();
             port.sent(is_local);
             assert!(!port.tick(true, HEARD) && !port.tick(false, HEARD));
-            assert_eq!(port, PortEvidence::Doubtful(1), "that may have been sent before");
+            assert_eq!(port, PortEvidence::Doubtful(1), "the message may predate the refusal");
             assert!(!port.tick(false, HEARD));
             assert_eq!(port, PortEvidence::Misleading);
             assert!(!port.tick(true, SILENT) && !port.wants_probe(SILENT));

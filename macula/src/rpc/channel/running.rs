@@ -70,7 +70,7 @@ impl IncomingCalls {
             None => Ok(()),
             Some(earlier) => {
                 earlier.cancel();
-                Err(ProtocolViolation::Unexpected("two requests under one number"))
+                Err(ProtocolViolation::Unexpected("duplicate request id"))
             }
         }
     }

@@ -63,7 +63,7 @@ impl ChannelProvider for OneChannel {
     }
 
     fn connect(self: Arc<Self>, _: NodeId) -> BoxFuture<'static, Result<Arc<Channel>, RpcError>> {
-        async { Err(RpcError::Unreachable("there is one connection".into())) }.boxed()
+        async { Err(RpcError::Unreachable("the test has only one connection".into())) }.boxed()
     }
 
     fn max_body(&self) -> usize {

@@ -4,18 +4,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
-/// The number of buckets for each doubling of the duration.
+/// Histogram resolution: the number of buckets per doubling of the latency.
 const PER_DOUBLING: usize = 4;
-/// The number of buckets. The last one begins at 117 s.
+/// The number of histogram buckets. The last bucket starts at 117 s.
 const BUCKETS: usize = 26 * PER_DOUBLING;
 
-/// The counters of one method. A call costs three additions, and no lock.
+/// The counters of one method. Recording a call is lock-free: at most three atomic increments.
 #[derive(Debug)]
 pub(crate) struct CallCounters {
     ended: AtomicU64,
     failed: AtomicU64,
     refused: AtomicU64,
-    /// Calls that found the method overloaded, since the count was last taken.
+    /// Calls that were rejected as overloaded or timed out in the queue, since the last
+    /// [`take_overloads`](Self::take_overloads).
     overloads: AtomicU64,
     /// Latency histogram.
     times: [AtomicU32; BUCKETS],
@@ -44,7 +45,7 @@ impl CallCounters {
         }
     }
 
-    /// Counts a call whose handler has not run.
+    /// Counts a call that was rejected before its handler ran.
     pub(crate) fn note_refused(&self) {
         self.refused.fetch_add(1, Relaxed);
     }
@@ -83,8 +84,9 @@ impl CallCounters {
 pub struct CallCounts {
     /// Calls whose handler returned, panicked, or was cancelled at its deadline.
     pub ended: u64,
-    /// The subset of `ended` without a result: the handler panicked, timed out or rejected the
-    /// call. A method's own error counts as a result.
+    /// The subset of `ended` that produced no result, because the handler panicked, timed out or
+    /// rejected the call. An application error that the method returns is a result, so it is not
+    /// counted here.
     pub failed: u64,
     /// Calls rejected before their handler ran, for example because of overload.
     pub refused: u64,
@@ -92,7 +94,7 @@ pub struct CallCounts {
 }
 
 impl CallCounts {
-    /// The difference from an earlier snapshot of the same method.
+    /// Returns the counts accumulated since `before`, an earlier snapshot of the same method.
     pub fn since(&self, before: &Self) -> Self {
         if self.ended < before.ended || self.refused < before.refused {
             // The service was registered again, which reset its counts.
@@ -100,7 +102,7 @@ impl CallCounts {
         }
         let since = |(at, count): (usize, &u64)| {
             let before = before.times.get(at).copied().unwrap_or_default();
-            // The counters of a method wrap after 2³² calls of one duration.
+            // Saturate, because a histogram bucket is 32 bits wide and wraps after 2³² calls.
             count.saturating_sub(before)
         };
         Self {
@@ -124,8 +126,8 @@ impl CallCounts {
     }
 }
 
-/// The first eight buckets are one microsecond wide. After that, the width doubles every four
-/// buckets.
+/// Returns the index of a latency's bucket in the log-linear histogram. The first eight buckets are
+/// one microsecond wide. After that, the width doubles every four buckets.
 fn bucket_of(took: Duration) -> usize {
     let micros = usize::try_from(took.as_micros()).unwrap_or(usize::MAX);
     if micros < PER_DOUBLING {
@@ -163,7 +165,7 @@ mod tests {
             counters.note(took, false);
             let shown = counters.read().percentile(50);
             let ratio = shown.as_secs_f64() / took.as_secs_f64();
-            assert!((0.88..=1.13).contains(&ratio), "{took:?} is shown as {shown:?}");
+            assert!((0.88..=1.13).contains(&ratio), "{took:?} is reported as {shown:?}");
         }
         let counters = CallCounters::default();
         counters.note(Duration::MAX, true);

@@ -5,7 +5,7 @@
 //! so neither has to trust the other. Extensions are whole microseconds, as on the wire, so that
 //! both sides get the same sum.
 //!
-//! Reply headers set by the call's body are tracked separately from other reply headers.
+//! Reply headers set by the method body are tracked separately from other reply headers.
 //!
 //! If the body is abandoned and another answer replaces it, the body's headers are removed and the
 //! others are kept.
@@ -35,16 +35,16 @@ pub struct DeadlineBudget {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum NotExtended {
     /// The call has finished, or its caller has stopped waiting.
-    #[error("the call is over")]
+    #[error("call has finished or was cancelled")]
     Over,
     /// The requested extension is less than a microsecond.
-    #[error("no time was asked for")]
+    #[error("extension must be at least one microsecond")]
     Nothing,
     /// The caller's limit on the number of extensions is reached.
-    #[error("all extensions of the call are used")]
+    #[error("call has used all of its deadline extensions")]
     Spent,
     /// The deadline is already the latest that the caller allows.
-    #[error("the call has all the time that its caller allows")]
+    #[error("deadline is already the latest that the caller allows")]
     Latest,
 }
 
@@ -149,7 +149,8 @@ impl ReplyHeaderCollector {
         let mut all = self.all.clone();
         all.insert_for(self.takes_long, key, value)?;
         if let Some(others) = &mut self.others {
-            // Without the headers of the body, a longer previous value may take this place.
+            // This must also fit without the body's headers, where a longer previous value may
+            // apply.
             others.insert_for(self.takes_long, key, value)?;
         }
         self.all = all;
@@ -187,7 +188,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn start() -> Instant {
         Instant::now()
     }
@@ -202,7 +203,7 @@ mod tests {
         assert_eq!(term.extend(MS, now + 10 * MS), Err(NotExtended::Over));
         assert_eq!(term, before);
         assert_eq!(term.extend(10 * MS, now), Ok(10 * MS));
-        assert_eq!(term.extend(10 * MS, now + 19 * MS), Ok(5 * MS), "what room there is");
+        assert_eq!(term.extend(10 * MS, now + 19 * MS), Ok(5 * MS), "capped at the remaining budget");
         assert_eq!((term.deadline(), term.extensions()), (now + 25 * MS, 0));
         assert_eq!(term.extend(MS, now), Err(NotExtended::Spent));
         let mut cramped = DeadlineBudget::new(now + MS, Duration::from_nanos(999), 5);

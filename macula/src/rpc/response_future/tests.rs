@@ -77,7 +77,7 @@ async fn stops_when_dropped_late(polls: bool) {
         assert!((&mut call).now_or_never().is_some());
     }
     drop(call);
-    timeout(Duration::from_secs(5), stopped.notified()).await.expect("its handler is stopped");
+    timeout(Duration::from_secs(5), stopped.notified()).await.expect("handler was not cancelled");
 }
 
 #[tokio::test(start_paused = true)]

@@ -281,7 +281,7 @@ impl IncomingCall {
         let (channel, control) = (&self.channel, &self.control);
         let sent = async {
             let arrived = match channel.link.send_on_stream(message).await {
-                // If the link has closed, the caller knows.
+                // If the link has closed, the caller sees the disconnect instead.
                 Ok(Some(sent)) => matches!(sent.stopped().await, Ok(None)),
                 Ok(None) => true,
                 Err(error) => {
@@ -289,7 +289,7 @@ impl IncomingCall {
                         target: "macula::rpc::server::call",
                         peer = %channel.link.peer.id,
                         %error,
-                        "a reply was not sent"
+                        "cannot send reply"
                     );
                     false
                 }
@@ -324,7 +324,7 @@ impl IncomingCall {
     fn answer(&mut self, status: ReplyStatus, answer: Answer) {
         self.answered = true;
         let message = answer.reply(self.id, self.load_left(), status);
-        // If the link has closed, the caller knows.
+        // If the link has closed, the caller sees the disconnect instead.
         let _ = self.channel.link.lane.push(&message);
     }
 }

@@ -186,23 +186,24 @@ pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, g
             service,
             method,
             ?took,
-            "an internal service held its thread: the machine may be busy"
+            "internal service blocked its thread; the machine may be busy"
         ),
         true => tracing::info!(
             target: "macula::rpc::server::polls",
             service,
             method,
             ?took,
-            "a handler held a thread without awaiting anything; others went on beside it"
+            "handler blocked a thread without awaiting; other calls kept running"
         ),
         false => tracing::warn!(
             target: "macula::rpc::server::polls",
             service,
             method,
             ?took,
-            "a handler held its thread without awaiting anything, and other calls, also those to other \
-             services, waited for it: mark the method `#[api(spawn)]` and use a runtime with several \
-             threads, or move what blocks into `tokio::task::spawn_blocking`"
+            "handler blocked its thread without awaiting, which stalled other calls, \
+             including calls to other services; mark the method `#[api(spawn)]` and use a \
+             multi-threaded runtime, or move the blocking code into \
+             `tokio::task::spawn_blocking`"
         ),
     }
 }
@@ -219,14 +220,14 @@ mod tests {
     fn poll_history_treats_more_calls_as_blocking_after_a_longer_poll() {
         let polls = BlockingHistory::default();
         let treated = |took| {
-            assert!(!polls.note(took), "too short for the log");
+            assert!(!polls.note(took), "too short to be logged");
             (0..1000).take_while(|_| polls.may_block() && polls.count_call()).count()
         };
         assert_eq!(treated(BLOCKING_THRESHOLD), 0);
         assert_eq!(treated(3 * BLOCKING_THRESHOLD), 24);
         assert_eq!(treated(100 * BLOCKING_THRESHOLD), 256);
         assert!(!polls.note(100 * BLOCKING_THRESHOLD));
-        assert_eq!(treated(3 * BLOCKING_THRESHOLD), 256, "a short poll shortens nothing");
+        assert_eq!(treated(3 * BLOCKING_THRESHOLD), 256, "a short poll does not lower the count");
     }
 
     #[test]

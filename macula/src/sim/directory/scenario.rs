@@ -92,14 +92,14 @@ fn heal(all: &mut Directory) -> Result<(Time, Time), String> {
     let knows = all.world.now();
     while !current(all) {
         if all.world.now() > knows + ROUNDS * SECOND {
-            return Err(format!("not all replicas are current {ROUNDS} rounds later"));
+            return Err(format!("some replicas are still stale after {ROUNDS} rounds"));
         }
         all.run(SECOND / 4)?;
     }
     let rounds = (all.world.now() - knows).div_ceil(SECOND);
     while !equal(all) {
         if all.world.now() > start + HEALED {
-            return Err(format!("records of the dead are still there {} s later", HEALED / SECOND));
+            return Err(format!("records of dead nodes remain after {} s", HEALED / SECOND));
         }
         all.run(SECOND)?;
     }
@@ -121,9 +121,9 @@ fn replicas_converge_after_random_faults_and_accept_no_forged_record() {
         **refused += all.refused;
         Ok(())
     });
-    println!("{runs} seeds: current {} rounds after membership was, at the latest;", worst.0);
-    println!("equal {} s after the harm ended; {forged} forged, {refused} refused", worst.1);
-    assert!(runs < 30 || refused > 0, "no forged record ever arrived");
+    println!("{runs} seeds: up to date at most {} rounds after membership converged;", worst.0);
+    println!("equal {} s after the faults stopped; {forged} forged, {refused} rejected", worst.1);
+    assert!(runs < 30 || refused > 0, "no forged record was delivered");
 }
 
 #[test]
@@ -135,6 +135,6 @@ fn directory_simulation_repeats_its_trace_for_the_same_seed() {
     };
     let first = trace(3);
     assert!(first.lines().count() > 100, "{}", first.lines().count());
-    assert!(first == trace(3), "the same seed went two ways");
-    assert!(first != trace(10), "two seeds went the same way");
+    assert!(first == trace(3), "the same seed produced different traces");
+    assert!(first != trace(10), "different seeds produced the same trace");
 }

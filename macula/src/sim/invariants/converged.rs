@@ -20,7 +20,7 @@ pub(in super::super) fn views_are<'a>(
                 )
             };
             return Err(format!(
-                "{} lacks {:?} and has {:?} beside",
+                "{} is missing {:?} and has extra members {:?}",
                 me.addr.port(),
                 all.difference(&known).map(name).collect::<Vec<_>>(),
                 known.difference(&all).map(name).collect::<Vec<_>>(),

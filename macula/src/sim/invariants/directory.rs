@@ -20,7 +20,7 @@ impl SignedRecords {
         if self.0.contains(sealed.bytes()) {
             return Ok(());
         }
-        Err(format!("a forged record was taken in: {:?}", sealed.record()))
+        Err(format!("a forged record was accepted: {:?}", sealed.record()))
     }
 }
 
@@ -36,7 +36,7 @@ impl Stamps {
         let before = self.0.insert(node, (stamp, false));
         match before {
             Some((before, removed)) if stamp < before || stamp == before && removed => {
-                Err(format!("{node:?} went from {before:?}, removed: {removed}, back to {stamp:?}"))
+                Err(format!("{node:?} regressed from {before:?} (removed: {removed}) to {stamp:?}"))
             }
             _ => Ok(()),
         }

@@ -5,5 +5,5 @@ pub(in super::super) fn fits(packet: &[u8]) -> Result<(), String> {
     if packet.len() < limits::DATAGRAM {
         return Ok(());
     }
-    Err(format!("a packet of {} bytes", packet.len()))
+    Err(format!("oversized packet of {} bytes", packet.len()))
 }

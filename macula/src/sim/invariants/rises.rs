@@ -23,7 +23,7 @@ pub(in super::super) fn rises(
         Some(before)
             if generation < before.generation || generation == before.generation && before.over =>
         {
-            Err(format!("generation {generation} of {} came back after {before:?}", up.addr))
+            Err(format!("generation {generation} of {} reappeared after {before:?}", up.addr))
         }
         _ => Ok(()),
     }

@@ -15,7 +15,7 @@ pub(in super::super) fn views_agree<'a>(
             let extra = alive.values().filter(|member| known.get(&member.id) != Some(member));
             let names = |one: &Member| format!("{}.{}", one.addr.port(), one.generation);
             return Err(format!(
-                "{} has told of {:?} where it knows {:?}",
+                "{} published {:?}, but its membership has {:?}",
                 names(&me),
                 extra.map(names).collect::<Vec<_>>(),
                 differ.map(names).collect::<Vec<_>>(),

@@ -341,7 +341,7 @@ impl Cluster {
             self.accused.entry(index_of(&accused.id)).or_insert(self.world.now());
             self.world
                 .trace
-                .line(self.world.now(), format_args!("{index} accuses {}", index_of(&accused.id)));
+                .line(self.world.now(), format_args!("{index} suspects {}", index_of(&accused.id)));
         }
         news.into_iter().for_each(|item| self.news(index, item));
     }

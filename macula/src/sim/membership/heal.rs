@@ -29,7 +29,7 @@ pub(super) fn heals_by(cluster: &mut Cluster, within: Time, step: Time) -> Resul
         match healed {
             Ok(()) => return Ok(taken),
             Err(reason) if taken >= within => {
-                return Err(format!("not healed {} s later: {reason}", taken / SECOND));
+                return Err(format!("not converged after {} s: {reason}", taken / SECOND));
             }
             Err(_) => cluster.run(step)?,
         }
@@ -113,6 +113,6 @@ fn membership_simulation_repeats_its_trace_for_the_same_seed() {
     };
     let first = trace(1);
     assert!(first.lines().count() > 1000, "{}", first.lines().count());
-    assert!(first == trace(1), "the same seed went two ways");
-    assert!(first != trace(2), "two seeds went the same way");
+    assert!(first == trace(1), "the same seed produced different traces");
+    assert!(first != trace(2), "different seeds produced the same trace");
 }

@@ -85,7 +85,7 @@ pub(super) fn ends(
             cluster.run(SECOND / 4)?;
             if cluster.world.now() - start > (2 * count as Time + 60) * SECOND {
                 return Err(format!(
-                    "{victim} ended, and not all know after twice as many periods as there are nodes"
+                    "{victim} stopped, and some nodes missed it for twice as many periods as there are nodes"
                 ));
             }
         }
@@ -107,8 +107,8 @@ pub(super) fn ends(
     Ok(found)
 }
 
-/// Returns how many nodes other than `beside` were declared dead by any node. None of them had
-/// left.
+/// Returns how many nodes, excluding the given set, were declared dead by any node. None of the
+/// counted nodes had left.
 fn false_deaths(cluster: &Cluster, beside: &BTreeSet<usize>) -> usize {
     let deaths = cluster
         .view_changes
@@ -204,7 +204,7 @@ pub(super) fn run_idle(
         *sum = (sum.0 + sent.0, sum.1 + sent.1);
     }
     let dialled = cluster.nodes.iter().map(|node| node.dialled).sum();
-    purposes.insert("dials, where connections stay", (dialled, 0));
+    purposes.insert("dials (persistent connections)", (dialled, 0));
     Ok(IdleFigures {
         node_periods: periods * count as u64,
         false_deaths,

@@ -158,11 +158,11 @@ mod tests {
         tell(&mut cluster);
         for _ in 0..20 {
             cluster.run(SECOND / 10).unwrap();
-            assert!(!believed(&cluster), "nobody has its record");
+            assert!(!believed(&cluster), "no node has the record");
         }
         cluster.nodes[1].records.insert(2, later.generation);
         tell(&mut cluster);
-        assert!(!believed(&cluster), "its record is on its way");
+        assert!(!believed(&cluster), "the record is still in flight");
         cluster.run(20 * MS).unwrap();
         assert!(believed(&cluster));
     }

@@ -107,7 +107,7 @@ fn print_slow(
 
 fn print_all_slow(verdicts: &mut Verdicts, scale: u64) {
     println!(
-        "\n| N | loss | 1 in 10 pauses | node-periods | false deaths | renamed | deaths of the slow |"
+        "\n| N | loss | 1 in 10 pauses | node-periods | false deaths | renewals | deaths of paused nodes |"
     );
     println!("|---|---|---|---|---|---|---|");
     for pauses in [(500, 3500), (3500, 12_000), (5_000, 60_000)] {
@@ -119,7 +119,7 @@ fn print_all_slow(verdicts: &mut Verdicts, scale: u64) {
 }
 
 #[test]
-#[ignore = "nightly: measures for minutes"]
+#[ignore = "nightly: takes minutes"]
 fn nightly_false_deaths_when_one_in_ten_members_pauses() {
     let verdicts = &mut Verdicts::default();
     print_all_slow(verdicts, test_support::env_number("SIM_SEEDS").unwrap_or(10));
@@ -198,7 +198,7 @@ fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {
     }
     let few = Conditions { kept_links: 40, ..Conditions::good() };
     let idle = run_idle(100, 3, &few, 60, None).unwrap();
-    let (dials, _) = idle.purposes["dials, where connections stay"];
+    let (dials, _) = idle.purposes["dials (persistent connections)"];
     assert!(dials * 20 < idle.node_periods, "{dials} dials in {} periods", idle.node_periods);
 }
 
@@ -222,11 +222,11 @@ fn restart_is_known_in_3_periods_and_a_partition_heals_in_30() {
             let pause = [0, 2 * SECOND, 30 * SECOND][(seed % 3) as usize];
             let taken = restart(10, seed, &Conditions::good(), pause)?;
             if taken > 3 * SECOND {
-                return Err(format!("a restart after {pause} us took {taken} us"));
+                return Err(format!("a restart after {pause} us took {taken} us to propagate"));
             }
             let taken = partition(10, seed, 100)?;
             if taken > 30 * SECOND {
-                return Err(format!("whole again only after {taken} us"));
+                return Err(format!("the partition took {taken} us to heal"));
             }
             Ok(())
         },
@@ -234,12 +234,12 @@ fn restart_is_known_in_3_periods_and_a_partition_heals_in_30() {
 }
 
 #[test]
-#[ignore = "nightly: measures for minutes"]
+#[ignore = "nightly: takes minutes"]
 fn nightly_packets_per_node_and_period_by_purpose() {
     let count = test_support::env_number("SIM_NODES").unwrap_or(100) as usize;
     let periods = test_support::env_number("SIM_PERIODS").unwrap_or(100);
     let quiet = run_idle(count, 0, &Conditions::good(), periods, None).unwrap();
-    println!("\n| N | for | packets | bytes |");
+    println!("\n| N | purpose | packets | bytes |");
     println!("|---|---|---|---|");
     for (purpose, (packets, bytes)) in &quiet.purposes {
         let each = |sum: u64| sum as f64 / quiet.node_periods as f64;
@@ -249,7 +249,7 @@ fn nightly_packets_per_node_and_period_by_purpose() {
 }
 
 #[test]
-#[ignore = "nightly: measures for minutes"]
+#[ignore = "nightly: takes minutes"]
 fn nightly_membership_figures_of_10_and_100_nodes() {
     let verdicts = &mut Verdicts::default();
     let scale = test_support::env_number("SIM_SEEDS").unwrap_or(10);
@@ -259,7 +259,7 @@ fn nightly_membership_figures_of_10_and_100_nodes() {
     print_detection(verdicts, 10, 100, 10 * scale, 10);
     print_detection(verdicts, 100, 0, 3 * scale, 10);
     print_detection(verdicts, 100, 100, 3 * scale, 10);
-    println!("\n| N | network | node-periods | false deaths | renamed | packets | bytes |");
+    println!("\n| N | network | node-periods | false deaths | renewals | packets | bytes |");
     println!("|---|---|---|---|---|---|---|");
     let small = print_quiet(verdicts, "no loss", 10, &Conditions::good(), 2000, 1);
     let large = print_quiet(verdicts, "no loss", 100, &Conditions::good(), 100 * scale, 1);
@@ -293,7 +293,7 @@ fn nightly_membership_figures_of_10_and_100_nodes() {
 }
 
 #[test]
-#[ignore = "nightly: measures for minutes"]
+#[ignore = "nightly: takes minutes"]
 fn nightly_membership_figures_of_1000_nodes() {
     let verdicts = &mut Verdicts::default();
     let scale = test_support::env_number("SIM_SEEDS").unwrap_or(1);

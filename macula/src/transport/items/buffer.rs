@@ -13,7 +13,7 @@ const FULL: usize = 64 << 10;
 /// copy.
 #[derive(Debug, Default)]
 pub struct ItemBuffer {
-    /// Complete, non-empty chunks, in order.
+    /// Complete, non-empty chunks, oldest first.
     chunks: VecDeque<Bytes>,
     /// The bytes after these chunks.
     last: Vec<u8>,
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// However the bytes are split, the frames of all items come out in order.
+        /// However the bytes are split, the frames of all items keep their order.
         #[test]
         fn item_buffer_gives_all_items_in_order_for_any_split(
             items in prop::collection::vec((prop::collection::vec(any::<u8>(), 1..50), any::<bool>()), 0..30),

@@ -31,10 +31,10 @@ use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 #[non_exhaustive]
 pub enum ItemsError {
     /// The peer closed the stream. If the call is still pending, its result carries the reason.
-    #[error("the stream has ended early")]
+    #[error("stream closed prematurely")]
     Lost,
     /// An item is longer than this node accepts.
-    #[error("an item is longer than the limit of {limit} bytes")]
+    #[error("stream item exceeds the limit of {limit} bytes")]
     TooLarge {
         /// The limit, in bytes.
         limit: usize,

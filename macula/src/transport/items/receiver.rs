@@ -18,8 +18,8 @@ use crate::wire::{FrameDecoder, ItemStreamId, Message, WireError};
 /// The number of packets taken from a stream per read.
 const CHUNKS: usize = 32;
 
-/// Receives the items of a call, in order. It reads only when polled, so a stalled reader applies
-/// backpressure to the sender.
+/// Receives the items of a call sequentially. The reader reads only when polled, so a stalled
+/// reader applies backpressure to the sender.
 pub struct ItemReader {
     link: Arc<PeerLink>,
     id: ItemStreamId,

@@ -16,7 +16,7 @@ use crate::wire::{Headers, ItemStreamId, Message, StreamReplyState, put_frame};
 /// The number of chunks per write.
 const CHUNKS: usize = 8;
 
-/// Sends the items of a call to a peer, in order, within the credit that the reader has granted.
+/// Sends the items of a call to a peer sequentially, within the credit that the reader has granted.
 ///
 /// The first items of a response are sent inline in its opening message, so many responses need no
 /// stream at all. Dropping the writer before [`finish`](Self::finish) closes the stream without the

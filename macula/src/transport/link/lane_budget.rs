@@ -50,7 +50,7 @@ mod tests {
         let budget = LaneBudget::default();
         let taken = |sent| taken(&budget, sent, 200_000, Duration::ZERO);
         assert_eq!([5000, 5000, 65_000].map(taken), [3, 0, 1]);
-        assert_eq!(taken(1 << 40), 3, "what others sent meanwhile is not saved up");
+        assert_eq!(taken(1 << 40), 3, "other traffic does not accumulate budget");
     }
 
     #[test]

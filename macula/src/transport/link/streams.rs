@@ -167,7 +167,7 @@ impl PeerLink {
                         tracing::debug!(
                             target: "macula::transport::link::streams",
                             peer = ?link.peer.id,
-                            "items came that nobody expects"
+                            "received unexpected item stream"
                         );
                     }
                 }

@@ -62,7 +62,7 @@ struct MeanOutageTimes {
 }
 
 impl Faults {
-    /// No faults: each datagram arrives exactly once, in order and immediately.
+    /// No faults: each datagram arrives exactly once, immediately and without reordering.
     pub fn none() -> Self {
         Self::default()
     }

@@ -277,7 +277,7 @@ async fn quinn_echoes_through_loss_and_delay() {
     let sent: Vec<u8> = (0..200_000u32).map(|n| (n % 251) as u8).collect();
     assert!(echo(&connection, &sent).await == sent, "the echo differs");
     assert!(start.elapsed() >= Duration::from_millis(100), "delays must cost virtual time");
-    assert!(connection.stats().path.lost_packets > 0, "nothing was lost");
+    assert!(connection.stats().path.lost_packets > 0, "expected packet loss");
     connection.close(0u8.into(), b"");
     serving.await.unwrap();
 }
@@ -334,7 +334,7 @@ async fn a_dropped_endpoint_frees_its_address() {
         }
         tokio::task::yield_now().await;
     }
-    panic!("the address is still taken");
+    panic!("the address is still in use");
 }
 
 fn endpoints(network: &MemoryNetwork) -> [Endpoint; 2] {

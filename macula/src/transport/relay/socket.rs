@@ -44,8 +44,8 @@ pub(crate) struct RelaySocket {
     pub(crate) probes: Mutex<PendingProbes>,
     received: ReceivedPacketQueue,
     forwarded: TrafficCounter,
-    /// Packets not forwarded, because the sender exceeded its rate limit or a node was not
-    /// connected.
+    /// Packets not forwarded, because the sender was unknown or exceeded its rate limit, the
+    /// destination was not connected, or the OS send buffer was full.
     dropped: AtomicU64,
     /// Notified when a node's source address changes, or when packets arrive for an unconnected
     /// node.
@@ -258,7 +258,7 @@ impl RelaySocket {
             _ => tracing::trace!(
                 target: "macula::transport::relay::socket",
                 %addr,
-                "a datagram of unknown kind"
+                "received datagram of unknown kind"
             ),
         }
     }

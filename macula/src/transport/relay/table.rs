@@ -374,7 +374,7 @@ mod tests {
         SocketAddr::from(([10, 0, 0, 1], port))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn forward(table: &mut RelayTable, link: u8, to: u16) -> Forwarding {
         table.forward([link; 8], node(to), 1200, RATE, Instant::now())
     }
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
     fn quota_passes_what_is_allowed_per_second_however_much_is_sent() {
         const RATE: u64 = 10 << 20;
         let (start, mut passed) = (Instant::now(), 0);
@@ -466,7 +466,7 @@ mod tests {
         let addr: SocketAddr = "192.168.1.2:7".parse().unwrap();
         let mut probes = PendingProbes::default();
         probes.found(link, other, addr);
-        assert_eq!(probes.is_found(link, other), None, "nobody looks for it");
+        assert_eq!(probes.is_found(link, other), None, "no search is active");
         let found = probes.begin(link, other);
         probes.found(link, me, addr);
         assert_eq!(probes.is_found(link, other), Some(false), "this node has the same address");

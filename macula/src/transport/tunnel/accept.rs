@@ -73,7 +73,7 @@ impl TunnelListener {
         let (stream, peer) = accepted?;
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit =
-            permit.map_err(|_| io::Error::other(format!("there are {TUNNELS} already")))?;
+            permit.map_err(|_| io::Error::other(format!("limit of {TUNNELS} tunnels reached")))?;
         let (socket, tls) = (Arc::clone(&self.socket), self.tls.clone());
         let serve = async move {
             let (began, time) = (Instant::now(), socket.limits.admission_timeout);
@@ -89,12 +89,12 @@ impl TunnelListener {
                     target: "macula::transport::tunnel::accept",
                     %peer,
                     %error,
-                    "a TCP connection is no tunnel"
+                    "tunnel handshake failed"
                 ),
                 Err(_) => tracing::debug!(
                     target: "macula::transport::tunnel::accept",
                     %peer,
-                    "a TCP connection is too slow for a tunnel"
+                    "tunnel handshake timed out"
                 ),
             }
         };
@@ -142,7 +142,7 @@ async fn upgrade(
     let Some(id) = http::requested_tunnel(&http::read_head(&mut stream).await?) else {
         stream.write_all(http::UPGRADE_REQUIRED.as_bytes()).await?;
         stream.shutdown().await?;
-        return Err(io::Error::other("it asks for something else"));
+        return Err(io::Error::other("request is not a tunnel upgrade"));
     };
     stream.write_all(http::SWITCHING.as_bytes()).await?;
     stream.flush().await?;
@@ -157,7 +157,7 @@ impl OpenTunnel {
         tracing::debug!(
             target: "macula::transport::tunnel::accept",
             %error,
-            "the TCP connection of a node has ended"
+            "TCP connection from node closed"
         );
         if self.tunnel.is_admitted() {
             std::future::pending().await

@@ -100,11 +100,11 @@ impl TunnelSocket {
             match send_request(&mut stream, &http::upgrade_request(&target.to_string(), id)).await?
             {
                 101 => Ok((stream, peer)),
-                status => Err(io::Error::other(format!("it is no relay (HTTP status {status})"))),
+                status => Err(io::Error::other(format!("not a relay (HTTP status {status})"))),
             }
         };
         let time = self.limits.dial_timeout;
-        let late = move || io::Error::other(format!("no answer within {time:?}"));
+        let late = move || io::Error::other(format!("timed out after {time:?}"));
         timeout(time, connect).map(move |done| done.unwrap_or_else(|_| Err(late()))).boxed()
     }
 
@@ -113,7 +113,7 @@ impl TunnelSocket {
         target: &TunnelTarget,
     ) -> io::Result<(Box<dyn ByteStream>, SocketAddr)> {
         let direct = async {
-            let ip = target.ip.ok_or_else(|| io::Error::other("its name was not found"))?;
+            let ip = target.ip.ok_or_else(|| io::Error::other("cannot resolve the host name"))?;
             let addr = SocketAddr::new(ip, target.port);
             let stream = match &self.memory {
                 None => for_datagrams(TcpStream::connect(addr).await?),
@@ -128,7 +128,7 @@ impl TunnelSocket {
             Ok(None) => return direct.await,
             Ok(Some(proxy)) => match through_proxy(&proxy, target).await {
                 Ok((stream, peer)) => return Ok((for_datagrams(stream), peer)),
-                Err(error) => format!("the proxy {}:{}: {error}", Safe(&proxy.host), proxy.port),
+                Err(error) => format!("proxy {}:{}: {error}", Safe(&proxy.host), proxy.port),
             },
             Err(error) => error.to_string(),
         };
@@ -147,9 +147,9 @@ async fn through_proxy(
     match send_request(&mut stream, &request).await? {
         200..300 => stream.peer_addr().map(|peer| (stream, peer)),
         407 => Err(io::Error::other(
-            "it wants a login or another one: write `http://user:password@host:port`",
+            "credentials are missing or wrong; use `http://user:password@host:port`",
         )),
-        status => Err(io::Error::other(format!("it answers with the HTTP status {status}"))),
+        status => Err(io::Error::other(format!("unexpected HTTP status {status}"))),
     }
 }
 
@@ -158,7 +158,7 @@ async fn send_request(stream: &mut dyn ByteStream, request: &str) -> io::Result<
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
     let head = http::read_head(stream).await?;
-    http::status(&head).ok_or_else(|| io::Error::other("it does not speak HTTP"))
+    http::status(&head).ok_or_else(|| io::Error::other("response is not HTTP"))
 }
 
 impl OpenTunnel {
@@ -180,7 +180,7 @@ impl OpenTunnel {
                 target: "macula::transport::tunnel::dial",
                 %target,
                 %error,
-                "the TCP connection to a relay has ended"
+                "TCP connection to relay closed"
             );
             if !self.tunnel.is_admitted() || cfg!(mutant = "tunnel_ends_with_its_connection") {
                 return;

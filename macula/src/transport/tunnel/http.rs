@@ -58,7 +58,7 @@ pub(super) async fn read_head(stream: &mut dyn ByteStream) -> io::Result<String>
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
         if head.len() == TUNNEL_HEAD {
-            return Err(io::Error::other("its HTTP headers are too long"));
+            return Err(io::Error::other("HTTP headers are too long"));
         }
         head.push(stream.read_u8().await?);
     }

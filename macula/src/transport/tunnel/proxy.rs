@@ -26,7 +26,10 @@ pub(crate) struct Proxy {
 
 /// An invalid proxy URL. The URL is omitted, because it may contain a password.
 #[derive(Debug, Eq, PartialEq, thiserror::Error)]
-#[error("`{0}` is no HTTP proxy: write `http://host:port` or `http://user:password@host:port`")]
+#[error(
+    "invalid HTTP proxy URL in `{0}`: expected `http://host:port` or \
+     `http://user:password@host:port`"
+)]
 pub(crate) struct ProxyUrlError(&'static str);
 
 impl Proxy {

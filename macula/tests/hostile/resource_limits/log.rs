@@ -75,7 +75,7 @@ async fn members_over_the_limit_and_invalid_member_tables_do_not_fill_the_log() 
         let (rude, mut lane) = RawPeer::member(&victim, host).await;
         lane.send_frame(&[MEMBERS, 0xff, 0xff, 0xff]).await;
         lane.send_frame(&[GOODBYE]).await;
-        timeout(PATIENCE, rude.connection.closed()).await.expect("it is let go");
+        timeout(PATIENCE, rude.connection.closed()).await.expect("the peer was not disconnected");
     }
     for what in ["the cluster is at its limit", "a member table does not decode"] {
         let lines = log.lines(what).len();

@@ -49,10 +49,10 @@ async fn endless_streams_leave_no_memory_and_delay_no_other_caller() {
     }
     expect_open(&mut lane).await;
     let left = in_use() - before;
-    println!("{streams} streams leave {left} bytes");
+    println!("{streams} streams retain {left} bytes");
     assert!(left < REMAINS, "{left} bytes");
     others_are_served(&victim).await;
-    assert!(rude.connection.close_reason().is_none(), "it is slow, and no fault");
+    assert!(rude.connection.close_reason().is_none(), "a slow peer violates no protocol rule");
 }
 
 #[tokio::test(start_paused = true)]
@@ -84,7 +84,7 @@ async fn endless_cancellations_leave_no_memory_and_delay_no_other_caller() {
     expect_open(&mut lane).await;
     victim.idle().await;
     let left = in_use() - before;
-    println!("{cancels} cancellations leave {left} bytes");
+    println!("{cancels} cancellations retain {left} bytes");
     assert!(left < REMAINS, "{left} bytes");
     let asked = Instant::now();
     let began = victim.began();

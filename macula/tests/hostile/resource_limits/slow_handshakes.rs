@@ -71,7 +71,7 @@ async fn send_slowly(number: usize, connection: Connection) -> (Duration, Connec
         std::future::pending().await
     };
     tokio::select! {
-        () = dawdling => panic!("no stream"),
+        () = dawdling => panic!("cannot open a stream"),
         end = connection.closed() => (began.elapsed(), end),
     }
 }
@@ -102,7 +102,7 @@ async fn slow_unauthenticated_peers_are_disconnected_in_time_and_delay_no_member
         sleep(50 * MS).await;
     }
     let mut ends = 0;
-    while let Some(ended) = timeout(PATIENCE, dawdlers.join_next()).await.expect("one stays") {
+    while let Some(ended) = timeout(PATIENCE, dawdlers.join_next()).await.expect("a peer is still connected") {
         let (took, end) = ended.unwrap();
         assert!(
             matches!(&end, ConnectionError::ApplicationClosed(close)

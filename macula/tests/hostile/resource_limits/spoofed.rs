@@ -107,7 +107,7 @@ impl Spoofer {
     /// Returns (packets sent, bytes sent, bytes received, retries received).
     fn tally(&self) -> (usize, usize, usize, usize) {
         let tally = self.tally.lock().unwrap();
-        assert!(!tally.exceeded, "{} bytes for {}", tally.got, tally.sent);
+        assert!(!tally.exceeded, "received {} bytes for {} sent", tally.got, tally.sent);
         (tally.packets.len(), tally.sent, tally.got, tally.retries)
     }
 }
@@ -130,7 +130,7 @@ async fn unvalidated_address_receives_no_packet_after_three_times_what_it_sent()
         let (packets, sent, got, retries) = spoofer.tally();
         println!("{packets} packets, {sent} bytes: {got} bytes back, {retries} retries");
         assert!(packets <= *most && sent >= PACKET * packets, "{packets} packets");
-        assert!(got > 0 && retries == 0, "{got} bytes: it is answered as anybody is");
+        assert!(got > 0 && retries == 0, "{got} bytes: expected the same response as for any peer");
     }
     victim.expect_healthy(0).await;
 }
@@ -146,7 +146,7 @@ async fn address_must_be_validated_when_half_of_the_places_are_taken() {
     let holders: Vec<_> =
         (0..4).map(|number| Spoofer::new(&victim, unused_addr(number), 1)).collect();
     sleep(Duration::from_millis(10)).await;
-    assert!(holders.iter().all(|holder| holder.tally().3 == 0), "half of the places are free");
+    assert!(holders.iter().all(|holder| holder.tally().3 == 0), "half of the slots are free");
     // The next client must validate its address first, and cannot.
     let late = Spoofer::new(&victim, unused_addr(4), 1);
     sleep(Duration::from_millis(10)).await;
@@ -173,7 +173,7 @@ async fn address_must_be_validated_when_half_of_the_places_are_taken() {
         receive(&*sink, &mut buf).await;
     }
     let network = in_use() - memory;
-    println!("{crowd} addresses: {grown} bytes, of them {network} of the network");
+    println!("{crowd} addresses: {grown} bytes, of which the network uses {network}");
     let left = grown - network;
     assert!(left < (16 << 10) + 8 * crowd as isize, "{left} bytes for {crowd} addresses");
 

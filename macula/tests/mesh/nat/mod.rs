@@ -166,7 +166,7 @@ async fn nodes_behind_firewalls_without_nat_call_each_other() {
     }
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     until(&a, PATIENCE, "the other node", |a| a.view().nodes().len() == 3).await;
-    assert_eq!(b.addr(), home(1), "it has its own address");
+    assert_eq!(b.addr(), home(1), "the node advertises its own address");
     assert!(call_for(10 * SECOND, &a, &b).await < 2 * SECOND);
     assert!(is_direct(&a, &b));
 }
@@ -179,7 +179,7 @@ async fn node_is_reached_through_a_relay_that_has_joined_later() {
     world.seeds.push(first.addr().to_string());
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     until(&a, PATIENCE, "the other node", |a| a.view().nodes().len() == 3).await;
-    assert!(a.call_to(b.id(), request(ECHO, "hello")).await.result.is_err(), "nobody relays");
+    assert!(a.call_to(b.id(), request(ECHO, "hello")).await.result.is_err(), "no relay yet");
     let relay = world.builder("relay", relay_addr(0)).relay(RelayLimits::default());
     let relay = relay.start().await.unwrap();
     // The nodes are already connected to the relay when they discover that they need it.
@@ -319,7 +319,7 @@ async fn hundred_nodes_behind_ten_nats_find_each_other_through_two_relays() {
     let (took, relays) =
         (began.elapsed(), world.relays.iter().map(|relay| relay.traffic().relayed));
     let bytes: Vec<_> = relays.map(|relayed| relayed.bytes).collect();
-    println!("100 nodes know each other after {took:?}; the relays have passed on {bytes:?} bytes");
+    println!("100 nodes discovered each other after {took:?}; the relays forwarded {bytes:?} bytes");
     assert!(took < 10 * SECOND, "{took:?}");
     assert!(bytes.iter().sum::<u64>() < 13_000_000, "{bytes:?}");
 }
@@ -352,7 +352,7 @@ async fn relay_still_calls_a_node_that_has_moved_behind_a_nat() {
     world.network.add_nat(outside, &[home(0)], NatMapping::EndpointIndependent);
     let silence = call_for(60 * SECOND, relay, &a).await;
     assert!(silence < 5 * SECOND, "{silence:?}");
-    assert_ne!(a.addr(), home(0), "it has noticed");
+    assert_ne!(a.addr(), home(0), "the node has detected the NAT");
 }
 
 #[tokio::test(start_paused = true)]

@@ -125,7 +125,7 @@ async fn nodes_change_to_tcp_and_back_when_udp_fails_for_a_while() {
         for (from, to) in [(&a, &world.relays[0]), (&world.relays[0], &b), (&a, &b)] {
             assert!(is_direct(from, to), "{blocked:?}: {:?}", from.path(&to.id()));
         }
-        assert!(events.try_recv().is_err(), "{blocked:?}: nobody was given up");
+        assert!(events.try_recv().is_err(), "{blocked:?}: no node was declared dead");
         stop(&world, &[&a, &b]);
     }
 }

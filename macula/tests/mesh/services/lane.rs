@@ -60,7 +60,7 @@ async fn short_call_is_as_quick_beside_medium_bodies_as_beside_long_ones_when_th
         let long = short_call_beside(callers, LONG, path).await;
         let medium = short_call_beside(callers, MEDIUM, path).await;
         println!(
-            "{megabits} Mbit/s, {callers} callers: {medium:?} beside medium, {long:?} beside long"
+            "{megabits} Mbit/s, {callers} callers: {medium:?} with medium bodies, {long:?} with long ones"
         );
         assert!(
             medium <= long * 5 / 4 + MS,

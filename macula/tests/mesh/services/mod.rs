@@ -110,17 +110,17 @@ async fn service_change_reaches_other_nodes_at_once() {
     for round in 0..3 {
         let before = version(&server);
         server.serve(service("b", &[20, 21], &echo)).unwrap();
-        until(&client, AT_ONCE, "it is there", |mesh| mesh.view().providers(21).len() == 1).await;
+        until(&client, AT_ONCE, "the service is listed", |mesh| mesh.view().providers(21).len() == 1).await;
         assert_eq!(ask(&client, &server, 20).await.unwrap(), "hello", "round {round}");
 
         assert!(server.remove_service("b"));
         assert_eq!(version(&server), before + 2);
-        until(&client, AT_ONCE, "it has gone", |mesh| mesh.view().providers(21).is_empty()).await;
-        assert_eq!(client.view().providers(10).len(), 1, "the other one stays");
+        until(&client, AT_ONCE, "the service is removed", |mesh| mesh.view().providers(21).is_empty()).await;
+        assert_eq!(client.view().providers(10).len(), 1, "the other service stays listed");
         let refused = ask(&client, &server, 20).await.unwrap_err();
         assert_eq!((refused.executed(), refused), (Executed::No, RpcError::UnknownMethod));
     }
-    assert_eq!(Arc::strong_count(&echo), 1, "nothing of it is kept");
+    assert_eq!(Arc::strong_count(&echo), 1, "the removed service is dropped");
     assert!(!server.remove_service("b"));
     assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
 }
@@ -132,14 +132,14 @@ async fn service_metadata_reaches_other_nodes() {
     let said = service("b", &[20], &Echo::new()).version("1.4.0").class("storage").started(77);
     server.serve(said.metadata("zone", "eu-1").metadata("owner", "night")).unwrap();
     let known = |mesh: &Mesh| mesh.record(&server.id()).filter(|record| record.services.len() == 2);
-    until(&client, AT_ONCE, "it is known", |mesh| known(mesh).is_some()).await;
+    until(&client, AT_ONCE, "the service is known", |mesh| known(mesh).is_some()).await;
     let record = known(&client).unwrap();
     let [first, second] = &record.services[..] else { panic!("{record:?}") };
     assert_eq!((&*second.version, &*second.class, second.started), ("1.4.0", "storage", 77));
     assert_eq!(second.metadata.get("zone"), Some("eu-1"));
     assert_eq!(second.metadata.len(), 2);
     assert!(first.class.is_empty() && first.metadata.is_empty());
-    assert!(first.started > 1_700_000_000_000, "when the node took it");
+    assert!(first.started > 1_700_000_000_000, "defaults to the time of registration");
 
     let wordy = service("c", &[30], &Echo::new()).metadata("zone", "z".repeat(257));
     let refused = server.serve(wordy).unwrap_err();
@@ -194,17 +194,17 @@ async fn service_that_is_not_advertised_is_not_found_but_answers_calls() {
     assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
     for round in 1..3 {
         server.set_advertised("a", true).unwrap();
-        until(&client, AT_ONCE, "it is found", found).await;
+        until(&client, AT_ONCE, "the service is listed", found).await;
         // Setting the same value again is a no-op.
         let told = version(&server);
         server.set_advertised("a", true).unwrap();
         assert_eq!((version(&server), told), (2 * round, 2 * round));
         server.set_advertised("a", false).unwrap();
-        until(&client, AT_ONCE, "it is not", |mesh| !found(mesh)).await;
+        until(&client, AT_ONCE, "the service is unlisted", |mesh| !found(mesh)).await;
         assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
     }
     server.serve(service("b", &[20], &Echo::new()).advertised(false)).unwrap();
-    assert_eq!(version(&server), 5, "nobody is told of what is not advertised");
+    assert_eq!(version(&server), 5, "changes to an unadvertised service are not published");
     assert_eq!(ask(&client, &server, 20).await.unwrap(), "hello");
 }
 

@@ -151,7 +151,7 @@ async fn reply_items_arrive_in_order_and_end_for_all_sizes() {
             assert_eq!(receive(&mut reply).await.unwrap().unwrap(), item(n, length));
         }
         assert_eq!(receive(&mut reply).await, Ok(None));
-        assert_eq!(receive(&mut reply).await, Ok(None), "the end stays the end");
+        assert_eq!(receive(&mut reply).await, Ok(None), "the stream is fused");
     }
     assert_eq!(ask(&client, &server, 99).await, Err(RpcError::UnknownMethod));
 }
@@ -175,7 +175,7 @@ async fn reply_items_end_with_an_error_when_the_connection_is_lost() {
     let network = MemoryNetwork::new(3);
     let (server, client) = two(&network, Some(streaming_service())).await;
     let mut reply = open(&client, &server, SILENT, Bytes::new(), None).await.unwrap();
-    assert!(timeout(PATIENCE * 100, receive(&mut reply)).await.is_err(), "there is no deadline");
+    assert!(timeout(PATIENCE * 100, receive(&mut reply)).await.is_err(), "a stream has no deadline");
     network.unplug(server.addr());
     server.abort();
     assert_eq!(timeout(PATIENCE * 2, receive(&mut reply)).await, Ok(Err(RpcError::Disconnected)));
@@ -216,7 +216,7 @@ async fn call_with_input_is_refused_and_its_input_kept_when_the_method_is_unknow
     });
     let call = client.open_to(server.id(), request(99, ""), Some(start));
     assert_eq!(call.await.result, Err(RpcError::UnknownMethod));
-    assert_eq!(wanted.await.unwrap(), Err(ItemsError::Lost), "nothing was taken of it");
+    assert_eq!(wanted.await.unwrap(), Err(ItemsError::Lost), "no input was consumed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -292,5 +292,5 @@ async fn dropped_streams_leave_nothing_behind() {
     )
     .await;
     let failed = held.iter().find_map(|opened| opened.as_ref().err());
-    assert_eq!(failed, None, "there is room for as many as at first");
+    assert_eq!(failed, None, "the full stream capacity is available again");
 }

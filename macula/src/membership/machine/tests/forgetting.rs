@@ -21,7 +21,7 @@ struct Node {
 }
 
 impl Node {
-    #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
+    #[expect(clippy::disallowed_methods, reason = "the only way to create an `Instant`")]
     fn new() -> Self {
         let machine = MembershipMachine::new(member(0), 1, MAX_MEMBERS);
         Self { machine, now: Instant::now(), news: Vec::new() }

@@ -18,8 +18,8 @@ async fn queue_refuses_calls_that_cannot_finish_in_time() {
     let gate = Gate::new(1, 100);
     sample_hold_time(&gate, 100 * MS).await;
     // A call that finds a free slot is admitted, and its remaining time is not evaluated.
-    let Entry::Admitted(running) = gate.enter_for(|| unreachable!("it does not wait")) else {
-        panic!("a place is free");
+    let Entry::Admitted(running) = gate.enter_for(|| unreachable!("the call does not queue")) else {
+        panic!("a slot is free");
     };
     let enters = |left: Duration| gate.enter_for(move || left);
     let retry_after = |entry: Entry| match entry {
@@ -34,8 +34,8 @@ async fn queue_refuses_calls_that_cannot_finish_in_time() {
     // If calls usually take longer than the time left, their handlers extend deadlines. Getting a
     // slot in time is then both necessary and sufficient.
     assert_eq!(retry_after(enters(99 * MS)), 300 * MS);
-    let Entry::Queued(late) = enters(Duration::ZERO) else { panic!("its caller will notice") };
-    let Entry::Queued(patient) = gate.enter() else { panic!("it waits as long as it takes") };
+    let Entry::Queued(late) = enters(Duration::ZERO) else { panic!("the caller detects expiry") };
+    let Entry::Queued(patient) = gate.enter() else { panic!("a call without a deadline queues") };
     assert_eq!(gate.queued(), 4);
     drop((first, second, late, patient, running));
     let wide = Gate::new(10, 100);
@@ -52,7 +52,7 @@ async fn queue_refuses_no_calls_when_samples_are_few_or_outdated() {
     for calls in 0..8 {
         let running = admitted(&gate);
         let entry = gate.enter_for(|| 150 * MS);
-        assert!(matches!(entry, Entry::Queued(_)), "{calls} calls have ended");
+        assert!(matches!(entry, Entry::Queued(_)), "after {calls} finished calls");
         drop(entry);
         tokio::time::advance(100 * MS).await;
         drop(running);
@@ -99,7 +99,7 @@ async fn queue_admits_calls_again_when_they_have_become_faster() {
         }
         refused = call;
     }
-    assert!((8..100).contains(&refused), "{refused} calls until it knew");
+    assert!((8..100).contains(&refused), "the estimate adapted after {refused} calls");
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,7 +114,7 @@ async fn nested_gates_add_their_expected_waits() {
     let waits = |gate: &Arc<Gate>, left: Duration| match gate.enter_for(move || left) {
         Entry::Queued(waiting) => Some(waiting),
         Entry::Refused { .. } => None,
-        Entry::Admitted(_) => panic!("a place is free"),
+        Entry::Admitted(_) => panic!("unexpected free slot"),
     };
     let running = admitted(&service);
     // The service is full, the method is not: the wait is estimated from the service, and the hold
@@ -155,7 +155,7 @@ async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_refused()
             assert_eq!(*until, now, "step {step}");
             running = None;
             if let Some((deadline, turn)) = line.pop_front() {
-                assert!(now + HELD <= deadline, "step {step}: it began in vain");
+                assert!(now + HELD <= deadline, "step {step}: the call started too late for its deadline");
                 running = Some((now + HELD, turn.now_or_never().unwrap()));
                 waited += 1;
             }

@@ -256,7 +256,7 @@ proptest! {
             };
             let most = faults.delay + faults.jitter + faults.reorder.1 + passing + ms(1);
             for time in arrivals.into_iter().flatten() {
-                prop_assert!(time >= faults.delay && time <= most, "{:?} of {:?}", time, most);
+                prop_assert!(time >= faults.delay && time <= most, "delay {:?}, maximum {:?}", time, most);
             }
         }
     }
