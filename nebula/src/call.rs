@@ -27,7 +27,7 @@
 //! let users = UsersClient::local(Empty);
 //! match users.find(7).timeout(Duration::from_secs(1)).await {
 //!     Ok(name) => assert_eq!(name, None),
-//!     Err(error) if error.executed() == Executed::No => println!("safe to repeat: {error}"),
+//!     Err(error) if error.executed() == Executed::No => println!("safe to retry: {error}"),
 //!     Err(error) => return Err(error.into()),
 //! }
 //! # Ok(())
@@ -62,20 +62,20 @@ pub use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
 pub use crate::contract::method::SignatureKey;
 
 /// The former name of [`AttemptLog`].
-#[deprecated(note = "write `AttemptLog`")]
+#[deprecated(note = "use `AttemptLog`")]
 pub type Log = AttemptLog;
 /// The former name of [`CandidateReport`].
-#[deprecated(note = "write `CandidateReport`")]
+#[deprecated(note = "use `CandidateReport`")]
 pub type Why = CandidateReport;
 /// The former name of [`AnyTarget`].
-#[deprecated(note = "write `AnyTarget`")]
+#[deprecated(note = "use `AnyTarget`")]
 pub type Unsaid = AnyTarget;
 /// The former name of [`PickedTarget`].
-#[deprecated(note = "write `PickedTarget`")]
+#[deprecated(note = "use `PickedTarget`")]
 pub type Chosen = PickedTarget;
 /// The former name of [`CallWithMetadata`].
-#[deprecated(note = "write `CallWithMetadata`")]
+#[deprecated(note = "use `CallWithMetadata`")]
 pub type Replying<'a, M> = CallWithMetadata<'a, M>;
 /// The former name of [`SignatureKey`].
-#[deprecated(note = "write `SignatureKey`")]
+#[deprecated(note = "use `SignatureKey`")]
 pub type ApiKey = SignatureKey;

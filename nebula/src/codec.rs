@@ -134,7 +134,7 @@ pub fn encode_into<T: Wire>(
 
 /// Checks that `bytes`, the encoding of `value`, can be read.
 fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
-    let unreadable = |error| format!("it could not be read again: {error}");
+    let unreadable = |error| format!("cannot decode the encoded value: {error}");
     if format == Format::Cbor {
         return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::new(unreadable(it)));
     }
@@ -146,7 +146,7 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
     let by_name = encode_into(value, Format::Cbor, &mut named)
         .and_then(|()| comes_back::<T>(&named, Format::Cbor));
     let (reason, needs_names) = match (by_position, by_name) {
-        (Ok(_), Ok(true)) => ("without names it would be read as another value".to_owned(), true),
+        (Ok(_), Ok(true)) => ("without field names it would decode to a different value".to_owned(), true),
         // The type changes what it reads in each format.
         (Ok(_), _) => return Ok(()),
         (Err(error), Ok(_)) => (unreadable(error), true),
@@ -228,7 +228,7 @@ pub fn json_schema<T: Wire>() -> serde_json::Value {
 ///         let schema = r#"{"type": "string", "pattern": "^SKU-", "examples": ["SKU-7"]}"#;
 ///         nebula::codec::with_schema(schema, || match String::deserialize(from)? {
 ///             text if text.starts_with("SKU-") => Ok(Self(text)),
-///             _ => Err(D::Error::custom("it begins with `SKU-`")),
+///             _ => Err(D::Error::custom("a SKU must start with `SKU-`")),
 ///         })
 ///     }
 /// }

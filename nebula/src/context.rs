@@ -299,7 +299,7 @@ pub(crate) fn current_service() -> Option<&'static str> {
     with_ambient(|ambient| ambient.service).flatten().map(ServiceInfo::service_name)
 }
 
-/// Looks at the service and the inherited headers of the handler that is polled on this thread.
+/// Reads the service and the inherited headers of the handler that is polled on this thread.
 pub(crate) fn with_current_call<R>(
     look: impl FnOnce(Option<&ServiceInfo>, &Headers) -> R,
 ) -> Option<R> {
@@ -503,7 +503,7 @@ mod tests {
             assert_eq!(cx.extend(SECOND / 2), Ok(SECOND / 2));
         }
         assert_eq!(cx.extend(Duration::ZERO), Err(ExtendError::Nothing));
-        assert_eq!(cx.extend(9 * SECOND), Ok(11 * SECOND / 2), "what room there is");
+        assert_eq!(cx.extend(9 * SECOND), Ok(11 * SECOND / 2), "the extension is capped at the limit");
         assert_eq!(cx.extend(SECOND), Err(ExtendError::Spent));
         waiting.await.unwrap();
         assert_eq!(start.elapsed(), 11 * SECOND);

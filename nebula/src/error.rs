@@ -97,9 +97,9 @@ impl IntoStatus for Error {
 impl From<AddrParseError> for Error {
     fn from(error: AddrParseError) -> Self {
         Self::msg(format!(
-            "{error}: write a numeric address and a port, such as `0.0.0.0:9443` to listen on all \
-             addresses, `127.0.0.1:9443` for `localhost`, or `203.0.113.7:9443` to advertise; names \
-             are not looked up"
+            "{error}; use an IP address and a port, such as `0.0.0.0:9443` to listen on all \
+             addresses, `127.0.0.1:9443` for `localhost`, or `203.0.113.7:9443` to advertise; host \
+             names are not resolved"
         ))
     }
 }

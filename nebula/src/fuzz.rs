@@ -35,7 +35,7 @@ pub const TARGETS: &[Target] = &[
 
 fn keys(bytes: &[u8]) {
     if let Some(again) = exchange::read(bytes).and_then(|read| postcard::to_stdvec(&read).ok()) {
-        assert!(exchange::read(&again).is_some(), "it reads back");
+        assert!(exchange::read(&again).is_some(), "round trip failed");
     }
     let _ = postcard::from_bytes::<Answer<macula::identity::NodeId>>(bytes);
 }
@@ -49,7 +49,7 @@ fn key_messages() -> Vec<Vec<u8>> {
 fn runtime(bytes: &[u8]) {
     if let Some(runtime) = Runtime::decode(bytes) {
         assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
-        assert_eq!(Runtime::decode(&runtime.encode()), Some(runtime), "it reads back");
+        assert_eq!(Runtime::decode(&runtime.encode()), Some(runtime), "round trip failed");
     }
 }
 
@@ -74,7 +74,7 @@ fn arguments(bytes: &[u8]) {
         if let Ok(args) = FuzzedArgs::decode(bytes, format, NAMES) {
             let mut again = Vec::new();
             if args.encode(format, NAMES, &mut again).is_ok() {
-                assert!(FuzzedArgs::decode(&again, format, NAMES).is_ok(), "it reads back");
+                assert!(FuzzedArgs::decode(&again, format, NAMES).is_ok(), "round trip failed");
             }
         }
     }
@@ -101,7 +101,7 @@ fn reply(bytes: &[u8]) {
             let mut again = Vec::new();
             let written = <Shape<true> as ShapeOf<FuzzedReply>>::encode(&reply, format, &mut again);
             assert!(written.is_ok());
-            assert_eq!(read(&again), Ok(reply), "it reads back");
+            assert_eq!(read(&again), Ok(reply), "round trip failed");
         }
         if let Ok(error) = crate::codec::decode::<crate::remote_error::RemoteError>(bytes, format) {
             assert!(crate::codec::encode_checked(&error, format).is_ok(), "{error:#}");
@@ -149,7 +149,7 @@ fn selector(bytes: &[u8]) {
         Ok(selector) => {
             let written = selector.to_string();
             if let Ok(again) = written.parse::<Selector>() {
-                assert_eq!(again.to_string(), written, "it reads back");
+                assert_eq!(again.to_string(), written, "round trip failed");
             }
         }
         Err(error) => {

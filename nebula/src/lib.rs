@@ -56,7 +56,7 @@
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks](guide::locks) |
 //! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Background jobs](guide::jobs) |
-//! | have one object for each user, room or order | [`Service::keyed`], [`keyed`] | [Keyed services](guide::keyed) |
+//! | have one actor for each user, room or order | [`Service::keyed`], [`keyed`] | [Keyed services](guide::keyed) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
 //! | change the settings of a running service | [`config`] | [Service configuration](guide::service_configuration) |
 //! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
@@ -67,13 +67,13 @@
 //!
 //! # Guarantees
 //!
-//! | promised | not promised |
+//! | guaranteed | not guaranteed |
 //! |---|---|
 //! | A call ends by its deadline, with a value or an error. | A stream has no deadline while it runs: limit it with `idle`. |
 //! | An error says whether the method ran, did not run, or may have run. | If the reply is lost, the caller does not learn whether it ran. |
 //! | A method that is not `idempotent` runs at most once for each call and node. | It may not run at all: there is no exactly-once execution. |
 //! | Only distinct nodes that returned a success count for a quorum. | A write that missed its quorum is not rolled back. |
-//! | Only nodes that have the secret of the realm can join it, and all traffic between them is encrypted. | Any member may call any method and offer any service. |
+//! | Only nodes that have the cluster secret can join the realm, and all traffic between them is encrypted. | Any member may call any method and offer any service. |
 //!
 //! [Guarantees](guide::guarantees) has the details.
 //!
@@ -94,7 +94,7 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-// The folders that are built on the public API name this crate as their users do.
+// Lets modules that are built on the public API refer to this crate as `nebula`, as users do.
 extern crate self as nebula;
 
 #[cfg(feature = "fuzzing")]
@@ -190,16 +190,16 @@ pub use status::{IntoStatus, Status};
 pub use stream::Stream;
 
 /// The former name of [`ExtendError`].
-#[deprecated(note = "write `ExtendError`")]
+#[deprecated(note = "use `ExtendError`")]
 pub type Exhausted = ExtendError;
 /// The former name of [`ReplyHeaderError`].
-#[deprecated(note = "write `ReplyHeaderError`")]
+#[deprecated(note = "use `ReplyHeaderError`")]
 pub type NotSaid = ReplyHeaderError;
 /// The former name of [`DesiredState`].
-#[deprecated(note = "write `DesiredState`")]
+#[deprecated(note = "use `DesiredState`")]
 pub type Admin = DesiredState;
 /// The former name of [`ServiceState`].
-#[deprecated(note = "write `ServiceState`")]
+#[deprecated(note = "use `ServiceState`")]
 pub type Running = ServiceState;
 
 /// Items for generated code. Not a public or stable API.

@@ -1,8 +1,8 @@
 //! Types for membership, node selection and service discovery.
 //!
-//! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot the live ones with their
-//! load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] puts them in
-//! order.
+//! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
+//! with their load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] ranks
+//! them.
 //!
 //! ```
 //! use nebula::nodes::{Topology, tag};
@@ -35,5 +35,5 @@ pub use crate::contract::schemas::MethodSchemas;
 pub use crate::contract::sticky_key::StickyKey;
 
 /// The former name of [`RouteOrder`].
-#[deprecated(note = "write `RouteOrder`")]
+#[deprecated(note = "use `RouteOrder`")]
 pub type Sort = RouteOrder;

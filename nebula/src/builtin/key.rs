@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 /// A value accepted as a key of type `K`: a `K`, a `&K`, or a `&str` for a string key.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no key of the type `{K}`",
-    label = "the key has the type `{K}`"
+    message = "`{Self}` cannot be used as a key of type `{K}`",
+    label = "expected a key of type `{K}`"
 )]
 pub trait IntoKey<K> {
     /// Calls `read` with the key.

@@ -82,7 +82,7 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
 
 /// Waits until all services of the application have stopped, while the node shuts down.
 pub(crate) async fn other_services_stopped(node: &Node) {
-    // Workers of groups are part of the application.
+    // Queue group workers count as services of the application.
     let is_other = |name: &str| name.contains('@') || !is_internal_service(name);
     while node.local_services().iter().any(|service| is_other(service.name())) {
         sleep(STOP_PERIOD).await;

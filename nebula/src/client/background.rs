@@ -72,7 +72,7 @@ impl BackgroundCalls {
             tracing::warn!(
                 target: "nebula::client::background",
                 calls = self.tasks.len(),
-                "calls in the background are given up"
+                "cancelling unfinished background calls"
             );
         }
         self.stopped.cancel();
@@ -128,7 +128,7 @@ impl CastCountGuard {
         Self { counts, method, open: false }
     }
 
-    /// Counts the beginning of the call.
+    /// Counts the call as started.
     pub(crate) fn begins(&mut self) {
         self.open = true;
         if let Some(counts) = &self.counts {
@@ -152,7 +152,7 @@ impl CastCountGuard {
                     service,
                     method,
                     %error,
-                    "a one-way call failed"
+                    "cast failed"
                 );
             }
         }

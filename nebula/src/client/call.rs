@@ -38,8 +38,8 @@ use crate::payload::streams::SentToMany;
 ///
 /// `Targets` is a typestate that lets the targets be set only once: configured ([`Configured`]),
 /// picked by a closure ([`PickedTarget`]), or not yet set ([`AnyTarget`]).
-#[must_use = "a call does nothing until it is awaited: `.await`, or `.all()`, `.first()`, \
-              `.quorum(..)` first"]
+#[must_use = "a call does nothing until it is awaited; add `.await`, optionally after \
+ `.all()`, `.first()` or `.quorum(..)`"]
 pub struct Call<'a, M: Method, Targets = AnyTarget> {
     pub(crate) spec: CallSpec<'a>,
     pub(crate) args: M::Args,

@@ -119,7 +119,7 @@ impl<'a> CallSpec<'a> {
 
 /// The target that the call itself sets.
 pub(crate) enum CallTarget<'a> {
-    /// None: the selector of the options applies, else any node that serves the method.
+    /// No target is set: the selector of the options applies, or else any provider may be called.
     Unsaid,
     /// Exactly this node.
     Node(NodeId),

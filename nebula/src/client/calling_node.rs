@@ -53,7 +53,7 @@ pub(crate) struct CallingNode {
     pub(crate) services_here: watch::Receiver<()>,
     /// The services of this node.
     pub(crate) slots: Arc<ServiceSlots>,
-    /// The contracts of its services and clients.
+    /// The contracts of this node's services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
@@ -131,7 +131,7 @@ impl fmt::Debug for CallingNode {
 static SPARE_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(1).thread_name("nebula-local").enable_all();
-    builder.build().expect("a thread can be started")
+    builder.build().expect("cannot start the fallback runtime thread")
 });
 
 /// Whether this thread is in a runtime.
@@ -141,7 +141,7 @@ pub(crate) fn is_in_runtime() -> bool {
     tokio::task::try_id().is_some() || Handle::try_current().is_ok()
 }
 
-/// Enters the runtime of the node if this thread is in none.
+/// Enters the node's runtime if this thread is not in a runtime.
 #[inline]
 pub(crate) fn enter(node: Option<&CallingNode>) -> Option<EnterGuard<'_>> {
     let handle = || node.map_or_else(|| SPARE_RUNTIME.handle(), |node| &node.handle);
@@ -170,7 +170,7 @@ pub(crate) async fn in_runtime<T>(
     .await
 }
 
-/// The number of calls that are kept.
+/// The maximum number of failed calls in the log.
 const KEPT: usize = 64;
 /// The longest error that is kept, in bytes.
 const MAX_ERROR: usize = 1024;

@@ -43,7 +43,7 @@ pub(crate) struct CallDriver {
     candidates: Candidates,
     /// The order of the candidates. `None` while only the local service has been tried.
     order: Option<CandidateOrder>,
-    /// `None` as long as there was nothing to choose.
+    /// The call's random numbers. `None` until there are candidates to choose between.
     draw: Option<CallRandom>,
     args: EncodedArgs,
     failover: FailoverMachine,
@@ -156,7 +156,7 @@ impl CallDriver {
         in_runtime(node, search).boxed()
     }
 
-    /// Takes the nodes that were found, and starts an attempt on the first of them next.
+    /// Adopts the candidates that were found, and schedules an attempt on the first candidate.
     fn adopt(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
         let Some(own_node) = &self.own_node else { return Ok(()) };
         let candidates = found
@@ -378,8 +378,8 @@ impl CallDriver {
                         service,
                         method,
                         node,
-                        "two nodes were lost while they ran this call, which may be what ended them: \
-                         it is not sent to a third one"
+                        "two nodes were lost while running this call, which may have crashed them; \
+                         not retrying on a third node"
                     );
                 }
                 return Some(self.end(error));

@@ -180,7 +180,7 @@ impl<'a> UnicastState<'a> {
                     span.ends_call(&ended, payload);
                     break ended;
                 }
-                Self::New(_) | Self::Ended => panic!("a call was polled after its end"),
+                Self::New(_) | Self::Ended => panic!("call polled after completion"),
             }
         };
         *self = Self::Ended;

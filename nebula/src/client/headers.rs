@@ -25,7 +25,7 @@ impl CallHeaders {
 
     fn fault(&self) -> Option<String> {
         let (key, fault) = self.fault.as_ref()?;
-        Some(format!("the header `{}`: {fault}", key.escape_debug()))
+        Some(format!("invalid header `{}`: {fault}", key.escape_debug()))
     }
 }
 

@@ -158,17 +158,17 @@ mod tests {
         assert_eq!(cache.get(&view, &first), None);
         cache.put(&view, first, &one);
         cache.put(&view, second, &two);
-        assert_eq!(cache.get(&view, &(1, [9; 8])), None, "that is another shape");
+        assert_eq!(cache.get(&view, &(1, [9; 8])), None, "a different signature must miss");
         let later = view.clone();
         assert_eq!(cache.get(&later, &first), Some(one));
         assert_eq!(cache.get(&later, &second), Some(two.clone()));
         let anew = View::of([serving(2, &[2])]);
         assert_eq!(cache.get(&anew, &second), None);
-        assert_eq!(cache.get(&anew, &first), None, "nobody serves it");
+        assert_eq!(cache.get(&anew, &first), None, "the method has no provider");
         cache.put(&anew, second, &two);
         assert_eq!(cache.get(&anew, &second), Some(two));
-        assert_eq!(cache.0.load().len(), 1, "nobody serves the other one any more");
+        assert_eq!(cache.0.load().len(), 1, "the entry without a provider must be evicted");
         cache.put(&anew, first, &[node(3)].into());
-        assert_eq!(cache.get(&anew, &first), None, "nobody can be found there");
+        assert_eq!(cache.get(&anew, &first), None, "the view has no provider of the method");
     }
 }

@@ -41,11 +41,11 @@ pub fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
 #[cold]
 fn bad_key(is_given: bool) -> Refusal {
     Refusal::Denied(match is_given {
-        true => Status::new("invalid_key", 400, "a key has 1 to 256 bytes"),
+        true => Status::new("invalid_key", 400, "the actor key must be 1 to 256 bytes long"),
         false => Status::new(
             "key_required",
             400,
-            "this service has one object for each key: send the key in the header `nebula-key`",
+            "this service has one actor per key; send the key in the `nebula-key` header",
         ),
     })
 }
@@ -98,9 +98,9 @@ impl fmt::Write for KeyText {
 
 /// The type parameter of a client whose methods can be called.
 #[diagnostic::on_unimplemented(
-    message = "a call of a `keyed` service needs the key of its object",
+    message = "a call to a `keyed` service needs an actor key",
     label = "this client has no key",
-    note = "write `.key(..)` before the method, as in `carts.key(\"ada\").add(..)`"
+    note = "add `.key(..)` before the method, as in `carts.key(\"ada\").add(..)`"
 )]
 pub trait HasKey {
     /// Addresses the call to the actor.
@@ -120,9 +120,9 @@ pub struct OneObject;
 
 /// The targets of a call that may choose its nodes.
 #[diagnostic::on_unimplemented(
-    message = "a call with a key goes to the one node that has its object",
-    label = "this chooses nodes",
-    note = "await the call itself; to call several objects, make one call with `.key(..)` for each"
+    message = "a keyed call always goes to the node that hosts its actor",
+    label = "cannot choose nodes for a keyed call",
+    note = "await the call directly; to call several actors, make one call with `.key(..)` for each"
 )]
 pub trait ChoosesNodes {}
 
@@ -176,8 +176,8 @@ pub(crate) fn pass_turns(headers: &mut Headers, service: &str) -> Result<(), Ref
         return Err(Refusal::Denied(Status::new(
             "call_cycle",
             508,
-            "the object waits for this call, so the call would never get its turn: call the method on `self`, or \
-             send the call with `.cast()`",
+            "the call would deadlock: the target actor is waiting for it; call the method on \
+             `self`, or send the call with `.cast()`",
         )));
     }
     headers.insert_optional(TURNS_HEADER, &held.join(","));

@@ -90,7 +90,7 @@ impl CalledMethod {
         }
     }
 
-    /// The key of the method in its contract, if the caller knows that.
+    /// The method's signature key, if the caller knows the contract.
     pub(crate) fn key(&self) -> Option<[u8; 8]> {
         self.contract().map(|(_, method)| method.key())
     }

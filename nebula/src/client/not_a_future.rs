@@ -8,10 +8,10 @@
 #[diagnostic::on_unimplemented(
     message = "this request is a builder, not yet a future",
     label = "add `.into_future()`",
-    note = "`.await` converts it by itself; `join_all`, `buffer_unordered` and `.instrument(..)` need \
-            `.into_future()`",
-    note = "it borrows its client or node, so for `tokio::spawn`, clone that and write \
-            `async move {{ client.method(..).await }}`"
+    note = "`.await` converts it implicitly; `join_all`, `buffer_unordered` and `.instrument(..)` \
+     need `.into_future()`",
+    note = "the request borrows its client or node; for `tokio::spawn`, clone the client or node and \
+     write `async move {{ client.method(..).await }}`"
 )]
 pub trait NeedsIntoFuture {
     /// Cannot be called.

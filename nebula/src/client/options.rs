@@ -212,7 +212,7 @@ impl Options {
         }
     }
 
-    /// Sets the headers, which have only the key with this hash.
+    /// Sets the actor key: `headers` holds only the key header, and `hash` is the key's hash.
     pub(crate) fn set_key(&mut self, headers: Headers, hash: StickyKey) {
         let extra = self.extra();
         (extra.headers.headers, extra.policy) = (headers, Some(Policy::Keyed(hash)));

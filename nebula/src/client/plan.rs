@@ -31,8 +31,8 @@ use crate::service::served::ServedService;
 /// [`CallValues`](crate::payload::values::CallValues).
 pub(crate) struct CallPlan {
     pub(crate) method: CalledMethod,
-    /// The signature key that the method must have. With `None`, each node is called with its own
-    /// key.
+    /// The signature key that a provider must serve. With `None`, each node is called with the
+    /// signature key that it announces.
     pub(crate) key: Option<[u8; 8]>,
     /// Whether several nodes may run the method.
     pub(crate) idempotent: bool,
@@ -50,12 +50,12 @@ pub(crate) struct CallPlan {
     pub(crate) wait: ProviderWaitLimit,
     /// Whether a second node may be tried while the first is slow.
     pub(crate) hedge: bool,
-    /// The service of this node, if it serves the method.
+    /// The local service, if it serves the method.
     pub(crate) local: Option<Arc<ServedService>>,
     /// The topology used to check the selector and to compute a majority. Fixed for the duration of
     /// the call.
     pub(crate) topology: Option<Arc<DeclaredTopology>>,
-    /// The data of earlier calls of the method.
+    /// State cached from earlier calls of the method: latency estimates and negotiated encodings.
     pub(crate) history: Option<Arc<MethodHistory>>,
     /// The fingerprint of the method's types.
     pub(crate) types: TypesKey,
@@ -95,7 +95,7 @@ pub(crate) enum TargetFilter {
 }
 
 impl CallPlan {
-    /// Merges the options of a call that has its deadline.
+    /// Merges the options of a call, given its start time, deadline and headers.
     pub(crate) fn new(spec: &CallSpec<'_>, start: CallStart, types: TypesKey) -> Self {
         let CallSpec { shared, method, options, .. } = spec;
         let targets = match &spec.target {
@@ -109,12 +109,14 @@ impl CallPlan {
         let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
         let info = method.contract().map(|(_, info)| info);
         let policy = spec.policy();
-        // Another cluster would activate a second actor for the key, for example while the first is
-        // moving.
+        // A keyed call stays in the local cluster unless it names a remote cluster (`Cart@hq`).
+        // Otherwise a remote cluster would activate a second actor for the key, for example while
+        // the first actor is moving.
         let has_near_object = policy.is_keyed() && !method.names().0.contains('@');
         Self {
             method: method.clone(),
-            // A node that is called by name decodes the arguments into its own types.
+            // A call by name needs no signature key: the provider decodes the arguments into its
+            // own types.
             key: match method.stored_signature() {
                 Some(stored) => Some(stored.key()),
                 None => method.client().and(info).map(MethodInfo::key),
@@ -172,12 +174,13 @@ impl CallPlan {
         Attempt::unsent(Some(&NodeRef::own(own_node)), self.started.elapsed(), outcome).into()
     }
 
-    /// Whether a node that serves the method under this key is eligible.
+    /// Whether a node that serves the method under this signature key is eligible.
     pub(crate) fn takes(&self, key: [u8; 8]) -> bool {
         self.key.is_none_or(|own| own == key || self.shorter_keys().any(|shorter| shorter == key))
     }
 
-    /// The keys of the method without its optional arguments, if a generated client has created the call.
+    /// The signature keys of the method without its trailing optional arguments, if a generated
+    /// client created the call.
     fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
         let info = self.method.client().and(self.method.contract()).map(|(_, method)| method);
         let stored = self.method.stored_signature().into_iter().flat_map(|it| it.shorter_keys());
@@ -194,7 +197,7 @@ impl CallPlan {
         }
     }
 
-    /// Returns the key that is sent to this node.
+    /// Returns the signature key to send to `node`.
     #[inline]
     pub(crate) fn key_on(&self, own_node: &CallingNode, node: &NodeId) -> [u8; 8] {
         match self.key {
@@ -203,8 +206,8 @@ impl CallPlan {
         }
     }
 
-    /// Returns the caller's key if `node` serves the method under it, otherwise the node's first
-    /// acceptable key.
+    /// Returns the caller's signature key if `node` serves the method under that key, otherwise the
+    /// node's first compatible signature key.
     fn find_key(&self, own_node: &CallingNode, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
         let view = own_node.mesh.view();
         let providers = view.providers(self.wire_id()).iter();
@@ -214,8 +217,8 @@ impl CallPlan {
         served.or(own).or_else(|| self.method.key()).unwrap_or_default()
     }
 
-    /// Decides whether a call by name may run on more than one of these nodes, which requires that
-    /// all serve the locally known signature. If so, only that signature is requested.
+    /// Decides whether a call by name may be treated as idempotent, which requires that all of
+    /// `nodes` serve the locally known signature. If so, pins the call to that signature.
     pub(crate) fn settle_key(&mut self, own_node: &CallingNode, nodes: &[NodeRef]) {
         if self.key.is_none() {
             let known = self.method.key().filter(|_| self.idempotent);

@@ -21,7 +21,7 @@ impl NodeRef {
         Self { id: NodeId::from_bytes([0; 32]), name: IN_PROCESS.into() }
     }
 
-    /// The id, if it is a node.
+    /// The node's id, or `None` for the service of a client without a node.
     pub(crate) fn node(&self) -> Option<NodeId> {
         (self.id != NodeId::from_bytes([0; 32])).then_some(self.id)
     }
@@ -96,7 +96,7 @@ impl<T, E> From<Reply<T>> for Entry<T, E> {
 /// A node that had not replied by the deadline has the entry [`CallError::Deadline`]. A node that
 /// was still outstanding when the result was decided has [`CallError::Cancelled`].
 #[derive(Clone, Debug)]
-#[must_use = "each node's failure is in here"]
+#[must_use = "the replies may contain per-node errors, which should be handled"]
 pub struct Replies<T, E = Infallible> {
     entries: Vec<Entry<T, E>>,
     pub(crate) tally: Option<QuorumTally>,

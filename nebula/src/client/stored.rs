@@ -91,7 +91,7 @@ pub struct StoredCall {
 
 /// A call cannot be stored. `Display` says why.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the call cannot be stored: {0}")]
+#[error("cannot store the call: {0}")]
 pub struct StoreError(String);
 
 impl From<StoreError> for Error {
@@ -125,7 +125,7 @@ impl StoredCall {
     ) -> Result<Self, String> {
         let CallSpec { shared, options, .. } = spec;
         if !matches!(spec.target, CallTarget::Unsaid) || shared.options.requirement().is_some() {
-            return Err("choose its nodes with `on`, not with `to`, `pick` or `version`".to_owned());
+            return Err("`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned());
         }
         if let Some(refusal) = options.refusal() {
             return Err(refusal.to_string());

@@ -10,7 +10,7 @@ use macula::identity::NodeId;
 
 use crate::context::Caller;
 
-/// The names and tags of callers. Clones share their state.
+/// A cache of the names and tags of calling nodes, by node id. Clones share the cache.
 #[derive(Clone, Default)]
 pub(crate) struct CallerDirectory(Arc<CallerTables>);
 
@@ -18,20 +18,20 @@ pub(crate) struct CallerDirectory(Arc<CallerTables>);
 struct CallerTables {
     /// The nodes that were live at the last update.
     known: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
-    /// Finds the records of other nodes. It is set when the node has started.
+    /// Looks up a node's record in the mesh on a cache miss. Set once the local node has started.
     records: OnceLock<RecordLookup>,
 }
 
-/// Returns the record of a node, if there is one.
+/// Returns a node's record (the name, tags and services that it announces), if known.
 type RecordLookup = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync>;
 
 impl CallerDirectory {
-    /// Replaces the known nodes by those that are live now.
+    /// Replaces the cached callers with the nodes that are live now.
     pub(crate) fn store(&self, known: BTreeMap<NodeId, Arc<Caller>>) {
         self.0.known.store(Arc::new(known));
     }
 
-    /// Sets the function that finds the records of unknown nodes.
+    /// Sets the function that looks up a node's record on a cache miss.
     pub(crate) fn set_lookup(
         &self,
         records: impl Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync + 'static,
@@ -44,8 +44,8 @@ impl CallerDirectory {
         self.0.known.load().get(&id).cloned().unwrap_or_else(|| self.look_up(id))
     }
 
-    /// The table is updated after the directory, and a node may call after it was removed from the
-    /// table.
+    /// Handles a cache miss by looking up the node's record. Misses occur because the cache lags
+    /// behind the mesh's directory, and because a call may arrive after its node was evicted.
     #[cold]
     fn look_up(&self, id: NodeId) -> Arc<Caller> {
         match self.0.records.get().and_then(|find| find(&id)) {

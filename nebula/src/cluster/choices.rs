@@ -122,7 +122,7 @@ mod tests {
         let mut numbers: Vec<_> = drawn(Some(7)).into_iter().map(|(number, ..)| number).collect();
         numbers.sort_unstable();
         numbers.dedup();
-        assert_eq!(numbers.len(), 20, "each call has its own");
+        assert_eq!(numbers.len(), 20, "each call must get different random numbers");
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
         for (more, number) in (MAX_COUNTERS..MAX_COUNTERS + 10).zip(1..) {
             assert_eq!(turn(selector(more)), method.wrapping_add(number));
         }
-        assert_eq!(turn(selector(0)), first.wrapping_add(1), "who has turns keeps them");
+        assert_eq!(turn(selector(0)), first.wrapping_add(1), "an existing counter must be kept");
         assert_eq!(choices.turns.lock().len(), MAX_COUNTERS + 1);
     }
 }

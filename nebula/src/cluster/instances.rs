@@ -87,7 +87,8 @@ impl ServiceInstance {
             key: SignatureKey::from_bytes(key),
         };
         let pairs = service.metadata.iter().filter(|(key, _)| *key != MODULE_METADATA);
-        // A method with several keys has several records, of which the first has its own key.
+        // A method with several signature keys has one record per key. The first record has the key
+        // of the full signature.
         let mut seen = BTreeSet::new();
         let methods = service.methods.iter().filter(|known| seen.insert(known.id));
         let methods = methods.map(|known| method(&known.name, known.key));
@@ -235,7 +236,7 @@ impl fmt::Display for MissingServices {
         }
         write!(f, " after {:?}: ", self.waited)?;
         f.write_str(match self.stopped {
-            false => "check that their nodes run and have joined this cluster, or wait longer",
+            false => "check that their nodes are running and have joined this cluster, or wait longer",
             true => "this node has been shut down",
         })
     }

@@ -180,7 +180,7 @@ impl LiveCluster {
             tracing::warn!(
                 target: "nebula::cluster::live",
                 %name,
-                "several living nodes have this name; a vote counts it once"
+                "several live nodes share this name; quorums count it once"
             );
         }
         *said = shared;
@@ -198,8 +198,8 @@ impl LiveCluster {
             tracing::warn!(
                 target: "nebula::cluster::live",
                 id = %conflict.node.id,
-                "{conflict}: majorities among nodes that differ are refused; give all nodes the \
-                 same topology, when they start or by `Node::reload_topology`"
+                "{conflict}: majorities among nodes with different topologies are rejected; give \
+                 all nodes the same topology, at startup or with `Node::reload_topology`"
             );
         }
     }
@@ -303,7 +303,7 @@ pub(crate) async fn follow(
                 if mesh.share_fact(sample.encode().into()).is_err() {
                     tracing::error!(
                         target: "nebula::cluster::live",
-                        "the sample of this machine is too long to be shared"
+                        "cannot share the resource usage sample: it is too large"
                     );
                 }
             }
@@ -376,7 +376,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(node.nodes().len(), 1);
             node.live().nodes.store(Arc::new(Nodes::new(Vec::new())));
-            assert!(node.nodes().is_empty(), "a read refreshes nothing");
+            assert!(node.nodes().is_empty(), "reading must not refresh the snapshot");
             tokio::time::sleep(PERIOD + Duration::from_millis(1)).await;
         }
         assert_eq!(node.nodes().len(), 1);

@@ -1,8 +1,8 @@
 //! The known nodes of the cluster, and how a call chooses among them.
 //!
-//! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot the live ones with their
-//! load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`](crate::Policy) puts them in
-//! order.
+//! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot contains the live nodes
+//! with their load. A [`Selector`] chooses the nodes that a call may go to, and a
+//! [`Policy`](crate::Policy) ranks them.
 
 pub(crate) mod call_history;
 pub(crate) mod callers;

@@ -81,7 +81,7 @@ impl OutlierDetector {
                         target: "nebula::cluster::choices",
                         name = %Safe(name),
                         %node,
-                        "a node answers calls again"
+                        "ejected node has recovered"
                     );
                 }
             }
@@ -92,7 +92,7 @@ impl OutlierDetector {
                     tracing::warn!(
                         target: "nebula::cluster::choices",
                         name = %Safe(name), %node, ?time,
-                        "calls to a node failed in a row: it is asked after the others for a while"
+                        "node ejected after consecutive call failures; temporarily trying it last"
                     );
                 }
             }
@@ -181,7 +181,7 @@ mod tests {
         assert!(!counts(given, MS, Some(AttemptVerdict::Neither)).await);
         assert!(!counts(given, MS, Some(AttemptVerdict::Answered)).await);
         assert!(!counts(given, 99 * MS, None).await);
-        assert!(counts(given, given, None).await, "all are dropped at the deadline");
+        assert!(counts(given, given, None).await, "a drop at the deadline must count as a failure");
     }
 
     #[tokio::test(start_paused = true)]
@@ -189,7 +189,7 @@ mod tests {
         let fails = Some(AttemptVerdict::Failed);
         assert!(!counts(9 * MS, 9 * MS, fails).await);
         assert!(counts(10 * MS, 10 * MS, fails).await);
-        assert!(counts(9 * MS, MS, fails).await, "it failed before the deadline");
+        assert!(counts(9 * MS, MS, fails).await, "a failure before the deadline must count");
         assert!(!counts(100 * MS, 700 * MS, fails).await);
     }
 }

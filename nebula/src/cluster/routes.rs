@@ -128,7 +128,7 @@ pub enum RouteOrder {
 
 /// A method of a map that is made from configuration only.
 #[derive(Clone, Debug, Eq, PartialEq)]
-#[must_use = "it says nothing until it is given to `Routes::configured`"]
+#[must_use = "a `RouteMethod` does nothing until it is passed to `Routes::configured`"]
 pub struct RouteMethod {
     service: String,
     method: String,

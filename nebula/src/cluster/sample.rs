@@ -39,7 +39,7 @@ impl UsageSampler {
             tracing::warn!(
                 target: "nebula::cluster::sample",
                 %error,
-                "the machine cannot be measured, its figures will be 0"
+                "cannot sample machine metrics; reporting 0"
             );
         }
         // Without the Windows performance counters, sysinfo reloads their registry for each
@@ -50,7 +50,7 @@ impl UsageSampler {
         if !measures_cpu {
             tracing::warn!(
                 target: "nebula::cluster::sample",
-                "Windows has no performance counters here, so the CPU figure will be 0"
+                "Windows performance counters are unavailable; reporting CPU usage as 0"
             );
         }
         // Read once: later changes are rare, and not worth reading a file each second.
@@ -161,7 +161,7 @@ mod tests {
         assert!(first.cpu_permille <= 1000);
         assert_eq!((first.in_flight, first.queued, first.workers), (3, 4, 2));
         assert_eq!(first.process_memory > 0, cfg!(target_os = "linux"));
-        assert_eq!(first.busy_permille, 0, "nothing to compare it with");
+        assert_eq!(first.busy_permille, 0, "the first sample has no baseline");
         assert!(first.parallelism > 0 && &*first.version == env!("CARGO_PKG_VERSION"));
 
         let idle: Vec<_> = (0..5).map(|_| tokio::spawn(std::future::pending::<()>())).collect();

@@ -64,8 +64,8 @@ impl TopologyCell {
             tracing::warn!(
                 target: "nebula::service::topology_cell",
                 service = info.service_name(),
-                "{error}; calls without a selector of their own find nobody: mend the attribute, \
-                 or declare such a node in the topology of every node"
+                "{error}; calls that set no selector will find no eligible node; fix the \
+                 attribute, or declare a matching node in every node's topology"
             );
         }
     }
@@ -136,15 +136,15 @@ impl UncountedVotesWarning {
             Self::ServesNothing => tracing::warn!(
                 target: "nebula::service::topology_cell",
                 name,
-                "the topology names this node, and it serves nothing to the cluster: majorities \
-                 count it, and it never votes; serve a global service here, or take it out of the \
-                 topology of every node"
+                "this node is in the topology but serves nothing to the cluster, so it counts \
+                 towards majorities but never votes; serve a global service here, or remove \
+                 this node from every node's topology"
             ),
             Self::NotNamed => tracing::warn!(
                 target: "nebula::service::topology_cell",
                 name,
-                "the topology does not name this node, which serves the cluster: its votes do not \
-                 count; declare it, with its tags, in the topology of every node"
+                "this node serves the cluster but is not in the topology, so its votes do not \
+                 count; declare it, with its tags, in every node's topology"
             ),
         }
     }
@@ -173,8 +173,8 @@ fn check_tags(name: &str, own: &BTreeSet<String>, topology: &Topology) -> Result
         false => tags.iter().map(|tag| format!("`{tag}`")).collect::<Vec<_>>().join(", "),
     };
     Err(Error::msg(format!(
-        "the node `{name}` has other tags than the topology gives it: {} here, {} there; make them \
-         the same, here with `.tag(..)`",
+        "the tags of node `{name}` do not match the topology: the node has {}, the topology \
+         has {}; make them match (set the node's tags with `.tag(..)`)",
         list(own),
         list(declared),
     )))
@@ -184,7 +184,7 @@ fn check_tags(name: &str, own: &BTreeSet<String>, topology: &Topology) -> Result
 fn check_selectors(info: &'static ServiceInfo, topology: &Topology) -> Result<()> {
     for text in selectors(info) {
         topology.check(&parse_selector(text)).map_err(|unknown| {
-            Error::msg(format!("the service `{}` is for `{text}`: {unknown}", info.service_name()))
+            Error::msg(format!("invalid selector `{text}` on service `{}`: {unknown}", info.service_name()))
         })?;
     }
     Ok(())

@@ -10,26 +10,26 @@ use macula::rpc::{HeaderError, NotExtended};
 pub enum ExtendError {
     /// The call has used up its `max_extensions`.
     #[error(
-        "the call was extended as often as it may be: ask for more time at once, or raise its \
-         `max_extensions`"
+        "cannot extend the deadline: no extensions are left; request more time per extension, or \
+         raise the call's `max_extensions`"
     )]
     Spent,
     /// The deadline has reached its limit.
     #[error(
-        "the deadline of the call is as late as it may be: raise the call's timeout or its \
-         `max_extensions`, whose product bounds it, or the deadline of the call around it"
+        "cannot extend the deadline: it is at its limit; raise the call's timeout or \
+         `max_extensions`, whose product sets the limit, or the deadline of the parent call"
     )]
     Latest,
     /// The call has finished or was cancelled, or its deadline has passed.
-    #[error("the call is over, and nobody waits for it: stop working on it")]
+    #[error("cannot extend the deadline: the caller is no longer waiting; stop working on the call")]
     Over,
     /// The requested time is less than a microsecond.
-    #[error("no time was asked for: ask for a microsecond or more")]
+    #[error("the deadline extension must be at least one microsecond")]
     Nothing,
     /// The context was borrowed by a thread that does not run the handler.
     #[error(
-        "the context was lent to a thread that does not run the handler: clone it in the handler, \
-         and extend the call with the clone"
+        "cannot extend the deadline: the context was borrowed by a thread that does not run the \
+         handler; clone it in the handler and use the clone"
     )]
     Elsewhere,
 }
@@ -56,14 +56,14 @@ pub enum ReplyHeaderError {
     /// The call has finished or was cancelled, or a plugin has dropped the handler to reply
     /// instead.
     #[error(
-        "nothing that is said here goes back any more, since the call is over or its method was \
-         given up: say it before the method returns"
+        "cannot set the reply header: the call has finished or its handler was dropped; set the \
+         header before the method returns"
     )]
     Over,
     /// The context was borrowed by a thread that does not run the handler.
     #[error(
-        "the context was lent to a thread that does not run the handler: clone it in the handler, \
-         and say it with the clone"
+        "cannot set the reply header: the context was borrowed by a thread that does not run the \
+         handler; clone it in the handler and use the clone"
     )]
     Elsewhere,
 }

@@ -129,13 +129,13 @@ mod tests {
         let off_thread = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
         let mut scope = cx.scope();
         let entered = scope.enter(|| {
-            assert!(cx.reply_headers().is_empty(), "nobody has said anything");
+            assert!(cx.reply_headers().is_empty(), "no reply header was set yet");
             let twin = cx.local_clone();
             twin.reply_header("twin", "1").unwrap();
             (twin, cx.clone())
         });
         let (twin, clone) = entered.unwrap();
-        assert_eq!(elsewhere(&clone), Ok(()), "a clone goes anywhere");
+        assert_eq!(elsewhere(&clone), Ok(()), "a clone must work on any thread");
         assert_eq!(off_thread.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
         assert!(off_thread.reply_headers().is_empty());
         let said = scope.end();

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 /// A service with a configurable delay.
 #[service(global)]
 pub(crate) trait Oracle {
-    /// A number.
+    /// Returns a number.
     #[api(idempotent)]
     async fn ask(&self) -> u32;
 }

@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 /// The service of all nodes.
 #[service(global)]
 pub(crate) trait Work {
-    /// Whose service it is.
+    /// Returns the name of the serving node.
     #[api(idempotent)]
     async fn name(&self) -> String;
-    /// Never ends.
+    /// Never returns.
     #[api(idempotent)]
     async fn never(&self) -> String;
-    /// Runs one call at a time with a queue of one. Calls with `hold` never end.
+    /// Runs one call at a time with a queue of one. Calls with `hold` never return.
     #[api(max_concurrent = 1, queue = 1)]
     async fn alone(&self, hold: bool) -> String;
     /// Returns the number of its argument.

@@ -77,18 +77,18 @@ async fn node_keeps_few_connections_and_can_still_call_all_nodes() {
         sleep(Duration::from_secs(1)).await;
         // There are two probes and two calls per second, and a connection lasts for four seconds.
         let (most, mean) = most_and_mean(&nodes);
-        assert!(most <= 30 && mean <= 20, "{most} at most, {mean} in the mean, of 39");
+        assert!(most <= 30 && mean <= 20, "max {most}, mean {mean}, of 39 connections");
     }
     let counted: u64 = nodes.iter().map(|(_, counter)| counter.0.load(SeqCst)).sum();
     assert_eq!(counted, done);
     sleep(4 * UNUSED).await;
     let (most, mean) = most_and_mean(&nodes);
-    assert!(most <= 18 && mean <= 12, "{most} at most, {mean} in the mean, without calls");
+    assert!(most <= 18 && mean <= 12, "max {most}, mean {mean} connections without calls");
     let ended = nodes.iter().map(|(node, _)| node.mesh().traffic().unused).sum::<u64>();
-    assert!(ended > 500, "{ended} ended");
+    assert!(ended > 500, "{ended} connections closed");
     for watched in &mut watched {
         while let Ok(event) = watched.try_recv() {
-            assert!(!matches!(event, MemberEvent::Down(_)), "the end of a connection is no death");
+            assert!(!matches!(event, MemberEvent::Down(_)), "a closed connection must not mark a node down");
         }
     }
 }
@@ -96,7 +96,7 @@ async fn node_keeps_few_connections_and_can_still_call_all_nodes() {
 #[tokio::test(start_paused = true)]
 async fn connection_with_calls_stays_open_and_idle_one_is_closed() {
     let nodes = cluster(&MemoryNetwork::new(2), 2, 0).await;
-    let [(web, _), (server, _)] = &nodes[..] else { panic!("two nodes") };
+    let [(web, _), (server, _)] = &nodes[..] else { panic!("expected two nodes") };
     let client = CountClient::new(web);
     let ended = || web.mesh().traffic().unused + server.mesh().traffic().unused;
     client.more().to(server.id()).await.unwrap();
@@ -105,9 +105,9 @@ async fn connection_with_calls_stays_open_and_idle_one_is_closed() {
         sleep(UNUSED / 3).await;
         client.more().to(server.id()).await.unwrap();
     }
-    assert_eq!(ended(), before, "it is in use");
+    assert_eq!(ended(), before, "a connection in use must stay open");
     sleep(2 * UNUSED).await;
-    assert!(ended() > before, "nobody uses it");
+    assert!(ended() > before, "an idle connection must be closed");
 }
 
 /// A request sent on a closing connection has not run, and is retried on another connection.
@@ -116,7 +116,7 @@ async fn connection_with_calls_stays_open_and_idle_one_is_closed() {
 async fn call_runs_once_when_its_connection_closes_meanwhile() {
     let network = MemoryNetwork::new(3);
     let nodes = cluster(&network, 2, 0).await;
-    let [(web, _), (server, counter)] = &nodes[..] else { panic!("two nodes") };
+    let [(web, _), (server, counter)] = &nodes[..] else { panic!("expected two nodes") };
     // The delay is so long that one call in ten races with the close.
     network.delay(Duration::from_millis(100));
     sleep(3 * UNUSED).await;
@@ -128,7 +128,7 @@ async fn call_runs_once_when_its_connection_closes_meanwhile() {
     }
     assert_eq!(counter.0.load(SeqCst), 300);
     let ended = web.mesh().traffic().unused + server.mesh().traffic().unused;
-    assert!(ended > 100, "{ended} ended");
+    assert!(ended > 100, "{ended} connections closed");
 }
 
 /// A service with arguments that take long to arrive.

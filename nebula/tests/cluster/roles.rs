@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use nebula::{NodeBuilder, Roles, Service, Topology};
 use tokio::time::sleep;
 
-/// Answers with whose service it is.
+/// Returns the name of the serving node.
 #[service(global)]
 pub(crate) trait Shelf {
     /// The name.

@@ -92,14 +92,14 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(60), wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(Duration::from_secs(60), wait).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 /// Waits until each of these nodes knows exactly these nodes.
 async fn met(nodes: &[&Node]) {
     for node in nodes {
         let knows = || node.nodes().len() == nodes.len() && node.mesh().view().is_complete();
-        until("all are known", knows).await;
+        until("all nodes are known", knows).await;
     }
 }
 
@@ -178,9 +178,9 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
                 && r1.mesh().record(&r2.id()).unwrap().topology
                     == Some(replicas(count).hash().to_bytes())
         };
-        until("they agree", agree).await;
+        until("the topologies agree", agree).await;
         match required().await {
-            Ok(required) => assert_eq!(required, needed, "of {count}"),
+            Ok(required) => assert_eq!(required, needed, "with {count} replicas"),
             Err(QuorumError::Unreachable { workers: 2, required }) => {
                 assert_eq!((count, required), (5, needed));
             }
@@ -262,7 +262,7 @@ async fn majority_is_refused_until_all_nodes_have_the_same_topology() {
     until("the conflicts are known", || names(&web.cluster().topology_conflicts()) == ["r2"]).await;
     let conflicts = web.cluster().topology_conflicts();
     assert_eq!((conflicts[0].ours, conflicts[0].theirs), (new, old));
-    until("and there", || names(&r2.cluster().topology_conflicts()) == ["r1", "web"]).await;
+    until("r2 knows the conflicts", || names(&r2.cluster().topology_conflicts()) == ["r1", "web"]).await;
     assert_eq!(r3.cluster().topology_conflicts(), []);
 
     let refused = ledger.write().quorum(majority()).await.unwrap_err();
@@ -291,7 +291,7 @@ async fn majority_is_refused_until_all_nodes_have_the_same_topology() {
 
     r2.reload_topology(replicas(4)).unwrap();
     for node in all {
-        until("nobody differs", || node.cluster().topology_conflicts().is_empty()).await;
+        until("no conflict is left", || node.cluster().topology_conflicts().is_empty()).await;
     }
     assert_eq!(ledger.write().quorum(majority()).await.unwrap().required(), 3);
     assert!(LedgerClient::new(&r3).write().quorum(majority()).await.is_ok());
@@ -457,10 +457,10 @@ async fn warning_is_not_repeated_when_a_node_returns_with_the_same_topology() {
     met(&[&r1, &r2]).await;
     sleep(Duration::from_secs(5)).await;
     let spoken = || warnings.with("goes by the topology").len();
-    assert_eq!(spoken(), 2, "each of the other");
+    assert_eq!(spoken(), 2, "each node must warn about the other");
     for _ in 0..3 {
         cluster.0.partition(r1.local_addr(), r2.local_addr());
-        until("it is gone", || r1.nodes().get(r2.id()).is_none()).await;
+        until("r2 is removed", || r1.nodes().get(r2.id()).is_none()).await;
         sleep(Duration::from_secs(60)).await;
         cluster.0.heal();
         met(&[&r1, &r2]).await;
@@ -500,7 +500,7 @@ async fn restarted_replica_votes_at_once() {
         }
         sleep(Duration::from_millis(1)).await;
         let new = cluster.replica("r1", Some(replicas(2))).await;
-        until("it is known", || web.nodes().get(new.id()).is_some()).await;
+        until("the new node is known", || web.nodes().get(new.id()).is_some()).await;
         let ledger = LedgerClient::new(&web);
         let votes = ledger.write().timeout(Duration::from_secs(2)).quorum(majority()).await;
         let votes = votes.unwrap_or_else(|error| panic!("{error:#}"));

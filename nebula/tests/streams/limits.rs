@@ -107,7 +107,7 @@ async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
 
 #[service(global)]
 trait SlowMethods {
-    /// Pauses for so many minutes after each item.
+    /// Sleeps after each item for the number of minutes that the item gives.
     #[api]
     async fn count(&self, minutes: Incoming<u32>) -> usize;
     /// Like `count`, with an idle timeout.
@@ -115,10 +115,10 @@ trait SlowMethods {
     async fn count_or_time_out(&self, minutes: Incoming<u32>) -> usize;
     #[api(max_concurrent = 1)]
     async fn sleep(&self, seconds: u32);
-    /// Gives up waiting for the second item, and never ends.
+    /// Stops waiting for the second item, and never returns.
     #[api]
     async fn hang(&self, items: Incoming<u32>);
-    /// Returns pieces of 100 kB, while a task waits for input.
+    /// Returns chunks of 100 kB, while a task waits for input.
     #[api(spawn)]
     async fn pieces(&self, input: Incoming<u32>, pieces: usize) -> impl Stream<Item = Bytes>;
 }
@@ -263,7 +263,7 @@ async fn shutdown_ends_silent_streams_and_lets_others_finish() {
         let ended = upload.await.unwrap();
         assert!(matches!(ended, Err(CallError::Disconnected(_))), "{ended:?}");
     }
-    assert!(ended < 10 * SECOND, "within the grace period");
+    assert!(ended < 10 * SECOND, "must finish within the grace period");
     for silent in [silent, local] {
         assert!(matches!(silent, Some(Err(CallError::Disconnected(_)))), "{silent:?}");
     }

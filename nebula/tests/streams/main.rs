@@ -48,19 +48,19 @@ trait Files {
     /// Sends numbered lines.
     #[api]
     async fn tail(&self, from: u64, lines: u64) -> impl Stream<Item = Line>;
-    /// Sends a file in pieces.
+    /// Sends a file in chunks.
     #[api]
     async fn read(&self, path: String) -> Result<impl Stream<Item = Bytes>, Missing>;
     /// Has no stream.
     #[api]
     async fn size(&self, name: String) -> usize;
-    /// Returns the size of what it gets.
+    /// Returns the size of the uploaded body.
     #[api]
     async fn write(&self, path: String, body: Incoming<Bytes>) -> Result<u64, Missing>;
     /// Answers each item.
     #[api]
     async fn chat(&self, said: Incoming<String>, name: String) -> impl Stream<Item = String>;
-    /// Sends an error of its own for each odd number.
+    /// Sends an application error for each odd number.
     #[api]
     async fn even(&self, numbers: u64) -> impl Stream<Item = Result<u64, Missing>>;
     /// Sends some items and panics.
@@ -69,7 +69,7 @@ trait Files {
     /// Sends one item and nothing more.
     #[api]
     async fn stalls(&self) -> impl Stream<Item = u64>;
-    /// Sends pieces of 100 kB to callers that read.
+    /// Sends chunks of 100 kB to callers that keep reading.
     #[api(idle = "3s")]
     async fn pieces(&self, pieces: usize) -> impl Stream<Item = Bytes>;
     /// Reads its input and never returns.
@@ -81,7 +81,7 @@ trait Files {
     /// Sends each item back.
     #[api]
     async fn echo(&self, numbers: Incoming<Even>) -> impl Stream<Item = u64>;
-    /// Passes its input on to `sum`.
+    /// Forwards its input to `sum`.
     #[api]
     async fn pass_on(&self, numbers: Incoming<Even>) -> Result<u64, String>;
     /// Drops its input after the first item, and never returns.
@@ -90,7 +90,7 @@ trait Files {
     /// Begins to send late.
     #[api(timeout = "1s")]
     async fn late(&self) -> impl Stream<Item = u64>;
-    /// Blocks its thread now and then.
+    /// Blocks its thread occasionally.
     #[api(spawn)]
     async fn spawned(&self, numbers: Incoming<u64>) -> impl Stream<Item = u64>;
 }
@@ -245,8 +245,8 @@ async fn world() -> World {
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     let clients = [
-        ("another node", FilesClient::new(&caller)),
-        ("the own node", FilesClient::new(&server)),
+        ("remote node", FilesClient::new(&caller)),
+        ("local node", FilesClient::new(&server)),
         ("no node", FilesClient::local(disk())),
     ];
     World { _cluster: cluster, _nodes: [server, caller], running, ended, clients }
@@ -395,7 +395,7 @@ async fn dropped_stream_stops_its_handler() {
     for (place, files) in &world.clients {
         let mut items = files.stalls().await.unwrap();
         assert_eq!(items.next().await, Some(Ok(1)), "{place}");
-        assert!(timeout(100 * SECOND, items.next()).await.is_err(), "{place}: it may be silent");
+        assert!(timeout(100 * SECOND, items.next()).await.is_err(), "{place}: a stream may stay idle");
         assert_eq!(world.running.load(SeqCst), 1, "{place}");
         drop(items);
         world.idle().await;

@@ -21,13 +21,13 @@ trait Uploads {
     /// Waits until a task has read everything.
     #[api]
     async fn wait(&self, numbers: Incoming<u64>, reader: Reader);
-    /// Replies after the first item, while a task reads on.
+    /// Replies after the first item, while a task continues reading.
     #[api]
     async fn reply(&self, numbers: Incoming<u64>, reader: Reader);
     /// Reads some items before it returns its stream.
     #[api]
     async fn talk(&self, numbers: Incoming<u64>, first: usize) -> impl Stream<Item = u64>;
-    /// Reads in a thread for blocking work.
+    /// Reads on a blocking thread.
     #[api]
     async fn block(&self, numbers: Incoming<u64>);
     /// Blocks its own thread.
@@ -112,8 +112,8 @@ async fn places() -> UploadClients {
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     let clients = [
-        ("another node", UploadsClient::new(&caller)),
-        ("the own node", UploadsClient::new(&server)),
+        ("remote node", UploadsClient::new(&caller)),
+        ("local node", UploadsClient::new(&server)),
         ("no node", UploadsClient::local(Readers(sender))),
     ];
     UploadClients { _cluster: cluster, _nodes: [server, caller], seen, clients }

@@ -166,14 +166,14 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
     let mut faults = Vec::new();
     for (case, call) in cases.iter().zip(calls) {
         let ended = match call.now_or_never() {
-            None => Err("the caller still waits".to_owned()),
+            None => Err("the caller is still waiting".to_owned()),
             Some(Err(error)) if error.is_cancelled() => check(case, None, last),
             Some(ended) => match ended.unwrap() {
                 (_, at) if end == Cause::Silence && !silence(case).contains(&(at - began)) => {
-                    Err(format!("the wrong limit has ended it, after {:?}", at - began))
+                    Err(format!("the wrong timeout expired, after {:?}", at - began))
                 }
                 (ended, at) if at <= last => check(case, Some(ended), last),
-                _ => Err("the caller has waited too long".to_owned()),
+                _ => Err("the caller waited too long".to_owned()),
             },
         };
         let Case { kind, phase, is_spawned, .. } = **case;
@@ -197,11 +197,11 @@ fn silence(case: &Case) -> Range<Duration> {
 fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String> {
     let parts = case.parts.lock().unwrap();
     if let Some((part, _)) = parts.iter().find(|(_, at)| at.is_none_or(|at| at > last)) {
-        return Err(format!("the {part} has not ended in time; the caller got {ended:?}"));
+        return Err(format!("the {part} did not finish in time; the caller got {ended:?}"));
     }
     let is_sent_whole = case.end == Cause::Completes || case.phase == Phase::Finishing;
     if case.is_read_whole.lock().unwrap().is_some_and(|is_whole| is_whole != is_sent_whole) {
-        return Err("the reader is wrong about its end".to_owned());
+        return Err("the reader misreported how its stream ended".to_owned());
     }
     let (Some(ended), has_run) = (ended, parts.contains_key("handler")) else { return Ok(()) };
     let is_open =

@@ -44,7 +44,7 @@ impl EncodedArgs {
             },
         };
         let fault = self.fault.insert(fault);
-        Err(format!("the arguments cannot be written: {fault}; mend their `Serialize`"))
+        Err(format!("cannot encode the arguments: {fault}; fix their `Serialize` impl"))
     }
 
     fn write(

@@ -1,10 +1,12 @@
 //! Per-node negotiation of a method's wire encoding.
 //!
 //! Most nodes have the same types as the caller, so the first request uses positional encoding and
-//! carries the caller's types key. A node with different types rejects the request before anything
-//! runs, and returns its own types key. The caller then requests sample replies from the node. If
-//! it can decode them, it resends the call with field names, and uses field names for all later
-//! calls. A wrong guess is harmless: the node checks the types key of every positional call, so a
+//! carries the caller's types key, a fingerprint of the method's types. A node with different types
+//! rejects the request before anything runs, and returns its own types key. The caller then
+//! requests sample replies from the node. If the caller can decode them, it resends the call with
+//! field names, and uses field names for all later calls. A wrong guess is harmless: the node
+//! checks the types key of every positional call, so a node that was replaced by another release
+//! rejects the call.
 //! node that was replaced by another release rejects the call.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -228,7 +230,7 @@ mod tests {
         let unread = RpcError::Malformed(format!("{UNREAD}, which this node does not know"));
         let after = |types| NegotiatedEncoding::first(types).after(&unread, METHOD, types);
         assert_eq!(after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
-        assert_eq!(after(TypesKey::NeedNames), None, "it would be read as another value");
+        assert_eq!(after(TypesKey::NeedNames), None, "the node would misdecode the value");
     }
 
     #[test]

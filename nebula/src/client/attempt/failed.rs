@@ -38,7 +38,7 @@ pub(crate) struct FailureContext {
     pub(crate) path: Path,
     pub(crate) elapsed: Duration,
     pub(crate) term: DeadlineBudget,
-    /// The key of the method that was requested.
+    /// The signature key of the requested method.
     pub(crate) key: [u8; 8],
     /// Whether the call waits until a node accepts it.
     pub(crate) waits: bool,
@@ -122,7 +122,7 @@ fn consequences(
         }
         Rpc(RpcError::Draining) => {
             let retry = RetryFacts { refused: true, ..any_node };
-            (Outcome::Draining, Some(retry), no_provider("takes no calls now"))
+            (Outcome::Draining, Some(retry), no_provider("is not accepting calls"))
         }
         Failure::Refused { refusal: Refusal::Unavailable(reason), executed: false } => {
             let retry = RetryFacts { again: waits, refused: true, ..other_node };
@@ -284,7 +284,7 @@ pub(crate) mod tests {
             let failure = RpcError::Denied(bytes.into());
             assert!(
                 !attempt_error(failure.clone()).retry.unwrap().again,
-                "it is for the caller to know"
+                "a denial must be reported to the caller"
             );
             let error = error(failure, AttemptLog::default());
             assert!(matches!(error, CallError::Denied(_)));

@@ -161,7 +161,7 @@ impl LocalAttempt {
     fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
         let unavailable = || {
             let stops = self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining());
-            let reason = if stops { "is shutting down" } else { "takes no calls now" };
+            let reason = if stops { "is shutting down" } else { "is not accepting calls" };
             Failure::Refused { refusal: Refusal::Unavailable(reason.to_owned()), executed: false }
         };
         let failure = match failure {

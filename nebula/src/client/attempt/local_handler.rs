@@ -41,7 +41,7 @@ pub(super) enum LocalEnd {
     Replied(Box<dyn TypedPayload>, Headers),
     /// The handler has started streaming, and keeps running while the items are read.
     Opened(Box<OpenedItems>, Headers),
-    /// The values are gone if the handler was dropped.
+    /// The payload is `None` if the handler was dropped.
     Failed(Option<Box<dyn TypedPayload>>, Box<Failure>),
 }
 

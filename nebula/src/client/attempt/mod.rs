@@ -31,7 +31,7 @@ use crate::payload::values::CallPayload;
 /// An in-flight attempt. Dropping it cancels the attempt.
 #[expect(
     clippy::large_enum_variant,
-    reason = "nearly all are remote, and in a box with their call"
+    reason = "nearly all attempts are remote, and are boxed together with their call"
 )]
 pub(crate) enum RunningAttempt {
     Local(LocalAttempt),
@@ -67,7 +67,7 @@ impl RunningAttempt {
             return Ok(Self::Local(attempt));
         }
         let Some(own_node) = own_node else {
-            return Err("there is no node to send them".to_owned());
+            return Err("the client has no node to send the arguments from".to_owned());
         };
         let attempt = RemoteAttempt::new(own_node, plan, node, (args, payload), options)?;
         Ok(Self::Remote(attempt))

@@ -50,7 +50,7 @@ pub(crate) struct RemoteAttempt {
     is_over: bool,
 }
 
-/// The limit of `repeats`. A node that follows the protocol needs fewer.
+/// The maximum number of resends. A node that follows the protocol needs fewer.
 const MAX_REPEATS: u8 = 4;
 
 /// The options of an attempt.
@@ -301,7 +301,7 @@ impl RemoteAttempt {
         payload.open(&mut Some(OpenedStream { items, origin, idle }));
     }
 
-    /// Decodes a reply. It has the encoding of the request unless its headers name another one.
+    /// Decodes a reply, which uses the request's encoding unless the reply headers name another.
     fn read_reply(
         &self,
         body: &Bytes,

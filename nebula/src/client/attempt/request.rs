@@ -25,7 +25,7 @@ pub(super) struct RemoteRequest {
     pub(super) own_node: Arc<CallingNode>,
     pub(super) target: NodeRef,
     pub(super) term: DeadlineBudget,
-    /// The key of the method on that node, as the trait declares it.
+    /// The method's signature key on the target node, as the trait declares it.
     pub(super) key: [u8; 8],
     pub(super) encoding: NegotiatedEncoding,
     pub(super) leaves_if_silent: bool,
@@ -33,7 +33,7 @@ pub(super) struct RemoteRequest {
     pub(super) asks_for_run_time: bool,
     /// Shares the deadline extension with other tasks.
     pub(super) moved: Option<DeadlineExtension>,
-    /// For a call that can be cancelled.
+    /// Records whether the request was sent. Set for a call that can be cancelled.
     pub(super) sent: Option<SentFlag>,
 }
 

@@ -36,7 +36,7 @@ pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<F
     let written = CallCodec::of_types(values.types()).write_args(values);
     let read = written.and_then(|(codec, args)| codec.read_args(&args, values));
     read.map_err(|why| {
-        RpcError::Malformed(format!("another node could not read them: {why}")).into()
+        RpcError::Malformed(format!("a remote node could not decode them: {why}")).into()
     })
 }
 
@@ -54,6 +54,6 @@ pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<
     let written = CallCodec::of_types(values.types()).write_reply(values);
     let read = written.and_then(|(codec, reply)| codec.read_reply(&reply, values));
     read.map_err(|why| {
-        RpcError::ReplyUnwritable(format!("another node could not read it: {why}")).into()
+        RpcError::ReplyUnwritable(format!("a remote node could not decode it: {why}")).into()
     })
 }

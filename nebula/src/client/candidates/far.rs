@@ -101,7 +101,7 @@ impl ProviderQuery<'_> {
         let (name, obstacle) = self.bridge(record)?;
         let near = || {
             let near = Candidates::from_nodes(self.own_node, self.find(view).nodes);
-            let reason = "leads to another cluster, which is asked if no node of this one is left";
+            let reason = "is a bridge to a remote cluster, used only if no node in this cluster is left";
             (!near.are_silent(self.own_node)).then(|| reason.to_owned())
         };
         Some((name, obstacle.or_else(near)))
@@ -119,9 +119,9 @@ impl ProviderQuery<'_> {
         let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
         let obstacle = if plan.is_near_only || names_nodes || picks || !plan.method.is_global() {
-            Some("leads to another cluster, and this call stays in its own".to_owned())
+            Some("is a bridge to a remote cluster, but this call stays in the local cluster".to_owned())
         } else if record.node == own_node.id() {
-            Some("is this node, which cannot call itself as a bridge".to_owned())
+            Some("is the local node, which cannot use itself as a bridge".to_owned())
         } else if record.status != NodeStatus::Serving {
             Some("is shutting down".to_owned())
         } else {

@@ -42,7 +42,7 @@ use crate::contract::policy::Policy;
 #[derive(Debug, Default)]
 pub(crate) struct Candidates {
     pub(crate) nodes: Arc<[NodeRef]>,
-    /// The index of this node among them.
+    /// The index of the local node among the candidates.
     pub(crate) itself: Option<usize>,
     /// Whether this node had joined its cluster and knew the services of every live node.
     pub(crate) complete: bool,
@@ -77,9 +77,9 @@ impl NoCandidates {
     pub(crate) fn into_why(self, plan: &CallPlan) -> CandidateReport {
         match self {
             Self::Why(why) | Self::Final(why) => why,
-            Self::Cancelled => plan.why().fault("the call was cancelled before anybody was asked"),
+            Self::Cancelled => plan.why().fault("the call was cancelled before it was sent"),
             Self::Incompatible(_, theirs) => {
-                let reason = format!("serves shape {theirs} of the method only");
+                let reason = format!("serves only signature {theirs} of the method");
                 plan.why().node("every node", &reason)
             }
         }
@@ -127,7 +127,7 @@ impl Candidates {
         plan: &CallPlan,
     ) -> Option<Result<Self, NoCandidates>> {
         if own_node.has_stopped() {
-            let why = "the node that asks has been shut down: ask through one that runs";
+            let why = "the calling node has been shut down; call through a running node";
             return Some(Err(NoCandidates::Final(plan.why().fault(why))));
         }
         if let (TargetFilter::Selector(selector), Some(declared)) = (&plan.targets, &plan.topology)
@@ -226,7 +226,7 @@ impl Candidates {
             Ok(chosen) => (chosen, "was not picked".to_owned()),
             Err(panic) => {
                 let message = panic_message(panic);
-                (Vec::new(), format!("the closure that picks panicked: {message}"))
+                (Vec::new(), format!("the `pick` closure panicked: {message}"))
             }
         };
         let mut serving: BTreeMap<_, _> =
@@ -276,8 +276,8 @@ impl Candidates {
         *self = Self { complete: self.complete, ..Self::from_nodes(own_node, kept) };
     }
 
-    /// Draws the round-robin turn and the random numbers for choosing a candidate. A call that has
-    /// no choice does not consume a turn.
+    /// Draws the round-robin counter value and the random numbers for choosing a candidate. A call
+    /// that has no choice does not advance the counter.
     pub(crate) fn draw(&self, own_node: &CallingNode, plan: &CallPlan) -> CallRandom {
         let method = plan.method.wire_id();
         let turns = match &plan.targets {
@@ -361,7 +361,7 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
 }
 
 /// Adds to the report the addresses that this node tried in order to join or to discover more
-/// nodes. Also notes that it has met no other node, if other nodes may serve the service.
+/// nodes. Also notes that this node has found no peer, if other nodes may serve the service.
 pub(crate) fn add_join_attempts(
     own_node: &CallingNode,
     plan: &CallPlan,

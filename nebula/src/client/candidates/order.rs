@@ -61,7 +61,7 @@ pub(crate) struct CandidateRanking<'a> {
     pub(crate) nodes: &'a Arc<[NodeRef]>,
     /// The index of this node in `nodes`.
     pub(crate) itself: Option<usize>,
-    /// The service of this node.
+    /// The local service.
     pub(crate) local: &'a Option<Arc<ServedService>>,
 }
 
@@ -89,7 +89,8 @@ impl CandidateOrder {
         context.order(&whole, policy, draw.turn, &mut draw.rng, true).into()
     }
 
-    /// Creates an order that begins with this candidate. The others are only compared if it fails.
+    /// Creates an order that begins with this candidate. The other candidates are compared only if
+    /// the attempt on it fails.
     pub(crate) fn starting_with(
         first: usize,
         context: CandidateRanking<'_>,

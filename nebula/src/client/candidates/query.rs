@@ -43,7 +43,7 @@ impl TargetFilter {
         match self {
             Self::AnyNode | Self::PickPending => None,
             Self::Selector(selector) => selector.rejecting_clause(&record.name, &record.tags),
-            Self::Node(id) => (*id != record.node).then(|| "is not the node asked for".to_owned()),
+            Self::Node(id) => (*id != record.node).then(|| "is not the target node".to_owned()),
             Self::Picked(ids) => (!ids.contains(&record.node)).then(|| "was not picked".to_owned()),
         }
     }
@@ -116,7 +116,7 @@ impl ProviderQuery<'_> {
         let others =
             SameContractServices::new(self.plan.method.client(), service, view, self.own_node);
         let reason = |known: &NodeView| match &known.record {
-            None => (known.id.short(), Some("has not said yet what it serves".to_owned())),
+            None => (known.id.short(), Some("has not announced its services yet".to_owned())),
             Some(record) => self.bridge_with_obstacle(view, record).unwrap_or_else(|| {
                 (record.name.clone(), self.obstacle(view, &others, known, record))
             }),
@@ -130,7 +130,7 @@ impl ProviderQuery<'_> {
             None => why.available(&name),
         });
         let gone = self.plan.targets.named().iter().filter(|id| view.node(id).is_none());
-        gone.fold(why, |why, id| why.node(&id.short(), "is not alive in this cluster"))
+        gone.fold(why, |why, id| why.node(&id.short(), "is not a live member of this cluster"))
     }
 
     fn obstacle(
@@ -155,15 +155,15 @@ impl ProviderQuery<'_> {
             let is_other =
                 plan.method.client().is_some() && own_node.slots.served(service).is_some();
             return Some(match &plan.local {
-                Some(_) => "takes no calls now".into(),
-                None if is_other => "serves another contract of this name".into(),
+                Some(_) => "is not accepting calls".into(),
+                None if is_other => "serves a different contract with this name".into(),
                 None => others.here(),
             });
         }
         if !plan.method.is_global() {
             return Some(format!(
-                "is another node, and `{service}` is not `#[service(global)]`: it is served to its \
-                 own node only"
+                "is a remote node, and `{service}` is not `#[service(global)]`, so it accepts \
+                 only local calls"
             ));
         }
         let providers = view.providers(plan.method.wire_id()).iter();
@@ -209,13 +209,13 @@ pub(super) fn wrong_shape(
         }
         other = Some(SignatureKey::from_bytes(key));
     }
-    other.map(|theirs| format!("serves shape {theirs} of the method only"))
+    other.map(|theirs| format!("serves only signature {theirs} of the method"))
 }
 
-/// The number of services that a description names.
+/// The maximum number of services that a description names.
 const NAMED: usize = 4;
 
-/// The services of a contract that have other names than the requested one.
+/// Services that implement the caller's contract under a name other than the requested name.
 pub(crate) struct SameContractServices<'a> {
     /// `None` if listing them would not help: the caller has no contract, as in a call by name, or
     /// some node has the requested service, so the name is correct.
@@ -254,7 +254,7 @@ impl<'a> SameContractServices<'a> {
     /// this wire id.
     pub(crate) fn on_node(&self, record: &NodeRecord, method: u64) -> String {
         if self.own_node.live.has_served(&record.name, method) {
-            return "served it before, and takes no calls of it now".to_owned();
+            return "served it earlier, but is not accepting calls to it now".to_owned();
         }
         let same = record.services.iter().filter(|other| {
             self.fits(|name, key| {
@@ -281,7 +281,7 @@ fn describe<'n>(mut others: impl Iterator<Item = &'n str>) -> String {
     };
     match named.is_empty() {
         true => "does not serve it".to_owned(),
-        false => format!("serves this contract as {}{more} only", named.join(", ")),
+        false => format!("serves this contract only as {}{more}", named.join(", ")),
     }
 }
 

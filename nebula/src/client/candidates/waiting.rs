@@ -29,7 +29,7 @@ fn gives_up_at(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Inst
     match plan.wait {
         ProviderWaitLimit::No => began,
         ProviderWaitLimit::ToDeadline => plan.term.deadline(),
-        // No other node can serve it.
+        // Only the local node can serve a non-global service.
         ProviderWaitLimit::Briefly if !plan.method.is_global() => began,
         // A node that is targeted by its id was alive once; if it is not in the view, it is gone.
         ProviderWaitLimit::Briefly
@@ -91,10 +91,10 @@ impl NoCandidates {
             return Self::Why(why);
         }
         let mut text =
-            format!("waited {}.{} s for a node that serves it", tenths / 10, tenths % 10);
+            format!("waited {}.{} s for a provider", tenths / 10, tenths % 10);
         let missing = missing(own_node, plan, view);
         for (at, name) in missing.iter().take(MAX_NAMED).enumerate() {
-            let before = if at == 0 { "; of the topology these are not up: " } else { ", " };
+            let before = if at == 0 { "; topology nodes that are not up: " } else { ", " };
             let _ = write!(text, "{before}{}", Safe(name));
         }
         if let more @ 1.. = missing.len().saturating_sub(MAX_NAMED) {

@@ -7,9 +7,9 @@ use crate::payload::streams::incoming::Incoming;
 
 /// Checks that a parameter which is spelled `&Context` is nebula's.
 #[diagnostic::on_unimplemented(
-    message = "a parameter `&Context` is taken for the context of the call, but `{Self}` is another type",
+    message = "a `&Context` parameter is treated as the call context, but `{Self}` is a different type",
     label = "not `nebula::Context`",
-    note = "to send it as an argument, write it here with an alias: `type RequestContext = {Self};`"
+    note = "to send it as an argument, use a type alias: `type RequestContext = {Self};`"
 )]
 pub trait IsContext {
     /// Returns its argument.
@@ -26,9 +26,9 @@ impl IsContext for Context {
 
 /// Checks that a parameter which is spelled `Incoming<T>` is nebula's.
 #[diagnostic::on_unimplemented(
-    message = "a parameter `Incoming<T>` is taken for a stream, but `{Self}` is another type",
+    message = "an `Incoming<T>` parameter is treated as a stream, but `{Self}` is a different type",
     label = "not `nebula::Incoming`",
-    note = "to send it as a value, write it here with an alias: `type Message = {Self};`"
+    note = "to send it as a value, use a type alias: `type Message = {Self};`"
 )]
 pub trait IsIncoming<T> {
     /// Returns its argument.

@@ -24,7 +24,7 @@ pub trait Lends<T: ?Sized> {
     fn lend(owned: &Self::Owned) -> &T;
 }
 
-/// Finds the code of a borrowed `T`: see `probe`.
+/// Selects how a borrowed `T` is copied, by autoderef specialization: see `probe`.
 #[derive(Debug)]
 pub struct BorrowProbe<T: ?Sized, const LEVEL: u8 = 0>(PhantomData<fn(&T)>);
 

@@ -1,4 +1,4 @@
-//! Turns what a method returns into its reply, as the codes of its type say.
+//! Converts a method's return value into its reply, as selected by the codes from `probe`.
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};

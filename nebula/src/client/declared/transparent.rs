@@ -9,9 +9,9 @@ use crate::client::streams::streaming::Streaming;
 /// The result of a call, which the return type `R` can hold.
 #[diagnostic::on_unimplemented(
     message = "a `transparent` client cannot return `{R}`",
-    label = "cannot hold the failure of a call",
-    note = "a call and each item of a stream can fail in transport, so return a `Result`, or a boxed \
-            stream of them"
+    label = "cannot represent a failed call",
+    note = "a call and each stream item can fail in transport, so return a `Result` or a boxed \
+     stream of `Result`s"
 )]
 pub trait IntoDeclared<R> {
     /// Converts the result.

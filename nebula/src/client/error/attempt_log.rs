@@ -22,7 +22,7 @@ pub struct AttemptLog(Option<Box<KeptAttempts>>);
 #[derive(Clone, Default)]
 struct KeptAttempts {
     attempts: Vec<Attempt>,
-    /// Attempts over the bound.
+    /// The number of attempts beyond `MAX_KEPT`.
     left_out: usize,
     executed: Executed,
     /// No retry followed, because the node's retry budget was exhausted.

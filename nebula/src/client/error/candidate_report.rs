@@ -10,8 +10,8 @@ use crate::error::Error;
 /// The label of an eligible node.
 const CAN_BE_ASKED: &str = "can be asked";
 
-/// The message for a node that has never met another node.
-const ALONE: &str = "this node has met no other node of its realm";
+/// The message for a node that has never found a peer.
+const ALONE: &str = "this node has found no other node in its realm";
 
 /// The number of nodes or addresses that a [`CandidateReport`] lists; the rest are counted.
 const MAX_LISTED: usize = 256;
@@ -41,7 +41,7 @@ struct CandidateReportInner {
     joining: ExcludedNodes,
     /// This node has joined although some addresses failed.
     joined: bool,
-    /// This node has never met another node, which might have been a candidate.
+    /// This node has never found a peer, which might have been a candidate.
     alone: bool,
     /// A message that says how long the call waited and which nodes are missing.
     waited: Option<Box<str>>,
@@ -131,20 +131,20 @@ impl CandidateReport {
         self
     }
 
-    /// Adds an address whose node did not become a member of this cluster, and the reason: `its
-    /// cookie is another`.
+    /// Adds an address whose node did not become a member of this cluster, and the reason, such as
+    /// a different cluster secret.
     pub(crate) fn unmet(mut self, address: &str, reason: &str) -> Self {
         self.0.joined = true;
         self.joining(address, reason)
     }
 
-    /// Records that this node has joined, but has never met another node that might be a candidate.
+    /// Records that this node has joined, but has never found a peer that might be a candidate.
     pub(crate) fn alone(mut self) -> Self {
         self.0.alone = true;
         self
     }
 
-    /// Records that the call waited before it failed: `waited 2.0 s for a node that serves it`.
+    /// Records that the call waited before it failed: `waited 2.0 s for a provider`.
     pub(crate) fn waited(mut self, text: &str) -> Self {
         self.0.waited = Some(text.into());
         self
@@ -202,22 +202,22 @@ impl CandidateReport {
             Some(name) => write!(f, "`{service}{dot}{method}` (did you mean `{}`?)", Safe(name)),
         });
         if let Some(fault) = fault {
-            write!(f, "nobody can be asked for {wanted}: {fault}")?;
+            write!(f, "no eligible node for {wanted}: {fault}")?;
             return if f.alternate() { nodes.write_lines(f) } else { Ok(()) };
         }
         if *available > 0 {
             match nodes.total() {
-                1 => f.write_str("the only known node")?,
-                known => write!(f, "{available} of the {known} known nodes")?,
+                1 => f.write_str("the only known node is")?,
+                known => write!(f, "{available} of {known} known nodes")?,
             }
-            write!(f, " can be asked for {wanted}: ")?;
+            write!(f, " eligible for {wanted}: ")?;
             return nodes.write(f);
         }
         if joining.total() > 0 && !joined {
             write!(
                 f,
-                "nobody can be asked for {wanted}: this node is still joining the \
-                 cluster, check the seeds and the cookie; tried "
+                "no eligible node for {wanted}: this node is still joining the cluster; \
+                 check the seeds and the cluster secret (`cookie`); tried "
             )?;
             joining.write(f)?;
             if f.alternate() && nodes.total() > 0 {
@@ -228,15 +228,15 @@ impl CandidateReport {
         match nodes.total() {
             0 => write!(
                 f,
-                "nobody can be asked for {wanted}: no node is known, so serve \
-                 `{service}` on this one or give it a seed to join others"
+                "no eligible node for {wanted}: no node is known; serve `{service}` \
+                 locally, or add a seed to join a cluster"
             ),
             1 => {
-                write!(f, "the only known node cannot be asked for {wanted}: ")?;
+                write!(f, "the only known node is not eligible for {wanted}: ")?;
                 nodes.write(f)
             }
             known => {
-                write!(f, "none of the {known} known nodes can be asked for ")?;
+                write!(f, "none of the {known} known nodes is eligible for ")?;
                 write!(f, "{wanted}: ")?;
                 nodes.write(f)
             }
@@ -248,7 +248,7 @@ impl CandidateReport {
         match (alone, joining.total()) {
             (true, 0) => return f.write_str(ALONE),
             (true, _) => write!(f, "{ALONE}, tried: ")?,
-            (false, _) => f.write_str("not met: ")?,
+            (false, _) => f.write_str("tried without success: ")?,
         }
         joining.write(f)
     }
@@ -285,7 +285,7 @@ impl ExcludedNodes {
         self.pairs.iter().map(|(name, reason)| (&**name, &**reason))
     }
 
-    /// Writes the first few in one line; with `{:#}` also all of them below it.
+    /// Writes the first few nodes on one line; with `{:#}`, also one line per node below it.
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (name, reason)) in self.iter().take(MAX_NAMED).enumerate() {
             let comma = if index == 0 { "" } else { ", " };

@@ -60,7 +60,7 @@ impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable { required: 0, .. } => f.write_str(
-                "a quorum of 0 was refused before any call: it would prove nothing, say \
+                "quorum of 0 rejected before any call was sent: it would prove nothing; use \
                  `at_least(1)` or more",
             ),
             Self::Unreachable { workers, required } => {
@@ -68,9 +68,9 @@ impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
                 let needed = if *required == 1 { "is" } else { "are" };
                 write!(
                     f,
-                    "a quorum of {required} was refused before any call: {workers} of the \
+                    "quorum of {required} rejected before any call was sent: {workers} of the \
                      targeted nodes {is} live, {required} {needed} required; `.why()` on the same \
-                     call says what keeps each node from it"
+                     call shows why each node is excluded"
                 )
             }
             Self::NoTarget(why) => why.fmt(f),
@@ -85,9 +85,9 @@ impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
             Self::Deadline(replies) => {
                 match replies.tally {
                     Some(tally) => {
-                        write!(f, "the deadline passed before a quorum of {}: ", tally.required)?
+                        write!(f, "timed out before reaching a quorum of {}: ", tally.required)?
                     }
-                    None => f.write_str("the deadline passed before the quorum: ")?,
+                    None => f.write_str("timed out before reaching the quorum: ")?,
                 }
                 write_outcome(replies, f)
             }
@@ -142,7 +142,7 @@ impl<T, E: fmt::Display> fmt::Display for FirstError<T, E> {
         match self {
             Self::NoTarget(why) => why.fmt(f),
             Self::NoSuccess(replies) => {
-                f.write_str("no node gave a success: ")?;
+                f.write_str("no successful reply: ")?;
                 write_outcome(replies, f)
             }
         }
@@ -175,10 +175,10 @@ pub(crate) fn write_mismatch(
     theirs: &[(NodeRef, TopologyHash)],
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
-    f.write_str("a majority was refused before any call: ")?;
+    f.write_str("majority rejected before any call was sent: ")?;
     match ours {
-        Some(ours) => write!(f, "this node counts by the topology {ours}, and ")?,
-        None => f.write_str("the targeted nodes count by different topologies, ")?,
+        Some(ours) => write!(f, "this node has topology {ours}, but ")?,
+        None => f.write_str("the targeted nodes have different topologies: ")?,
     }
     let mut named: Vec<&(NodeRef, TopologyHash)> = Vec::new();
     for other in theirs {
@@ -188,13 +188,13 @@ pub(crate) fn write_mismatch(
     }
     for (index, (node, hash)) in named.iter().enumerate() {
         let comma = if index == 0 { "" } else { ", " };
-        write!(f, "{comma}{node} by {hash}")?;
+        write!(f, "{comma}{node} has {hash}")?;
     }
     if let more @ 1.. = theirs.len().saturating_sub(named.len()) {
         let nodes = if more == 1 { "node" } else { "nodes" };
         write!(f, " ({more} more {nodes})")?;
     }
-    f.write_str("; give all nodes the same one, when they start or by `Node::reload_topology`")?;
+    f.write_str("; give all nodes the same topology, at startup or with `Node::reload_topology`")?;
     if f.alternate() {
         for (node, hash) in theirs {
             write!(f, "\n  {node}: {hash}")?;
@@ -209,8 +209,8 @@ fn without_values<T, E: fmt::Debug>(replies: &Replies<T, E>) -> impl fmt::Debug 
     fmt::from_fn(move |f| f.debug_map().entries(results()).finish())
 }
 
-/// Writes `1 of 3 nodes succeeded; db@h2 (overloaded), db@h3 (no answer in time)`, and with `{:#}`
-/// the lines below.
+/// Writes `1 of 3 nodes succeeded; db@h2 (overloaded), db@h3 (timed out)`. With `{:#}`, adds one
+/// line per node and attempt.
 fn write_outcome<T, E: fmt::Display>(
     replies: &Replies<T, E>,
     f: &mut fmt::Formatter<'_>,
@@ -227,7 +227,7 @@ fn write_outcome<T, E: fmt::Display>(
         write!(f, " and {more} more")?;
     }
     if let turned_down @ 1.. = answered().saturating_sub(succeeded) {
-        write!(f, "; {turned_down} answered, but not with a success")?;
+        write!(f, "; {turned_down} replied, but did not count as a success")?;
     }
     if f.alternate() { write_lines(replies, f) } else { Ok(()) }
 }
@@ -238,7 +238,7 @@ fn write_lines<T, E: fmt::Display>(
 ) -> fmt::Result {
     for Entry { node, result, elapsed, .. } in replies {
         match result {
-            Ok(_) => write!(f, "\n  {node} after {elapsed:.1?}: answered")?,
+            Ok(_) => write!(f, "\n  {node} after {elapsed:.1?}: replied")?,
             Err(error) => {
                 write!(f, "\n  {node} after {elapsed:.1?}: {}", brief(error))?;
                 for attempt in error.attempts() {
@@ -258,20 +258,20 @@ fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
             CallError::Panicked { message, .. } => {
                 return write!(f, "panicked: {}", Safe(message));
             }
-            CallError::NoProvider(_) => "nobody to ask",
-            CallError::Deadline(_) => "no answer in time",
-            CallError::Cancelled(_) => "not waited for",
+            CallError::NoProvider(_) => "no eligible node",
+            CallError::Deadline(_) => "timed out",
+            CallError::Cancelled(_) => "cancelled",
             CallError::Disconnected(_) => "connection failed",
             CallError::Overloaded { .. } => "overloaded",
-            CallError::Incompatible { .. } => "serves another shape of the method",
+            CallError::Incompatible { .. } => "serves a different signature of the method",
             CallError::Denied(_) => "denied",
             CallError::TooLarge { .. } => "too large",
             CallError::Protocol(log) => match log.attempts().last().map(|last| &last.outcome) {
-                Some(Outcome::Unwritable(_)) => "cannot be sent",
-                Some(Outcome::Unreadable(_)) => "could not read the arguments",
-                Some(Outcome::Untaken(_)) => "does not take the arguments",
-                Some(Outcome::ReplyUnwritable(_)) => "could not write its reply",
-                _ => "answer not understood",
+                Some(Outcome::Unwritable(_)) => "cannot send the call",
+                Some(Outcome::Unreadable(_)) => "cannot decode the arguments",
+                Some(Outcome::Untaken(_)) => "invalid arguments",
+                Some(Outcome::ReplyUnwritable(_)) => "cannot encode the reply",
+                _ => "invalid reply",
             },
         })
     })

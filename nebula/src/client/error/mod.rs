@@ -49,7 +49,7 @@ pub enum CallError<E = Infallible> {
     /// The call was cancelled before its reply came. The log shows whether the method ran.
     Cancelled(AttemptLog),
     /// The connection was lost or could not be opened, or the node stopped the method because its
-    /// service ended or moved. The log shows whether the method ran.
+    /// service stopped or moved. The log shows whether the method ran.
     Disconnected(AttemptLog),
     /// The node had no capacity for the call, or none in time. The method did not run on that node.
     Overloaded {

@@ -37,57 +37,57 @@ impl<E> CallError<E> {
         if let Some(method) = log.and_then(AttemptLog::method) {
             write!(f, "`{}`: ", Safe(method))?;
         }
-        let node = Safe(log.and_then(AttemptLog::last_name).unwrap_or("the node asked"));
+        let node = Safe(log.and_then(AttemptLog::last_name).unwrap_or("the target node"));
         let ran = self.executed();
         match self {
             Self::App(_) | Self::NoProvider(_) => {}
             Self::Deadline(log) if log.ends_with(&Outcome::Overran) => write!(
                 f,
-                "the method took longer on {node} than the service there allows, and was stopped{}",
+                "the method exceeded the service's time limit on {node} and was aborted{}",
                 advice(ran)
             )?,
             Self::Deadline(log) if log.ends_with(&Outcome::Idle) => write!(
                 f,
-                "nothing has moved on the stream to or from {node} for as long as its `idle` limit \
-                 or the default allows, so it has ended{}",
+                "the stream to or from {node} timed out: it made no progress within its `idle` \
+                 timeout (or the default){}",
                 advice(ran)
             )?,
             Self::Deadline(log) if log.attempts().last().is_some_and(Attempt::was_queued) => {
                 write!(
                     f,
-                    "the time was over while the call waited on {node}, and the method {ran}: if all places \
-                 there are taken, perhaps by calls that wait for this one, raise `max_concurrent` or \
-                 add nodes{}",
+                    "the call timed out while queued on {node}, and the method {ran}; if all \
+                     concurrency slots there are in use, possibly by calls that wait for this \
+                     call, raise `max_concurrent` or add nodes{}",
                     advice(ran)
                 )?
             }
             Self::Deadline(_) => match log.and_then(AttemptLog::last_name) {
                 Some(_) => write!(
                     f,
-                    "no answer from {node} before the deadline, and the method {ran}: give it \
+                    "timed out waiting for a reply from {node}, and the method {ran}; allow \
                      more time with `.timeout(..)`{}",
                     advice(ran)
                 )?,
                 None => f.write_str(
-                    "the deadline passed before anything was sent, so the method did not run: \
-                     give it more time with `.timeout(..)`",
+                    "the call timed out before it was sent, so the method did not run; \
+                     allow more time with `.timeout(..)`",
                 )?,
             },
             Self::Cancelled(_) => write!(
                 f,
-                "the call was cancelled before an answer came, and the method {ran}{}",
+                "the call was cancelled before a reply arrived, and the method {ran}{}",
                 advice(ran)
             )?,
             Self::Disconnected(log) if log.ends_with(&Outcome::Stopped) => write!(
                 f,
-                "the method was stopped on {node} before it returned, since its service ended there \
-                 or moved to another node{}",
+                "the method was aborted on {node} before it returned, because its service \
+                 stopped or moved to another node{}",
                 advice(ran)
             )?,
             Self::Disconnected(log) => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::LostBeyond(why), .. }) => write!(
                     f,
-                    "{node} passed the call on and got no reply ({}), and the method {ran}{}",
+                    "{node} forwarded the call but got no reply ({}), and the method {ran}{}",
                     Safe(why),
                     advice(ran)
                 )?,
@@ -99,106 +99,104 @@ impl<E> CallError<E> {
             },
             Self::Overloaded { log, .. } if log.ends_with(&Outcome::TooManyStreams) => write!(
                 f,
-                "this node has {STREAMING_CALLS} calls with streams open to {node}, the most between \
-                 two nodes, and the method {ran}: end some of them, or serve it on more nodes{}",
+                "this node has reached the limit of {STREAMING_CALLS} streaming calls to {node}, \
+                 and the method {ran}; close some streams, or add providers{}",
                 advice(ran)
             )?,
             Self::Overloaded { retry_after, .. } => write!(
                 f,
-                "{node} is overloaded, and the method {ran}: try again in {retry_after:?}{}",
+                "{node} is overloaded, and the method {ran}; retry after {retry_after:?}{}",
                 advice(ran)
             )?,
             Self::Incompatible { ours, theirs, log } => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::Unreadable(why), .. }) => write!(
                     f,
-                    "{node} has other types for this method, which cannot take these arguments, and \
-                     it {ran}: {}{}",
+                    "{node} has incompatible argument types, and the method {ran}: {}{}",
                     Safe(why),
                     type_advice(why)
                 )?,
                 Some(Attempt { outcome: Outcome::UnreadableReply(why), .. }) => write!(
                     f,
-                    "{node} replies to this method with other types, which cannot be read here, and \
-                     it {ran}: {}{}",
+                    "{node} has an incompatible reply type, and the method {ran}: {}{}",
                     Safe(why),
                     type_advice(why)
                 )?,
                 _ => write!(
                     f,
-                    "{node} serves another shape of this method (ours {ours}, theirs {theirs}), and \
-                     it {ran}: build both sides from the same contract"
+                    "{node} serves a different signature (local {ours}, remote {theirs}), and \
+                     the method {ran}; build both sides from the same contract"
                 )?,
             },
             Self::Denied(log) => match self.denial() {
                 Some(status) if log.last_name() == Some("") => write!(
                     f,
-                    "the call is refused before it is sent, and the method {ran}: {status}"
+                    "the call was rejected before it was sent, and the method {ran}: {status}"
                 )?,
                 Some(status) => {
-                    write!(f, "{node} refuses the call, and the method {ran}: {status}")?
+                    write!(f, "{node} rejected the call, and the method {ran}: {status}")?
                 }
                 None => write!(
                     f,
-                    "{node} does not let this caller in, and the method {ran}: ask whoever runs \
-                     it for permission"
+                    "{node} denied access to this caller, and the method {ran}; ask the \
+                     node's operator for permission"
                 )?,
             },
             Self::TooLarge { limit, .. } => write!(
                 f,
-                "the {} more than {limit} bytes, and the method {ran}: split the data, or raise \
-                 the limit on both sides",
+                "the {} larger than the limit of {limit} bytes, and the method {ran}; split the \
+                 data, or raise the limit on both sides",
                 if self.reply_is_too_large() { "reply is" } else { "arguments are" },
             )?,
             Self::Panicked { message, .. } => write!(
                 f,
-                "the method panicked on {node}: {}; mend it there, and check what it had changed by \
-                 then",
+                "the method panicked on {node}: {}; fix the handler, and check what it changed \
+                 before the panic",
                 Safe(message)
             )?,
             Self::Protocol(log) => match log.attempts().last().map(|attempt| &attempt.outcome) {
                 Some(Outcome::Unwritable(why)) => {
-                    write!(f, "the call cannot be sent, and the method {ran}: {}", Safe(why))?
+                    write!(f, "cannot send the call, and the method {ran}: {}", Safe(why))?
                 }
                 Some(Outcome::InputFailed(why)) => write!(
                     f,
-                    "the stream that the method takes has failed, and the method {ran} in part: {}",
+                    "the input stream failed, and the method {ran} in part: {}",
                     Safe(why)
                 )?,
                 Some(Outcome::Unreadable(why)) => write!(
                     f,
-                    "{node} could not read the arguments, and the method {ran}: {}; run the \
+                    "{node} cannot decode the arguments, and the method {ran}: {}; run the \
                      same release on both sides{}",
                     Safe(why),
                     advice(ran)
                 )?,
                 Some(Outcome::Untaken(why)) => write!(
                     f,
-                    "{node} does not take these arguments, and the method {ran}: {}",
+                    "{node} rejected the arguments as invalid, and the method {ran}: {}",
                     Safe(why)
                 )?,
                 Some(Outcome::ReplyUnwritable(why)) => write!(
                     f,
-                    "{node} could not write the reply, and the method {ran}: {}; mend its \
-                     `Serialize` or its headers{}",
+                    "{node} cannot encode the reply, and the method {ran}: {}; fix the \
+                     reply's `Serialize` impl or its headers{}",
                     Safe(why),
                     advice(ran)
                 )?,
                 Some(Outcome::Malformed(why)) => write!(
                     f,
-                    "the answer of {node} could not be understood, and the method {ran}: {}{}{}",
+                    "cannot decode the reply from {node}, and the method {ran}: {}{}{}",
                     Safe(why),
                     type_advice(why),
                     advice(ran)
                 )?,
                 _ => write!(
                     f,
-                    "the answer of {node} could not be understood, and the method {ran}{}",
+                    "invalid reply from {node}, and the method {ran}{}",
                     advice(ran)
                 )?,
             },
         }
         if log.is_some_and(AttemptLog::lacks_budget) {
-            f.write_str("; it was not tried again, since this node has spent its retry budget")?;
+            f.write_str("; not retried because this node's retry budget is exhausted")?;
         }
         match log {
             Some(log) if f.alternate() => fmt::Display::fmt(log, f),
@@ -207,16 +205,18 @@ impl<E> CallError<E> {
     }
 }
 
-/// Returns advice for types that differ for this reason.
+/// Returns the remedy for a type mismatch, given the decoding error.
 fn type_advice(why: &str) -> &'static str {
     let table = [
-        ("missing field", "; give what is new in a type a default (`#[serde(default)]`)"),
-        ("unknown variant", "; use a new variant once all nodes have the new release"),
+        ("missing field", "; add `#[serde(default)]` to new fields"),
+        ("unknown variant", "; use a new variant only after all nodes are upgraded"),
         (
             "unknown field",
-            "; the other side has `deny_unknown_fields`: take that away before a field is added",
+            "; the other side uses `deny_unknown_fields`: remove it before adding a field",
         ),
-        ("does not know the argument", "; leave it `None` until all nodes have the new release"),
+        ("unknown argument `", "; pass `None` until all nodes are upgraded"),
+        // Older releases report an unknown argument in these words.
+        ("does not know the argument", "; pass `None` until all nodes are upgraded"),
     ];
     let known = table.iter().find(|(reason, _)| why.contains(reason));
     known.map_or("", |(_, advice)| advice)
@@ -225,8 +225,8 @@ fn type_advice(why: &str) -> &'static str {
 /// Returns advice on retrying the call.
 fn advice(ran: Executed) -> &'static str {
     match ran {
-        Executed::No => "; calling again is safe",
-        Executed::Yes => "; check what it did before calling again",
-        Executed::Unknown => "; calling again is safe only if running twice is harmless",
+        Executed::No => "; retrying is safe",
+        Executed::Yes => "; check its side effects before retrying",
+        Executed::Unknown => "; retrying is safe only if the method is idempotent",
     }
 }

@@ -166,7 +166,7 @@ fn with_executed(status: Status, executed: Executed) -> Status {
     status.with("executed", executed)
 }
 
-/// Returns whole seconds, as HTTP requires: rounded up, and one at least.
+/// Returns whole seconds, as HTTP requires: rounded up, and at least 1.
 fn seconds(time: Duration) -> u64 {
     let more = u64::from(time.subsec_nanos() > 0);
     time.as_secs().saturating_add(more).max(1)

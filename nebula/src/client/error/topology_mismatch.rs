@@ -46,7 +46,7 @@ impl TopologyMismatch {
         if theirs.iter().all(|(_, hash)| *hash == one) {
             return None;
         }
-        // Without a topology here, there is none to compare with, so all are listed.
+        // If the local node has no topology to compare with, all targets are listed.
         theirs.retain(|(_, hash)| Some(*hash) != ours);
         Some(Self { ours, theirs })
     }

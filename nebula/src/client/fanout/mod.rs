@@ -248,7 +248,7 @@ fn counts<M: Method>(
                 tracing::warn!(
                     target: "nebula::client::fanout",
                     %message,
-                    "a success predicate panicked: the reply does not count"
+                    "success predicate panicked; the reply does not count as a success"
                 );
                 false
             }),

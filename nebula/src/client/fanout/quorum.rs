@@ -78,8 +78,8 @@ impl FanoutCall {
                 target: "nebula::client::fanout::quorum",
                 service,
                 method,
-                "no majority can be counted: without a topology this node must have joined \
-                 its cluster and know what each living node serves"
+                "cannot compute a majority: without a topology, this node must have joined \
+                 its cluster and know the services of every live node"
             );
             self.targets.clear();
         }
@@ -92,7 +92,7 @@ impl FanoutCall {
                 live,
                 required,
                 why,
-                "a quorum was refused before any call"
+                "quorum rejected before any call was sent"
             );
         }
         Ok(required)

@@ -114,7 +114,7 @@ impl FanoutCall {
                 TopologyMismatch::among(ours, &candidates.nodes, &own_node.id(), &view);
             let is_there = |name: &str| candidates.nodes.iter().any(|node| *node.name == *name);
             for missing in named.iter().flatten().filter(|name| !is_there(name)) {
-                self.why.add(missing, "is not there, or not for this call");
+                self.why.add(missing, "is not up, or not eligible for this call");
             }
         }
         let live = candidates.nodes.len();
@@ -278,6 +278,6 @@ mod tests {
         tokio::time::sleep(200 * MS).await;
         assert_eq!(deadlines.take_expired(Instant::now()), [0, 3]);
         assert_eq!(deadlines.next(), None);
-        assert!(control.extend(MS).is_err(), "what is told to be over is over");
+        assert!(control.extend(MS).is_err(), "an expired deadline must not be extended");
     }
 }

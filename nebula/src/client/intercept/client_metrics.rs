@@ -58,7 +58,7 @@ struct DurationSeries {
 impl ClientMetrics {
     /// Creates the interceptor for the recorder that is installed now.
     pub fn new() -> Self {
-        describe_histogram!(NAME, Unit::Seconds, "how long calls of this node took");
+        describe_histogram!(NAME, Unit::Seconds, "duration of this node's outgoing calls");
         Self { methods: RwLock::default() }
     }
 
@@ -208,7 +208,7 @@ mod tests {
     fn method_labels_are_limited_to_the_first_1024_methods() {
         let metrics = ClientMetrics::new();
         // Calls without names do not count towards the limit.
-        made(&metrics, "nobody", "raw", "no_provider");
+        made(&metrics, "unknown", "raw", "no_provider");
         for method in 0..METHODS + 9 {
             made(&metrics, &method.to_string(), "raw", "ok");
         }
@@ -259,7 +259,7 @@ mod tests {
         }
 
         fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
-            assert!(self.0.methods.try_write().is_some(), "it is asked under a lock");
+            assert!(self.0.methods.try_write().is_some(), "the recorder was called under a lock");
             self.1.fetch_add(1, SeqCst);
             Histogram::noop()
         }

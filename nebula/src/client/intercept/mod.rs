@@ -15,7 +15,7 @@
 //! impl Interceptor for Region {
 //!     fn before(&self, call: &mut Outgoing<'_>) -> Result<(), Refusal> {
 //!         if call.service() == "Reports" {
-//!             return Err(Refusal::denied("reports are not for this node"));
+//!             return Err(Refusal::denied("this node may not call `Reports`"));
 //!         }
 //!         call.set_header("region", self.0);
 //!         Ok(())
@@ -54,7 +54,7 @@ use crate::service::plugin::Refusal;
 pub use client_metrics::ClientMetrics;
 
 /// The former name of [`FinishedCall`].
-#[deprecated(note = "write `FinishedCall`")]
+#[deprecated(note = "use `FinishedCall`")]
 pub type Made<'c> = FinishedCall<'c>;
 
 /// Client-side middleware for a node's outgoing calls: see
@@ -171,7 +171,7 @@ impl InterceptedCall {
                 tracing::error!(
                     target: "nebula::client::intercept",
                     %message,
-                    "an interceptor panicked after a call"
+                    "interceptor panicked in its `after` hook"
                 );
             }
         }

@@ -80,7 +80,7 @@ impl<'a> RawCall<'a> {
     pub(crate) async fn describe(mut self) -> Result<ServiceDescription, CallError> {
         // No method accepts a string in place of its arguments, so no method can run.
         self.args = Value::from(DESCRIBE);
-        let without = self.unsent("the node has replied without a description");
+        let without = self.unsent("the node replied without a service description");
         let (mut payload, _) = self.make(RawRequest::Describe).await?;
         payload.description.take().ok_or(without)
     }
@@ -198,8 +198,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// Checks whether the arguments and the method can be called by name.
     fn check(&self, request: RawRequest) -> Result<(), CallError<V>> {
         if !self.is_complete {
-            let advice = "write the arguments as a JSON array of one value for each, as in \
-                          `json!([1])`, or with their names, as in `json!({\"id\": 1})`";
+            let advice = "the arguments must be a JSON array with one value per argument, as in \
+             `json!([1])`, or an object with their names, as in `json!({\"id\": 1})`";
             return Err(self.unsent(advice).widen());
         }
         let known = self.method.contract().map(|(_, method)| method);

@@ -119,7 +119,7 @@ impl Cluster {
         let open = self.call_states[call].open.clone();
         for attempt in &open {
             if self.attempts[*attempt].lease.is_some() {
-                // The lease of the server ends it.
+                // The attempt expires with its lease on the server.
                 invariants::extensions_arrive(self, *attempt)?;
             } else if self.server_of(*attempt).health != Health::Silent {
                 self.release(*attempt)?;

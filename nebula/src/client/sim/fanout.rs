@@ -43,7 +43,7 @@ impl FanoutStrategy {
             CallMode::First => FanoutMachine::first(targets(), why).unwrap(),
             CallMode::Quorum(required) => FanoutMachine::quorum(targets(), required).unwrap(),
             CallMode::Unicast(_) | CallMode::Keys(_) | CallMode::Hedged(_) => {
-                unreachable!("a call to one node")
+                unreachable!("not a multicast call")
             }
         };
         Self { mode, rule, first_responses: BTreeMap::new() }
@@ -89,7 +89,7 @@ impl FanoutStrategy {
             CallMode::Quorum(required) if successes >= required => Some(FanoutDecision::Reached),
             CallMode::Quorum(required) => (successes + servers - first_responses < required)
                 .then_some(FanoutDecision::CannotReach),
-            _ => unreachable!("a call to one node"),
+            _ => unreachable!("not a multicast call"),
         }
     }
 }
@@ -122,7 +122,7 @@ impl Cluster {
         if decided != expected {
             let first_responses = &machine.first_responses;
             return Err(format!(
-                "call {call} decides {decided:?}, not {expected:?}, of {first_responses:?}"
+                "call {call} decided {decided:?}, expected {expected:?}, given {first_responses:?}"
             ));
         }
         if decided.is_some() || machine.first_responses.len() == self.plan.servers {
@@ -144,7 +144,7 @@ impl Cluster {
             && machine.first_responses.contains_key(&server)
             && let Some(decision) = machine.on_responses(vec![(server, response)], Duration::ZERO)
         {
-            return Err(format!("call {call} decides {decision:?} by a second answer of {server}"));
+            return Err(format!("call {call} decided {decision:?} on a duplicate reply from {server}"));
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Cluster {
     ) -> Result<(), String> {
         let (at, key, servers) = (self.world.now(), self.call_states[call].key, self.plan.servers);
         let (successes, first_responses) = (machine.successes(), machine.first_responses);
-        let wrong = |what: &str| format!("call {call}: {what} of {first_responses:?}");
+        let wrong = |what: &str| format!("call {call}: {what}, given {first_responses:?}");
         let open = |index: usize, target: &NodeRef| {
             assert_eq!(target.id, id(index));
             AttemptLog::from(attempt(&RpcError::Silent, index))
@@ -190,7 +190,7 @@ impl Cluster {
                 let entries: Vec<_> =
                     machine.rule.into_replies(elapsed, open).into_iter().collect();
                 if !listed(&entries, true) {
-                    return Err(wrong("not what all said"));
+                    return Err(wrong("entries do not match the responses"));
                 }
                 (successes == servers, None, executed(&entries))
             }
@@ -208,7 +208,7 @@ impl Cluster {
                 Err(FirstError::NoSuccess(replies)) if successes == 0 => {
                     let entries: Vec<_> = replies.into_iter().collect();
                     if !listed(&entries, true) {
-                        return Err(wrong("not what all said"));
+                        return Err(wrong("entries do not match the responses"));
                     }
                     (false, None, executed(&entries))
                 }
@@ -219,7 +219,7 @@ impl Cluster {
                     let counted = votes.successes().len();
                     let entries: Vec<_> = votes.into_iter().collect();
                     if counted < required || counted > successes || !listed(&entries, false) {
-                        return Err(wrong("a quorum that is none"));
+                        return Err(wrong("invalid quorum"));
                     }
                     (true, None, Executed::Yes)
                 }
@@ -228,13 +228,13 @@ impl Cluster {
                 {
                     let entries: Vec<_> = replies.into_iter().collect();
                     if !listed(&entries, true) {
-                        return Err(wrong("not what all said"));
+                        return Err(wrong("entries do not match the responses"));
                     }
                     (false, None, executed(&entries))
                 }
                 Err(other) => return Err(wrong(&format!("{other:?}"))),
             },
-            _ => unreachable!("a call to one node"),
+            _ => unreachable!("not a multicast call"),
         };
         self.finish_call(call, Outcome { at, by, ok, executed })
     }
@@ -245,5 +245,5 @@ fn node(server: usize) -> NodeRef {
 }
 
 fn place(node: &NodeRef, servers: usize) -> usize {
-    (0..servers).find(|server| id(*server) == node.id).expect("a node that was asked")
+    (0..servers).find(|server| id(*server) == node.id).expect("the node must be a target")
 }

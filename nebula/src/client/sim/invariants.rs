@@ -14,17 +14,17 @@ pub(super) fn hold(all: &Cluster) -> Result<(), String> {
     for (server, one) in all.servers.iter().enumerate() {
         let (running, queued) = (one.gate.running(), one.gate.queued());
         if running > one.concurrency || queued > one.queue_size {
-            return Err(format!("{running} run and {queued} wait at server {server}"));
+            return Err(format!("{running} calls running and {queued} queued on server {server}"));
         }
         if (running, queued) != (one.running.len(), one.waiting.len()) {
             let (runs, waits) = (one.running.len(), one.waiting.len());
             return Err(format!(
-                "the gate of {server} counts {running} and {queued}, not {runs} and {waits}"
+                "the admission gate of {server} counts {running} and {queued}, expected {runs} and {waits}"
             ));
         }
         leases(all, one)?;
         if queued > 0 && running < one.concurrency {
-            return Err(format!("{queued} wait at server {server}, which has free places"));
+            return Err(format!("{queued} calls queued on server {server}, which has free slots"));
         }
     }
     let (permille, reserve) = all.plan.budget;
@@ -32,7 +32,7 @@ pub(super) fn hold(all: &Cluster) -> Result<(), String> {
         let retries = caller.attempts.saturating_sub(caller.calls);
         let granted = u64::from(reserve) + caller.calls * u64::from(permille) / 1000;
         if retries > granted {
-            return Err(format!("caller {number} made {retries} retries of {granted}"));
+            return Err(format!("caller {number} made {retries} retries with a budget of {granted}"));
         }
     }
     Ok(())
@@ -51,11 +51,11 @@ pub(super) fn may_run(all: &Cluster, call: usize) -> Result<(), String> {
     };
     let twice = servers.len() < ran.len() || ran.len() > most;
     if twice && !one.idempotent {
-        return Err(format!("call {call} runs at {ran:?}, and must not run twice"));
+        return Err(format!("call {call} ran on {ran:?}, but must not run twice"));
     }
     // A method that was reported as not executed must never run.
     if one.outcome.is_some_and(|outcome| outcome.executed == Executed::No) {
-        return Err(format!("call {call} runs at {ran:?} after `did not run`"));
+        return Err(format!("call {call} ran on {ran:?} after reporting `did not run`"));
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ fn leases(all: &Cluster, server: &Server) -> Result<(), String> {
     let here = server.running.keys().chain(waiting);
     let mut leases = here.filter_map(|at| Some((at, all.attempts[*at].lease.as_ref()?)));
     match leases.find(|(_, leased)| leased.lease.deadline() < all.world.instant()) {
-        Some((attempt, _)) => Err(format!("attempt {attempt} goes on after its lease")),
+        Some((attempt, _)) => Err(format!("attempt {attempt} outlived its lease")),
         None => Ok(()),
     }
 }
@@ -83,7 +83,7 @@ pub(super) fn extensions_arrive(all: &Cluster, attempt: usize) -> Result<(), Str
     let Some(leased) = one.lease.as_ref().filter(sees) else { return Ok(()) };
     let same = all.world.instant() + Duration::from_micros(all.trip(attempt));
     if leased.lease.deadline() > same {
-        return Err(format!("attempt {attempt} was extended, and its caller gives it up"));
+        return Err(format!("attempt {attempt} was extended, but its caller timed out"));
     }
     Ok(())
 }
@@ -100,14 +100,14 @@ pub(super) fn outcome(all: &Cluster, call: usize) -> Result<(), String> {
     let latest = one.began + all.plan.timeout + all.plan.room.0;
     if !sound || at > one.deadline || one.deadline > latest {
         let outcome = one.outcome;
-        return Err(format!("call {call} is told {outcome:?} and ran at {ran:?}"));
+        return Err(format!("call {call} returned {outcome:?}, but ran on {ran:?}"));
     }
     Ok(())
 }
 
 /// Checks that a value belongs to this call and to the server that returned it.
 pub(super) fn check_value(given: u64, key: u64, server: usize) -> Result<(), String> {
-    (given == value(key, server)).then_some(()).ok_or_else(|| format!("{given} of {key}"))
+    (given == value(key, server)).then_some(()).ok_or_else(|| format!("wrong value {given} for {key}"))
 }
 
 /// At most half of the candidates are ejected, never the only one, and no suspect is cleared.
@@ -115,7 +115,7 @@ pub(super) fn passed_over(before: &[Candidate], after: &[Candidate]) -> Result<(
     let over = before.iter().zip(after).filter(|(before, after)| before.suspect != after.suspect);
     let cleared = before.iter().zip(after).any(|(before, after)| before.suspect && !after.suspect);
     if over.count() > after.len() / 2 || cleared {
-        return Err(format!("passed over: {after:?}"));
+        return Err(format!("invalid ejections: {after:?}"));
     }
     Ok(())
 }
@@ -126,7 +126,7 @@ pub(super) fn order(candidates: &[Candidate], order: &[usize]) -> Result<(), Str
     sorted.sort_unstable();
     let suspects_last = order.is_sorted_by_key(|at| candidates[*at].suspect);
     if !sorted.iter().copied().eq(0..candidates.len()) || !suspects_last {
-        return Err(format!("{candidates:?} are asked as {order:?}"));
+        return Err(format!("invalid order {order:?} for {candidates:?}"));
     }
     Ok(())
 }
@@ -134,15 +134,15 @@ pub(super) fn order(candidates: &[Candidate], order: &[usize]) -> Result<(), Str
 /// Checked after all calls have ended.
 pub(super) fn at_the_end(all: &Cluster) -> Result<(), String> {
     if let Some(call) = all.call_states.iter().position(|call| call.outcome.is_none()) {
-        return Err(format!("call {call} never ends"));
+        return Err(format!("call {call} never finished"));
     }
     if let Some(server) = all.servers.iter().position(|server| server.load() > 0) {
-        return Err(format!("something runs or waits at server {server} for nobody"));
+        return Err(format!("server {server} has an orphaned running or queued call"));
     }
     let open = all.callers.iter().flat_map(|caller| &caller.known);
     if open.clone().any(|known| known.in_flight > 0) {
         return Err(format!(
-            "{} attempts are open",
+            "{} attempts are still in flight",
             open.map(|known| known.in_flight).sum::<usize>()
         ));
     }
@@ -150,7 +150,7 @@ pub(super) fn at_the_end(all: &Cluster) -> Result<(), String> {
         let (one, outcome) =
             (&all.attempts[*attempt], all.call_states[all.attempts[*attempt].call].outcome);
         if outcome.is_none_or(|outcome| outcome.by != Some(one.server)) {
-            return Err(format!("attempt {attempt} was done in its time, and is told {outcome:?}"));
+            return Err(format!("attempt {attempt} finished in time, but returned {outcome:?}"));
         }
     }
     (0..all.call_states.len()).try_for_each(|call| outcome(all, call))

@@ -132,7 +132,7 @@ impl Cluster {
         let now = self.world.instant();
         let granted = self.call_states[call].term.extend(by, now);
         if granted != Ok(by) {
-            return Err(format!("call {call} grants {granted:?} of {by:?}"));
+            return Err(format!("call {call} granted {granted:?} of the requested {by:?}"));
         }
         self.call_states[call].deadline += by.as_micros() as Time;
         let left = self.call_states[call].deadline - self.world.now();

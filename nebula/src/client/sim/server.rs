@@ -80,8 +80,8 @@ impl Server {
         }
     }
 
-    /// Removes a finished or cancelled request. Returns the requests that start in its place, in
-    /// order.
+    /// Removes a finished or cancelled request. Returns the queued requests that can now start,
+    /// oldest first.
     pub(super) fn release(&mut self, attempt: usize) -> Vec<usize> {
         self.running.remove(&attempt);
         self.waiting.retain(|(waiting, _)| *waiting != attempt);

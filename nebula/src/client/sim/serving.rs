@@ -94,7 +94,7 @@ impl Cluster {
         invariants::may_run(self, call)
     }
 
-    /// Ends an attempt at its server; queued ones may start.
+    /// Releases an attempt's slot on its server, so that queued attempts may start.
     pub(super) fn release(&mut self, attempt: usize) -> Result<(), String> {
         let server = self.attempts[attempt].server;
         for next in self.servers[server].release(attempt) {
@@ -123,6 +123,6 @@ fn attempt_of(event: &Event) -> usize {
         | Event::Renews(attempt, _)
         | Event::Expires(attempt, _)
         | Event::Cancel(attempt) => *attempt,
-        other => unreachable!("{other:?} does not wait for a server"),
+        other => unreachable!("{other:?} is never deferred for a frozen server"),
     }
 }

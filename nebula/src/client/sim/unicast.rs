@@ -16,7 +16,7 @@ use crate::cluster::choices::RoundRobinKey;
 use crate::contract::policy::Policy;
 
 impl Cluster {
-    /// The initial progress of a call.
+    /// Creates the initial state of a call: failover state for unicast, a strategy for multicast.
     pub(super) fn progress(&self, caller: usize, policy: Policy) -> Progress {
         let hedges = matches!(self.plan.mode, CallMode::Hedged(_));
         match self.plan.mode {
@@ -36,11 +36,12 @@ impl Cluster {
         }
     }
 
-    /// Takes the progress out of a unicast call while `what` changes it.
+    /// Runs `what` on the call's `Unicast` state, which is moved out meanwhile so that `what` can
+    /// also borrow the cluster mutably.
     fn with<T>(&mut self, call: usize, what: impl FnOnce(&mut Self, &mut Unicast) -> T) -> T {
         let progress =
             std::mem::replace(&mut self.call_states[call].progress, Progress::Fanout(None));
-        let Progress::Unicast(mut one) = progress else { unreachable!("a call to one node") };
+        let Progress::Unicast(mut one) = progress else { unreachable!("not a unicast call") };
         let given = what(self, &mut one);
         self.call_states[call].progress = Progress::Unicast(one);
         given
@@ -53,7 +54,7 @@ impl Cluster {
         self.next(call)
     }
 
-    /// Chooses the order of the servers for a round.
+    /// Orders the servers for one round, in which the call tries each server at most once.
     fn round(&mut self, call: usize) -> Result<(), String> {
         let (caller, policy) = (self.call_states[call].caller, self.call_states[call].policy);
         let local_server = self
@@ -66,7 +67,7 @@ impl Cluster {
         self.with(call, |all, one| {
             let mut order = policy.order(&after, one.draw.turn, &mut one.draw.rng);
             invariants::order(&after, &order)?;
-            all.world.line(format_args!("call {call} asks {order:?}"));
+            all.world.line(format_args!("call {call} tries {order:?}"));
             order.reverse();
             one.left = order;
             if one.hedges {
@@ -85,14 +86,14 @@ impl Cluster {
             next
         });
         let Some(server) = next else {
-            return Err(format!("call {call} has nobody left to ask"));
+            return Err(format!("call {call} has no candidate left"));
         };
         self.callers[self.call_states[call].caller].attempts += 1;
         self.start_attempt(call, server);
         Ok(())
     }
 
-    /// Sends a hedge after the usual duration of a first attempt.
+    /// Sends a hedged attempt once the first attempt has exceeded the latency estimate.
     pub(super) fn second(&mut self, call: usize) -> Result<(), String> {
         if self.call_states[call].outcome.is_some() {
             return Ok(());
@@ -104,7 +105,7 @@ impl Cluster {
         if hedges { self.next(call) } else { Ok(()) }
     }
 
-    /// Starts the next round of a call after its delay.
+    /// Starts the next round of a call after its backoff.
     pub(super) fn again(&mut self, call: usize) -> Result<(), String> {
         if self.call_states[call].outcome.is_some() {
             return Ok(());
@@ -171,7 +172,7 @@ impl Cluster {
         }
     }
 
-    /// Records the durations of hedged calls, as the driver does.
+    /// Feeds the duration of a hedged call into the latency estimate, as `CallDriver` does.
     fn observes(&mut self, call: usize, began: Time) {
         if !matches!(self.plan.mode, CallMode::Hedged(_)) {
             return;
@@ -188,7 +189,8 @@ impl Cluster {
     }
 }
 
-/// Returns whether a failure allows another attempt, and whether the method ran, by the real rule.
+/// Classifies a failure with the production retry rule. Returns the facts that decide a retry, and
+/// whether the method ran.
 pub(super) fn classify(
     failure: macula::rpc::RpcError,
     here: bool,
@@ -209,7 +211,7 @@ pub(super) fn classify(
         );
     }
     let failed = failed_on(NodeRef { id: id(server), name: "server".into() }, failure);
-    (failed.retry.expect("other nodes may be asked"), failed.attempt.executed)
+    (failed.retry.expect("the failure must allow failover"), failed.attempt.executed)
 }
 
 /// The log entry of a failed attempt.

@@ -47,7 +47,7 @@ impl<E> World<E> {
         self.now
     }
 
-    /// The present as an `Instant`.
+    /// The current simulated time as an `Instant`.
     pub(super) fn instant(&self) -> Instant {
         self.origin + Duration::from_micros(self.now)
     }
@@ -104,7 +104,7 @@ impl<E> World<E> {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
+#[expect(clippy::disallowed_methods, reason = "there is no other way to create an `Instant`")]
 fn present() -> Instant {
     Instant::now()
 }

@@ -94,7 +94,7 @@ impl CallBatcher {
 mod tests {
     use super::*;
 
-    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    #[expect(clippy::disallowed_methods, reason = "the tests work with any start time")]
     fn start() -> Instant {
         Instant::now()
     }
@@ -113,15 +113,15 @@ mod tests {
         assert_eq!(
             batcher.join(later - BATCH_TIME),
             Some((node, 3)),
-            "the clocks of threads differ"
+            "threads may read the clock out of order"
         );
-        assert_eq!(batcher.join(now), None, "it has waited");
+        assert_eq!(batcher.join(now), None, "a call that began much earlier must not join");
     }
 
     #[test]
     fn method_is_quick_when_its_last_known_run_time_is_short() {
         let batcher = CallBatcher::default();
-        assert!(!batcher.is_quick(), "nothing is known yet");
+        assert!(!batcher.is_quick(), "the run time is not known yet");
         let asks = (0..128).filter(|_| batcher.asks_for_run_time()).count();
         assert_eq!(asks, 2);
         for (micros, is_quick) in

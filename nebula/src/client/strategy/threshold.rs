@@ -73,10 +73,10 @@ pub struct AtLeast(usize);
 /// quorum_of_chosen(majority());
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` makes no quorum of these targets",
-    label = "a quorum is `majority()`, `available_majority()` or `at_least(n)`",
-    note = "`majority()` counts configured nodes: for targets that a closure chose say \
-            `available_majority()` or `at_least(n)`, or choose them with `.on(selector)`"
+    message = "`{Self}` is not a valid quorum for these targets",
+    label = "expected `majority()`, `available_majority()` or `at_least(n)`",
+    note = "`majority()` counts configured nodes; for targets picked by a closure, use \
+     `available_majority()` or `at_least(n)`, or select the targets with `.on(selector)`"
 )]
 pub trait Threshold<Targets>: sealed::Required + Copy + Send + Sync + 'static {}
 
@@ -87,7 +87,7 @@ impl<Targets> Threshold<Targets> for AtLeast {}
 
 pub(crate) mod sealed {
     /// The arithmetic of a threshold.
-    #[allow(unnameable_types, reason = "this is what seals the public trait")]
+    #[allow(unnameable_types, reason = "seals the public trait")]
     pub trait Required {
         /// The number of successes that are needed for this number of `configured` nodes, of which
         /// `live` are live.

@@ -93,7 +93,7 @@ pub(super) trait ItemFormat: 'static {
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }
 
-/// An item, or the method's own error in its place, or else why the item cannot be decoded.
+/// An item or the method's own error, or else why the item cannot be decoded.
 pub(super) type DecodedItem<F> =
     Result<Result<<F as ItemFormat>::Value, <F as ItemFormat>::Error>, String>;
 
@@ -202,7 +202,7 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
     }
 }
 
-// No part of it is pinned in place.
+// No field is structurally pinned.
 impl<F: ItemFormat> Unpin for ReplyStream<F> {}
 
 /// Items of the type `R`, whose shape is `S`.

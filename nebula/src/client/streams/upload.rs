@@ -40,7 +40,7 @@ async fn upload(
         return;
     }
     let Some(items) = input.take() else {
-        let reason = "another attempt has taken the stream".to_owned();
+        let reason = "another attempt has consumed the input stream".to_owned();
         return call.fail(RpcError::Input(reason));
     };
     match send_input(items, codec, options.idle, &mut call).await {

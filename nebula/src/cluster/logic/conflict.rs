@@ -29,7 +29,7 @@ pub struct TopologyConflict {
 impl fmt::Display for TopologyConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, ours, theirs } = self;
-        write!(f, "{node} goes by the topology {theirs}, and this node by {ours}")
+        write!(f, "{node} has topology {theirs}, but this node has {ours}")
     }
 }
 

@@ -143,16 +143,16 @@ pub struct ContractConflict {
 
 impl ContractConflict {
     /// How to resolve the conflict.
-    pub const REMEDY: &str = "give one of them another name with `#[service(name = \"…\")]`, or share one trait if they \
-                              are the same contract";
+    pub const REMEDY: &str = "rename one of them with `#[service(name = \"…\")]`, or share one \
+     trait if they are the same contract";
 }
 
 impl fmt::Display for ContractConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "two contracts are called `{}`, so calls may go to the wrong one: this node {} the one in `{}`, and `{}` \
-             serves the one in `{}`",
+            "two contracts are named `{}`, so calls may reach the wrong service: this node {} \
+             the trait in `{}`, and `{}` serves the trait in `{}`",
             Safe(&self.service),
             if self.is_served { "serves" } else { "calls" },
             Safe(&self.module),

@@ -38,9 +38,9 @@ pub struct NodeName(&'static str);
 /// helpful compiler error.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a selector",
-    label = "does not say which nodes are meant",
-    note = "write `tag(\"db\")`, `node(\"web\")` or `sel!(&db !@web)`, and for text that comes from \
-            elsewhere `text.parse::<Selector>()?`"
+    label = "expected a node selector",
+    note = "use `tag(\"db\")`, `node(\"web\")` or `sel!(&db !@web)`, or parse a string with \
+     `text.parse::<Selector>()?`"
 )]
 pub trait IntoSelector {
     /// The selector.

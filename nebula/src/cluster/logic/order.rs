@@ -104,7 +104,7 @@ fn closest<R: Rng>(candidates: &[Candidate], part: Vec<usize>, rng: &mut R) -> V
 /// A node that a call may go to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Candidate {
-    /// Its id.
+    /// The node's id.
     pub(crate) node: NodeId,
     /// Whether it is the local node.
     pub(crate) itself: bool,

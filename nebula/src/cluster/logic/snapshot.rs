@@ -445,7 +445,7 @@ mod tests {
             assert_eq!(nodes.get(id(byte)).unwrap().id(), id(byte));
         }
         assert!(nodes.get(id(6)).is_none());
-        assert_eq!(nodes.by_name("db@h1").unwrap().id(), id(7), "the connected one");
+        assert_eq!(nodes.by_name("db@h1").unwrap().id(), id(7), "the connected node has priority");
         assert_eq!(nodes.by_name("web@h2").unwrap().id(), id(4));
         assert!(nodes.by_name("db").is_none() && nodes.by_name("zz").is_none());
     }

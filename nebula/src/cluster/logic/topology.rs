@@ -227,7 +227,7 @@ pub fn topology(known: &'static str) -> Topology {
     });
     match read {
         Ok(topology) => topology,
-        Err(error) => panic!("the topology was one when it was compiled: {error}"),
+        Err(error) => panic!("invalid topology, although it passed validation at compile time: {error}"),
     }
 }
 

@@ -32,12 +32,12 @@ impl VersionRequirement {
     pub(crate) fn refusal(&self, version: &str) -> Option<String> {
         match Version::parse(version) {
             Ok(known) if self.0.matches(&known) => None,
-            Ok(_) => Some(format!("serves version {version}, and `{self}` is required")),
+            Ok(_) => Some(format!("serves version {version}, but `{self}` is required")),
             Err(_) if version.is_empty() => {
-                Some(format!("serves no version of it, and `{self}` is required"))
+                Some(format!("announces no version, but `{self}` is required"))
             }
             Err(_) => Some(format!(
-                "serves version `{version}`, which is none with three numbers, and `{self}` is \
+                "serves version `{version}`, which is not `major.minor.patch`, but `{self}` is \
                  required"
             )),
         }
@@ -72,7 +72,7 @@ impl FromStr for VersionRequirement {
 /// The string is not a valid [`VersionRequirement`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "`{}` is no version requirement ({}): write one such as `>=1.2`, `^1.4` or `>=1.2, <2`",
+    "invalid version requirement `{}`: {}; use a form such as `>=1.2`, `^1.4` or `>=1.2, <2`",
     Safe(.text),
     Safe(.reason)
 )]

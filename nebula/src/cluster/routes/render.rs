@@ -33,9 +33,9 @@ const CELLS: [(RouteCell, &str, AnsiStyle, &str); 7] = [
     (RouteCell::Local, "◉", AnsiStyle::Green, "served here"),
     (RouteCell::Available, "●", AnsiStyle::Cyan, "served and live"),
     (RouteCell::Expected, "●", AnsiStyle::Cyan, "served"),
-    (RouteCell::Down, "✗", AnsiStyle::Red, "its node is down"),
-    (RouteCell::WorkerDown, "○", AnsiStyle::Yellow, "its node is up without it"),
-    (RouteCell::Incompatible, "≠", AnsiStyle::Yellow, "served in another shape"),
+    (RouteCell::Down, "✗", AnsiStyle::Red, "node down"),
+    (RouteCell::WorkerDown, "○", AnsiStyle::Yellow, "node up but not serving"),
+    (RouteCell::Incompatible, "≠", AnsiStyle::Yellow, "incompatible signature"),
     (RouteCell::NotServed, RAIL, AnsiStyle::Dim, "not served"),
 ];
 
@@ -82,25 +82,25 @@ impl<'a> RoutesPainter<'a> {
         writeln!(f, "{}", self.styled(AnsiStyle::Bold, title))?;
         writeln!(f, "{}", scope(map))?;
         if map.off_topology {
-            let text = "this node is not in the topology: no majority counts it";
+            let text = "this node is not in the topology, so it does not count towards majorities";
             writeln!(f, "{}", self.styled(AnsiStyle::Yellow, text))?;
         }
         if !map.joined {
-            let text = "this node has not joined its cluster: of the others nothing is known";
+            let text = "this node has not joined its cluster, so the other nodes' state is unknown";
             writeln!(f, "{}", self.styled(AnsiStyle::Yellow, text))?;
         }
         writeln!(f)?;
         if map.methods.is_empty() {
             return writeln!(
                 f,
-                "no methods found: nobody serves one, and there is no client of any"
+                "no methods found: there are no providers and no clients"
             );
         }
         self.headers(f)?;
         self.rows(f)?;
         for (count, what) in [(map.nodes_left_out, "nodes"), (map.methods_left_out, "methods")] {
             if count > 0 {
-                writeln!(f, "and {count} more {what}, for which there is no room")?;
+                writeln!(f, "and {count} more {what} not shown")?;
             }
         }
         self.legend(f)
@@ -173,7 +173,7 @@ impl<'a> RoutesPainter<'a> {
         let occurring: BTreeSet<RouteCell> =
             map.methods.iter().flat_map(|route| &route.cells).copied().collect();
         let unknown = occurring.contains(&RouteCell::Unknown).then_some(match map.joined {
-            true => "unknown: a node has not said yet what it serves",
+            true => "unknown: a node has not announced its services yet",
             false => "unknown: this node has not joined",
         });
         let known = CELLS.iter().filter(|(cell, ..)| occurring.contains(cell));
@@ -198,7 +198,7 @@ fn scope(map: &Routes) -> String {
     let methods = count(map.methods.len() + map.methods_left_out, "method");
     let nodes = count(map.nodes.len() + map.nodes_left_out, "node");
     match &map.node {
-        Some(node) => format!("{methods} on {nodes}, as {} knows them", safe(node)),
+        Some(node) => format!("{methods} on {nodes}, as seen by {}", safe(node)),
         None => format!("{methods} on {nodes}"),
     }
 }
@@ -210,13 +210,13 @@ fn tags(node: &RouteNode) -> String {
 
 fn notes(map: &Routes, node: &RouteNode, is_idle: bool) -> String {
     let several = node.ids.len();
-    let count = format!("{several} nodes of this name");
+    let count = format!("{several} nodes with this name");
     let notes = [
         (node.state == NodeState::Itself, "this node"),
         (node.state == NodeState::Down, "down"),
         (node.state == NodeState::Draining, "shutting down"),
-        (node.state == NodeState::Silent, "does not answer"),
-        (node.state == NodeState::Unknown && map.joined, "has not said yet what it serves"),
+        (node.state == NodeState::Silent, "unresponsive"),
+        (node.state == NodeState::Unknown && map.joined, "services not announced yet"),
         (several > 1, count.as_str()),
         (node.declared == Some(false), "not in the topology"),
         (is_idle && node.state != NodeState::Down, "serves nothing"),

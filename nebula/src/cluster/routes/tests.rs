@@ -251,7 +251,7 @@ fn map_text_marks_draining_silent_idle_and_equally_named_nodes() {
         text.contains("┌ c@h4  (2 nodes of this name, not in the topology, serves nothing)\n"),
         "{text}"
     );
-    // A draining node counts as missing, an unresponsive one can still be called.
+    // A draining node counts as missing, whereas an unresponsive node can still be called.
     assert!(text.contains("\n◉ ○ ● │  Users.put  &db\n"), "{text}");
     let coloured = build::live(&input).coloured().to_string();
     assert!(coloured.contains("\u{1b}[32m◉\u{1b}[0m \u{1b}[33m○\u{1b}[0m"), "{coloured:?}");

@@ -94,8 +94,8 @@ impl FromStr for TraceContext {
 /// The string is not a valid `traceparent`. The trace is not continued.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error(
-    "this is no `traceparent`: write `00-`, 32 hexadecimal digits in lower case, `-`, 16, `-` and \
-     2, and neither id all zeros"
+    "invalid `traceparent`: expected `00-<trace id>-<span id>-<flags>` with 32, 16 and 2 \
+     lower-case hexadecimal digits, and neither id all zeros"
 )]
 pub struct BadTraceContext;
 

@@ -49,8 +49,8 @@ pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
     headers.get(PARENT)?.parse().ok()
 }
 
-/// The headers of a call: those `said` by the caller, and a new span below the one in `outer`, if
-/// there is one. With `own`, the call has that span.
+/// Builds the headers of a call: the caller's explicit headers (`said`), and a new child of the
+/// span in `outer`, if any. If `own` is set, the call uses that span.
 ///
 /// An explicit `traceparent` wins. If the trace would exceed the header size limit, the call is
 /// sent without it.

@@ -37,7 +37,7 @@ async fn cast_returns_before_the_method_ends() {
         assert_eq!(began.elapsed(), ZERO);
         assert_eq!(counts(node), (1, 0, 0));
         sleep(SECOND).await;
-        assert_eq!(store.slow_calls(), (begun + 1, ended), "it runs");
+        assert_eq!(store.slow_calls(), (begun + 1, ended), "the method must still be running");
         sleep(2 * SECOND).await;
         assert_eq!(store.slow_calls(), (begun + 1, ended + 1));
         assert_eq!(counts(node), (1, 1, 0));
@@ -45,7 +45,7 @@ async fn cast_returns_before_the_method_ends() {
     let alone = UsersClient::local(store.clone());
     alone.slow(1000).cast().await.unwrap();
     sleep(2 * SECOND).await;
-    assert_eq!(store.slow_calls(), (3, 3), "without any node");
+    assert_eq!(store.slow_calls(), (3, 3), "a cast must also run without a node");
 }
 
 /// An application error counts as an answer. A late or missing reply counts as a failure. The
@@ -70,7 +70,7 @@ async fn casts_are_counted_as_begun_and_as_answered_or_failed() {
     sleep(MS * 100).await;
     cluster.kill(&db);
     sleep(60 * SECOND).await;
-    assert_eq!(counts(&web), (5, 2, 3), "one that was lost");
+    assert_eq!(counts(&web), (5, 2, 3), "a lost cast must count as failed");
     assert!(store.slow_calls().0 > store.slow_calls().1);
 }
 

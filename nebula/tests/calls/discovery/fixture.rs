@@ -50,7 +50,7 @@ pub(crate) trait Users {
     async fn whoami(&self) -> String;
 }
 
-/// Available on its own node only.
+/// Available on the local node only.
 #[service]
 pub(crate) trait Diary {
     #[api]

@@ -29,13 +29,13 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     let _of_b = b.serve(Store::new("b")).await.unwrap();
     let _diary = b.serve(Lines::default()).await.unwrap();
     cluster.settle().await;
-    assert_eq!(names(&b.cluster().instances("Users")), ["b", "a"], "DISC-6: its own comes first");
+    assert_eq!(names(&b.cluster().instances("Users")), ["b", "a"], "DISC-6: local instance first");
     assert_eq!(names(&a.cluster().instances("Users")), ["a", "b"]);
     for _ in 0..10 {
         assert_eq!(names(&b.cluster().instances("Users")), ["b", "a"], "DISC-7");
     }
     assert_eq!(b.cluster().services(), ["Diary", "Users"], "DISC-8");
-    assert_eq!(a.cluster().services(), ["Users"], "what is not global is listed on its own node");
+    assert_eq!(a.cluster().services(), ["Users"], "a non-global service is listed only locally");
     assert_eq!(names(&b.cluster().instances("Diary")), ["b"]);
     assert!(a.cluster().instances("Diary").is_empty());
     #[expect(deprecated)]
@@ -52,7 +52,7 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     of_a.pause("night").await.unwrap();
     cluster.settle().await;
     assert_eq!(names(&late.cluster().instances("Users")), ["b"]);
-    assert_eq!(names(&a.cluster().instances("Users")), ["b"], "nor is it listed on its own node");
+    assert_eq!(names(&a.cluster().instances("Users")), ["b"], "must not be listed locally either");
     of_a.activate("morning").await.unwrap();
     cluster.settle().await;
     assert_eq!(names(&late.cluster().instances("Users")), ["a", "b"]);
@@ -71,7 +71,7 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     assert_eq!(names(&late.cluster().instances("Users")), ["other"]);
     cluster.shutdown(&other).await.unwrap();
     cluster.settle().await;
-    assert!(late.cluster().instances("Users").is_empty(), "one that left");
+    assert!(late.cluster().instances("Users").is_empty(), "a departed node must not be listed");
 }
 
 /// Returns a local instance as remote nodes see it.
@@ -139,7 +139,7 @@ async fn instance_without_metadata_has_defaults() {
     let web = cluster.node("web").start().await;
     cluster.settle().await;
     let there = web.cluster().instances("Users").remove(0);
-    assert_eq!(there.version, "1.0.0", "that of the contract");
+    assert_eq!(there.version, "1.0.0", "the default is the contract's version");
     assert!(there.class.is_empty() && there.metadata.is_empty());
     let here = db.service("Users").unwrap().info();
     assert_eq!(as_told(here), there);
@@ -147,7 +147,7 @@ async fn instance_without_metadata_has_defaults() {
     assert!(diary.version.is_empty(), "META-3");
     assert!(
         web.cluster().instances("Diary").is_empty(),
-        "META-2: to nobody else unless it says `global`"
+        "META-2: only a `global` service is announced to other nodes"
     );
     assert!(web.cluster().instances("").is_empty() && web.cluster().instances("users").is_empty());
 }

@@ -128,7 +128,7 @@ async fn call_by_name_ends_at_its_timeout() {
         assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
         assert!(began.elapsed() < 2 * SECOND + 100 * MS, "{:?}", began.elapsed());
         sleep(120 * SECOND).await;
-        assert_eq!(store.slow_calls(), (begun, 0), "nothing goes on");
+        assert_eq!(store.slow_calls(), (begun, 0), "no handler may keep running");
         let zero = node.call_raw("Users", "slow", json!([1])).timeout(ZERO).await;
         assert!(matches!(zero, Err(CallError::Deadline(_))));
     }
@@ -162,7 +162,7 @@ async fn call_by_name_prefers_its_own_node_unless_it_is_full_or_not_selected() {
     let holding = db.clone();
     let holding = tokio::spawn(async move { raw(&holding, "alone", json!([3000])).await });
     sleep(SECOND).await;
-    assert_eq!(raw(&db, "alone", json!([1])).await.unwrap(), json!(1), "of the other one");
+    assert_eq!(raw(&db, "alone", json!([1])).await.unwrap(), json!(1), "expected the other node");
     assert_eq!((store.slow_calls(), other.slow_calls()), ((1, 0), (1, 1)));
     assert_eq!(holding.await.unwrap().unwrap(), json!(1));
 
@@ -221,8 +221,8 @@ async fn plugins_apply_to_calls_by_name() {
     }
 }
 
-/// Two contracts with the same names. The tool has a client of the first one, and the second one is
-/// served.
+/// Two contracts with the same names. The caller has a client of the first contract, and the
+/// servers serve the second.
 #[service(global, name = "Ledger")]
 trait Known {
     #[api(idempotent, max_concurrent = 1, queue = 0)]
@@ -259,13 +259,13 @@ async fn call_by_name_is_not_retried_when_only_another_contract_is_idempotent() 
     let tool = cluster.node("tool").start().await;
     let known = KnownClient::new(&tool);
     cluster.settle().await;
-    assert!(known.book(1).available_nodes().is_empty(), "another shape");
+    assert!(known.book(1).available_nodes().is_empty(), "the signatures differ");
     let call = tokio::spawn({
         let tool = Node::clone(&tool);
         async move { tool.call_raw("Ledger", "book", json!([1])).timeout(60 * SECOND).await }
     });
     sleep(SECOND).await;
-    let [ran] = *run.lock().unwrap().clone() else { panic!("it runs in one place") };
+    let [ran] = *run.lock().unwrap().clone() else { panic!("the call must run on one node") };
     // The node that runs the call is gone, and the other one would be available.
     cluster.kill(servers.iter().find(|server| server.name() == ran).unwrap());
     let lost = call.await.unwrap().unwrap_err();
@@ -303,7 +303,7 @@ async fn call_by_name_that_left_its_full_node_is_not_retried_when_the_server_is_
     sleep(SECOND).await;
     let second = call();
     sleep(SECOND).await;
-    let [ran] = *run.lock().unwrap().clone() else { panic!("it runs in one place") };
+    let [ran] = *run.lock().unwrap().clone() else { panic!("the call must run on one node") };
     cluster.kill(servers.iter().find(|server| server.name() == ran).unwrap());
     let lost = second.await.unwrap().unwrap_err();
     assert_eq!((lost.executed(), run.lock().unwrap().len()), (Executed::Unknown, 1), "{lost}");

@@ -80,7 +80,7 @@ async fn only_nodes_with_the_required_version_are_called() {
     assert_eq!(asked(&users.version("*").unwrap()).await, ["new", "newer", "old"]);
     let required: VersionRequirement = "<1.2".parse().unwrap();
     assert_eq!(asked(&users.with(|options| options.version(required))).await, ["old"]);
-    assert_eq!(asked(&users).await.len(), 5, "the client that it was made of asks as before");
+    assert_eq!(asked(&users).await.len(), 5, "the original client must be unchanged");
 
     let all = recent.whoami().all().await.unwrap();
     assert_eq!(all.ok().count(), 2);
@@ -149,7 +149,7 @@ async fn service_of_the_own_node_is_called_only_if_it_has_the_required_version()
     let same = serving(&mut cluster, "same", "1.0.7").await;
     cluster.settle().await;
     assert!(!holding.is_finished());
-    assert_eq!(busy.alone(1).await.unwrap(), 1, "the first of `same`");
+    assert_eq!(busy.alone(1).await.unwrap(), 1, "expected the first call on `same`");
     holding.abort();
     drop((late, same));
 }

@@ -20,7 +20,7 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
     #[expect(deprecated)]
     let mut nodes = web.watch_nodes_serving("Users");
     let mut services = web.cluster().watch(|cluster| cluster.services());
-    assert!(users.changed().await.unwrap().is_empty(), "at once the first time");
+    assert!(users.changed().await.unwrap().is_empty(), "the first call returns immediately");
     assert!(nodes.changed().await.unwrap().is_empty());
     assert!(services.changed().await.unwrap().is_empty());
     let told = Arc::new(AtomicU32::new(0));

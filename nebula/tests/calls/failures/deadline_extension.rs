@@ -28,7 +28,7 @@ trait Works {
     /// May extend the deadline twice.
     #[api(timeout = "300ms", max_extensions = 2)]
     async fn twice(&self, cx: &Context) -> String;
-    /// The time left, in a call made before an extension by a second, after it, and in a task.
+    /// Returns the time left in nested calls: before a 1 s extension, after it, and in a task.
     #[api(timeout = "300ms")]
     async fn nested(&self, cx: &Context) -> [Duration; 3];
     #[api]
@@ -271,7 +271,7 @@ async fn most_specific_extension_budget_wins() {
     assert_eq!(times(&worker), 5, "call");
     *worker.0.steps.lock().unwrap() = vec![(1, 0); 1100];
     client.twice().timeout(ms(100)).max_extensions(u32::MAX).await.unwrap();
-    assert_eq!(times(&worker), 1000, "the limit");
+    assert_eq!(times(&worker), 1000, "extensions are capped at 1000");
 }
 
 #[tokio::test(start_paused = true)]

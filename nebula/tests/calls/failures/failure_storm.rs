@@ -15,7 +15,7 @@ const CALLS: usize = 10_000;
 const AT_ONCE: usize = 100;
 const LIMIT: usize = 4 << 10;
 const MS: Duration = Duration::from_millis(1);
-const FALLS: &str = "falls into the pit";
+const FALLS: &str = "is an intentional panic";
 
 #[service(global)]
 pub trait Pit {
@@ -101,5 +101,5 @@ async fn node_still_answers_after_ten_thousand_failed_calls() {
             sleep(MS).await;
         }
     };
-    timeout(PATIENCE, over).await.expect("a handler runs on");
+    timeout(PATIENCE, over).await.expect("a handler is still running");
 }

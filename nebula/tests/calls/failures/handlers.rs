@@ -20,7 +20,7 @@ async fn handler_panic_is_reported_and_affects_no_other_call() {
     let CallError::Panicked { message, .. } = &error else { panic!("{error:?}") };
     assert!(message.ends_with("has a bad day"), "{message}");
     assert_eq!((error.executed(), error.attempts().len()), (Executed::Yes, 1));
-    assert_eq!(one.count().began + two.count().began, 1, "what ran is not run again");
+    assert_eq!(one.count().began + two.count().began, 1, "a method that ran must not be retried");
     one.set_behavior(Behavior::Answer);
     assert_eq!(desk.act().to(a.id()).await.unwrap(), "one");
 }
@@ -54,7 +54,7 @@ async fn error_returned_by_the_method_is_not_retried() {
     let error = DeskClient::new(&client).act().await.unwrap_err();
     assert_eq!(error, CallError::App(Refused("clerk".into())));
     assert_eq!((error.executed(), error.to_string()), (Executed::Yes, "clerk will not".into()));
-    assert_eq!(one.count().began + two.count().began, 1, "an answer is not asked for again");
+    assert_eq!(one.count().began + two.count().began, 1, "a method error must not be retried");
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,8 +114,8 @@ async fn call_to_a_partitioned_node_is_retried_elsewhere_only_if_it_is_idempoten
             })
         })
         .collect();
-    one.until("has some of the calls", |count| count.began > 1).await;
-    two.until("has the others", |count| count.began + one.count().began == 12).await;
+    one.until("received some of the calls", |count| count.began > 1).await;
+    two.until("received the other calls", |count| count.began + one.count().began == 12).await;
     let (lost, kept) = (one.count().began, two.count().began);
     let began = Instant::now();
     site.network.partition(a.local_addr(), client.local_addr());
@@ -134,6 +134,6 @@ async fn call_to_a_partitioned_node_is_retried_elsewhere_only_if_it_is_idempoten
             }
         }
     }
-    assert!(began.elapsed() < PATIENCE, "long before the deadline: {:?}", began.elapsed());
-    assert_eq!(two.count().began, kept + lost - failed, "what may have run ran once");
+    assert!(began.elapsed() < PATIENCE, "must finish long before the deadline: {:?}", began.elapsed());
+    assert_eq!(two.count().began, kept + lost - failed, "a call that may have run must not rerun");
 }

@@ -17,7 +17,7 @@ async fn node_with_another_cookie_is_refused_before_anything_runs() {
     let site = Site::new();
     let handler = TestHandler::new("db", Behavior::Answer);
     let db = site.serve("db", &handler).await;
-    let stranger = site.node("stranger").cookie("of somebody else").join_timeout(SECOND);
+    let stranger = site.node("stranger").cookie("of another cluster").join_timeout(SECOND);
     let began = Instant::now();
     let stranger = stranger.start().await.unwrap();
     assert!(began.elapsed() < SECOND + SECOND / 2, "{:?}", began.elapsed());
@@ -102,7 +102,7 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     let began = Instant::now();
     let error = desk.write().timeout(3 * SECOND).await.unwrap_err();
     let waited = began.elapsed();
-    assert!((3 * SECOND..4 * SECOND).contains(&waited), "it waits its own time: {waited:?}");
+    assert!((3 * SECOND..4 * SECOND).contains(&waited), "must wait for its own timeout: {waited:?}");
     let CallError::NoProvider(why) = &error else { panic!("{error:?}") };
     assert_eq!(error.executed(), Executed::No);
     let tried: Vec<_> = why.tried().collect();

@@ -63,7 +63,7 @@ async fn failed_fan_out_returns_the_error_of_every_node() {
     let row = Row::of(&[Behavior::Wait, Behavior::Refuse, Behavior::Panic]).await;
     let began = Instant::now();
     let FirstError::NoSuccess(replies) = row.desk.write().first().await.unwrap_err() else {
-        panic!("there were targets")
+        panic!("the call had targets")
     };
     assert_eq!(began.elapsed().as_secs(), LIMIT.as_secs());
     let result = |name| replies.get(name).unwrap().result.as_ref().unwrap_err();
@@ -161,7 +161,7 @@ async fn stragglers_are_cancelled_or_finish_as_the_method_declares() {
     row.handlers[1].set_behavior(Behavior::Answer);
     row.handlers[1].until("finished", |count| count.ended == 1).await;
 
-    // No deadline is exceeded because of them.
+    // Stragglers do not run past their deadline.
     row.handlers[1].set_behavior(Behavior::Wait);
     row.desk.finish().quorum(majority()).await.unwrap();
     row.handlers[1].until("was dropped", |count| count.dropped == 2).await;

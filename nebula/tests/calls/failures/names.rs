@@ -32,7 +32,7 @@ async fn two_live_nodes_with_one_name_have_one_vote() {
         matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }),
         "two nodes, one name: {error:?}"
     );
-    assert_eq!(one.count().began + two.count().began, 0, "refused before any call");
+    assert_eq!(one.count().began + two.count().began, 0, "must be rejected before any call");
     let votes = desk.write().quorum(majority()).await.unwrap();
     assert_eq!((votes.required(), votes.len()), (1, 1));
 
@@ -62,7 +62,7 @@ async fn node_with_a_duplicate_name_counts_once_under_a_topology() {
     let error = DeskClient::new(&client).write().quorum(majority()).await.unwrap_err();
     assert!(
         matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }),
-        "one of three configured nodes is there: {error:?}"
+        "only one of three configured nodes is live: {error:?}"
     );
     assert_eq!(handler.count().began, 0);
 }
@@ -76,7 +76,7 @@ async fn node_with_two_services_of_one_name_does_not_start() {
     assert!(error.starts_with("two services named `Desk` on one node, `db`"), "{error}");
 }
 
-/// Fails with a text that its node chooses.
+/// Panics with a message that contains control characters.
 #[service(global)]
 trait Rude {
     #[api]

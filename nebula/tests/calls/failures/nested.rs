@@ -11,10 +11,10 @@ use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 #[service(global)]
 trait Hall {
-    /// Returns the time that the nested call at the desk has left.
+    /// Returns the time that the nested call to `Desk` has left.
     #[api(timeout = "40s")]
     async fn left(&self) -> Duration;
-    /// Waits at the desk without end.
+    /// Hangs in a nested call to `Desk`.
     #[api]
     async fn wait(&self);
 }
@@ -38,7 +38,7 @@ struct Chain {
 }
 
 impl Chain {
-    /// Starts a client, a hall on a second node, and a desk on a third.
+    /// Starts a client, `Hall` on a second node, and `Desk` on a third.
     async fn new() -> Self {
         let site = Site::new();
         let (handler, porter) = (TestHandler::new("desk", Behavior::Wait), HallHandler::default());

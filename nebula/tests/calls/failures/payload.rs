@@ -55,7 +55,7 @@ impl Pair {
             let says = format!("`Desk.swap`: the arguments are more than {limit} bytes");
             assert!(text.starts_with(&says), "{text}");
         }
-        assert_eq!(self.handler.count().began, 1, "none of them ran");
+        assert_eq!(self.handler.count().began, 1, "no oversized call may run");
         self.survives(limit).await;
     }
 
@@ -69,7 +69,7 @@ impl Pair {
         assert_eq!(error.executed(), Executed::Yes);
         assert_eq!(error.attempts()[0].outcome, Outcome::ReplyTooLarge);
         assert!(error.to_string().starts_with("`Desk.swap`: the reply is more than"), "{error}");
-        assert_eq!(self.handler.count().began, 2, "it ran, and once only");
+        assert_eq!(self.handler.count().began, 2, "the method must run exactly once");
         self.survives(limit).await;
     }
 

@@ -27,7 +27,7 @@ pub trait Desk {
     /// Returns this number of bytes.
     #[api]
     async fn swap(&self, bytes: Vec<u8>, reply: usize) -> Vec<u8>;
-    /// Returns the name and the id of the calling node, as text.
+    /// Returns the name and the id of the calling node, as strings.
     #[api]
     async fn asker(&self, cx: &Context) -> Option<(String, String)>;
     #[api]

@@ -80,7 +80,7 @@ async fn call_fails_at_once_when_it_names_nodes_or_tags_outside_the_topology() {
         assert!(matches!(error, QuorumError::NoTarget(_)), "{error:?}");
         assert!(error.to_string().contains(hint), "{error}");
     }
-    assert_eq!(began.elapsed().as_millis(), 0, "nothing is waited for");
+    assert_eq!(began.elapsed().as_millis(), 0, "the calls must fail without waiting");
     assert_eq!(handler.count().began, 1);
 }
 

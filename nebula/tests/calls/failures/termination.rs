@@ -53,10 +53,10 @@ pub trait Odd {
     async fn holds(&self, cx: &Context);
     #[api(idempotent)]
     async fn picky(&self, picky: Unwritable) -> u8;
-    /// Waits a second, then writes to all desks and takes the first answer.
+    /// Waits a second, then calls `Desk.write` on all nodes and takes the first reply.
     #[api(timeout = "30s")]
     async fn relay(&self);
-    /// Loops without end, and uses up the budget of its task each time.
+    /// Loops forever, and exhausts its task's coop budget on each poll.
     #[api(timeout = "400ms")]
     async fn greedy(&self);
     #[api(timeout = "5s")]
@@ -164,7 +164,7 @@ impl Odd for OddHandler {
     }
 }
 
-/// Starts a node that serves the body, and a client on another node.
+/// Starts a node that serves the handler, and a client on another node.
 async fn two(site: &Site, body: &OddHandler) -> [Node; 2] {
     let server = site.node("server").serve_as::<OddClient>(body.clone()).start().await.unwrap();
     let client = site.client().await;
@@ -279,7 +279,7 @@ async fn call_that_is_cancelled_before_it_was_sent_did_not_run() {
         }
     };
     timeout(PATIENCE, cut).await.unwrap();
-    assert!(client.mesh().view().node(&other.id()).is_some(), "only the connection is gone");
+    assert!(client.mesh().view().node(&other.id()).is_some(), "the node must still be a member");
     let body = OddHandler::default();
     let odd = OddClient::local(body.clone());
     let call = tokio::spawn(async move { odd.holds().await });
@@ -319,7 +319,7 @@ async fn handler_that_uses_up_its_tokio_budget_is_stopped_at_its_deadline() {
     // The connection must still be open, since closing it would also cancel the handler.
     let stopped = async {
         while !body.0.stopped.load(SeqCst) {
-            assert!(server.mesh().peer(&client.id()).connected, "it outlived its connection");
+            assert!(server.mesh().peer(&client.id()).connected, "the handler outlived its connection");
             sleep(MS).await;
         }
     };

@@ -41,7 +41,7 @@ async fn repeat(kind: &str, call: impl AsyncFn()) {
         }
         call().await;
     }
-    panic!("no other task runs while `{kind}` is repeated");
+    panic!("`{kind}` in a tight loop starves other tasks");
 }
 
 #[tokio::test(start_paused = true)]

@@ -19,7 +19,7 @@ trait Blocking {
     async fn block_unsaid(&self, briefly: bool) -> bool;
     #[api(idempotent, timeout = "1m")]
     async fn free(&self);
-    /// Yields only when its tokio budget is used up.
+    /// Yields only when its coop budget is exhausted.
     #[api(spawn, timeout = "200ms")]
     async fn busy(&self);
 }

@@ -51,7 +51,7 @@ async fn node_with_hanging_methods_is_avoided_after_two_failures_and_retried_lat
     site.b.hang(true);
     let (answers, slow) = calls(&site, 19 * SECOND / 10, 100 * MS).await;
     assert_eq!((slow, counts(&answers).len()), (2, 1), "{answers:?}");
-    assert!(!site.web.mesh().peer(&site.nodes[1].id()).suspect, "the node itself is there");
+    assert!(!site.web.mesh().peer(&site.nodes[1].id()).suspect, "the node itself is responsive");
     // One call probes the node after two seconds, and another after four more.
     let (_, slow) = calls(&site, 5 * SECOND, 100 * MS).await;
     assert_eq!(slow, 2);
@@ -73,10 +73,10 @@ async fn only_one_of_many_concurrent_calls_tries_an_outlier() {
         let made = futures_util::future::join_all(made).await;
         made.into_iter().filter(Result::is_err).count()
     };
-    assert!(at_once(20).await > 2, "those that were under way");
-    assert_eq!(at_once(20).await, 0, "it is passed over");
+    assert!(at_once(20).await > 2, "calls that were already in flight fail");
+    assert_eq!(at_once(20).await, 0, "the node must be ejected");
     sleep(3 * SECOND).await;
-    assert_eq!(at_once(20).await, 1, "one call tries it");
+    assert_eq!(at_once(20).await, 1, "exactly one call must probe the node");
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +89,7 @@ async fn partitioned_node_fails_at_most_two_calls_with_any_timeout_and_returns()
         let (answers, slow) = calls(&site, 20 * SECOND, timeout).await;
         assert!(slow <= 2, "{slow} slow calls with a timeout of {timeout:?}");
         assert_eq!(counts(&answers).len(), 1);
-        assert!(site.web.nodes().get(site.nodes[1].id()).is_some(), "it is a member all along");
+        assert!(site.web.nodes().get(site.nodes[1].id()).is_some(), "the node must remain a member");
         site.network.heal();
         sleep(30 * SECOND).await;
         let (answers, slow) = calls(&site, SECOND, timeout).await;
@@ -212,7 +212,7 @@ async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     assert_eq!(error.attempts().len(), 1, "{error:#}");
 }
 
-/// Has methods that reply at once, after an hour, or never.
+/// Has methods that reply immediately, after an hour, or never.
 #[service(global)]
 trait Mixed {
     #[api(idempotent)]
@@ -264,7 +264,7 @@ async fn outlier_is_called_again_although_its_first_probe_call_still_runs() {
         answers
     };
     sleep(SECOND).await;
-    assert_eq!(counts(&answers(55).await).len(), 1, "it is being tried");
+    assert_eq!(counts(&answers(55).await).len(), 1, "the probe is still in flight");
     sleep(10 * SECOND).await;
     assert_eq!(counts(&answers(20).await), [("a", 10), ("b", 10)].into());
     assert!(!long.is_finished());
@@ -279,9 +279,9 @@ async fn cancelled_call_with_an_extended_deadline_does_not_make_an_outlier() {
     for _ in 0..2 {
         let call = site.who.extended().to(b).timeout(SECOND).max_extensions(10);
         let given_up = tokio::time::timeout(1200 * MS, call).await;
-        assert!(given_up.is_err(), "it was extended");
+        assert!(given_up.is_err(), "the extended call must still be running");
     }
     site.b.hang(false);
     let (answers, _) = calls(&site, SECOND, 100 * MS).await;
-    assert_eq!(counts(&answers).len(), 2, "b did nothing wrong");
+    assert_eq!(counts(&answers).len(), 2, "b must not be ejected");
 }

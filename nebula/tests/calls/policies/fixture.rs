@@ -12,16 +12,16 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) const MS: Duration = Duration::from_millis(1);
 
-/// Each method gives the name of the node that ran it.
+/// Each method returns the name of the node that ran it.
 #[service(global)]
 pub trait Who {
     /// May run twice.
     #[api(idempotent)]
     async fn read(&self) -> String;
-    /// May not.
+    /// Must not run twice.
     #[api]
     async fn write(&self) -> String;
-    /// Runs one call at a time, without a queue.
+    /// Runs one call at a time, with a queue of one.
     #[api(idempotent, max_concurrent = 1, queue = 1)]
     async fn narrow(&self) -> String;
     /// Extends its deadline by ten seconds before it replies.
@@ -139,7 +139,7 @@ pub(crate) async fn met(node: &Node, others: &[&Node]) {
             sleep(10 * MS).await;
         }
     };
-    timeout(Duration::from_secs(60), wait).await.expect("the nodes never met");
+    timeout(Duration::from_secs(60), wait).await.expect("the nodes never connected");
 }
 
 /// Returns how often each node replied.

@@ -92,12 +92,12 @@ async fn concurrent_calls_go_to_the_same_node_when_the_method_is_known_to_be_qui
         let calls = (0..60).map(|_| async { who.write().policy(policy).await.unwrap() });
         counts(&join_all(calls).await).len()
     };
-    assert_eq!(at_once(Policy::LocalFirst).await, 3, "nothing is known of the method yet");
+    assert_eq!(at_once(Policy::LocalFirst).await, 3, "the method's run time is not known yet");
     assert_eq!(at_once(Policy::LocalFirst).await, 1);
     assert_eq!(at_once(Policy::LeastLoaded).await, 1);
-    assert_eq!(at_once(Policy::Random).await, 3, "this policy promises a random node for each");
+    assert_eq!(at_once(Policy::Random).await, 3, "this policy guarantees a random node per call");
     let in_turn = answers(&who, Policy::LocalFirst, 60).await;
-    assert_eq!(counts(&in_turn).len(), 3, "calls that follow one another share nothing");
+    assert_eq!(counts(&in_turn).len(), 3, "sequential calls must not be batched");
 
     // Now the method waits for something.
     let release = async || {
@@ -110,7 +110,7 @@ async fn concurrent_calls_go_to_the_same_node_when_the_method_is_known_to_be_qui
     }
     workers.iter().for_each(|(_, worker)| worker.hang(true));
     let (nodes, ()) = tokio::join!(at_once(Policy::LocalFirst), release());
-    assert_eq!(nodes, 3, "the other nodes would have nothing to do");
+    assert_eq!(nodes, 3, "batching would leave the other nodes idle");
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +147,7 @@ async fn sticky_key_has_the_same_node_for_all_callers_until_it_is_gone() {
             for who in callers {
                 let owner = who.read().policy(Policy::sticky(("cart", key))).await.unwrap();
                 let first = owners.entry(key).or_insert_with(|| owner.clone());
-                assert_eq!(*first, owner, "two callers differ about {key}");
+                assert_eq!(*first, owner, "two callers disagree on the owner of {key}");
             }
         }
         owners
@@ -169,7 +169,7 @@ async fn sticky_key_has_the_same_node_for_all_callers_until_it_is_gone() {
     for (key, owner) in &before {
         match owner.as_str() {
             "c" => assert_ne!(gone[key], "c"),
-            owner => assert_eq!(gone[key], owner, "the key {key} moved for nothing"),
+            owner => assert_eq!(gone[key], owner, "key {key} moved although its node is up"),
         }
     }
     let heirs: Vec<_> = before
@@ -177,12 +177,12 @@ async fn sticky_key_has_the_same_node_for_all_callers_until_it_is_gone() {
         .filter(|(_, owner)| *owner == "c")
         .map(|(key, _)| gone[key].clone())
         .collect();
-    assert_eq!(counts(&heirs).len(), 2, "both inherit: {heirs:?}");
+    assert_eq!(counts(&heirs).len(), 2, "both remaining nodes must take over keys: {heirs:?}");
 
     cluster.network.heal();
     let began = Instant::now();
     while ask(&callers[..1]).await != before {
-        assert!(began.elapsed().as_secs() < 120, "its keys never come back");
+        assert!(began.elapsed().as_secs() < 120, "the keys never moved back to the node");
         sleep(100 * MS).await;
     }
 }
@@ -207,12 +207,12 @@ async fn most_specific_policy_wins() {
             counts(&said)
         }};
     }
-    assert_eq!(six!(who.write()), even(2), "the node");
-    assert_eq!(six!(stay.stay()), here, "the service over the node");
-    assert_eq!(six!(stay.go()), even(2), "the method over the service");
+    assert_eq!(six!(who.write()), even(2), "the node's default applies");
+    assert_eq!(six!(stay.stay()), here, "the service overrides the node");
+    assert_eq!(six!(stay.go()), even(2), "the method overrides the service");
     let client = stay.with(|options| options.policy(Policy::LocalFirst));
-    assert_eq!(six!(client.go()), here, "the client over the method");
-    assert_eq!(six!(client.go().policy(Policy::RoundRobin)), even(2), "the call over all");
+    assert_eq!(six!(client.go()), here, "the client overrides the method");
+    assert_eq!(six!(client.go().policy(Policy::RoundRobin)), even(2), "the call overrides all");
     // Without any policy the default applies.
     let plain = WhoClient::new(&b);
     assert_eq!(six!(plain.write()), [("b", 6)].into());

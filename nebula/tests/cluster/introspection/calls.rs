@@ -107,7 +107,7 @@ async fn available_and_configured_nodes_follow_the_most_specific_selector_of_a_c
     assert_eq!(told!(shop.put().to(db2.id())), pair("db2@h2", "db2@h2"));
     assert_eq!(told!(shop.put().to(web.id())), pair("", "web@h4"));
     // A closure chooses among these nodes. It does not run here, and no node is configured for it.
-    assert_eq!(told!(shop.put().pick(|_| panic!("is run"))), pair(db, ""));
+    assert_eq!(told!(shop.put().pick(|_| panic!("must not run"))), pair(db, ""));
     // An invalid selector selects no node, as when the call is made.
     let senseless = shop.any().on(!tag("cahce"));
     assert_eq!(senseless.available_nodes(), []);

@@ -128,7 +128,7 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
             for room in ["kitchen", "lobby"] {
                 let text = number.to_string();
                 let said = server.publish(Said { room: room.into(), text }).await.unwrap();
-                assert_eq!(said.nodes, 0, "a watch is no subscriber");
+                assert_eq!(said.nodes, 0, "a watcher must not count as a subscriber");
             }
             other.publish(Tick(number)).await.unwrap();
             sleep(Duration::from_millis(10)).await;

@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep};
 /// Has a method for each kind of selector.
 #[service(global)]
 pub(crate) trait Shop {
-    /// For the nodes of a tag.
+    /// Restricted to nodes with a tag.
     #[api(on = "&db")]
     async fn put(&self) -> u8;
-    /// For one node.
+    /// Restricted to one node.
     #[api(on = "@db2")]
     async fn pin(&self) -> u8;
-    /// For anyone.
+    /// Has no selector.
     #[api]
     async fn any(&self) -> u8;
 }
@@ -43,10 +43,10 @@ impl Shop for Counter {
 pub(crate) mod other {
     use nebula::prelude::*;
 
-    /// `any` counts further.
+    /// `any` returns a wider integer.
     #[service(global)]
     pub(crate) trait Shop {
-        /// For anyone.
+        /// Has no selector.
         #[api]
         async fn any(&self) -> u16;
     }
@@ -108,7 +108,7 @@ pub(crate) fn topology() -> Topology {
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     let late = Instant::now() + Duration::from_secs(10);
     while !holds() {
-        assert!(Instant::now() < late, "never: {what}");
+        assert!(Instant::now() < late, "timed out waiting until {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

@@ -16,7 +16,7 @@ async fn two() -> (Cluster, Node, Node) {
     let db = cluster.builder("db@h2").tag("db").serve_as::<ShopClient>(Counter);
     let db = db.start().await.unwrap();
     assembled(&web, 2).await;
-    until("a sample has come", || entry(&web, &db).is_some_and(|db| db.runtime().is_some())).await;
+    until("a sample arrives", || entry(&web, &db).is_some_and(|db| db.runtime().is_some())).await;
     (cluster, web, db)
 }
 
@@ -97,7 +97,7 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
     for wanted in [1, 2] {
         runtime.tasks = wanted;
         share(&runtime);
-        until("taken over", || tasks() == Some(wanted)).await;
+        until("the sample is applied", || tasks() == Some(wanted)).await;
     }
     // NOD-11: the entry stays, and shows that an invalid sample arrived.
     bare.share_fact(Bytes::from_static(&[255; 64])).unwrap();
@@ -105,7 +105,7 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
     let info = found().unwrap();
     assert!(info.last_seen().is_some() && info.has_tag("odd") && info.connected());
     share(&runtime);
-    until("taken over again", || tasks() == Some(2)).await;
+    until("the next sample is applied", || tasks() == Some(2)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,7 +117,7 @@ async fn silent_node_keeps_its_tags_and_last_sample_until_it_is_declared_dead() 
         let shop = ShopClient::new(&web);
         async move { shop.any().await.is_err() }
     });
-    until("found silent", || entry(&web, &db).is_some_and(|db| !db.connected())).await;
+    until("db is unresponsive", || entry(&web, &db).is_some_and(|db| !db.connected())).await;
     let after = entry(&web, &db).unwrap();
     assert_eq!((after.tags(), after.host()), (before.tags(), Some("h2")));
     assert!(after.runtime().is_some());
@@ -128,7 +128,7 @@ async fn silent_node_keeps_its_tags_and_last_sample_until_it_is_declared_dead() 
     }
     assert!(call.await.unwrap());
     // The entry of a node is removed when the node is declared dead.
-    until("gone", || entry(&web, &db).is_none()).await;
+    until("db is removed", || entry(&web, &db).is_none()).await;
 }
 
 #[tokio::test(start_paused = true)]

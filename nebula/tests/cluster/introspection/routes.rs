@@ -11,13 +11,13 @@ use super::fixture::*;
 
 /// Returns the next table, which must arrive within ten seconds.
 async fn next(maps: &mut RoutesWatch) -> Option<Routes> {
-    timeout(Duration::from_secs(10), maps.next()).await.expect("no map for ten seconds")
+    timeout(Duration::from_secs(10), maps.next()).await.expect("no routing map within ten seconds")
 }
 
 /// Returns the first table that satisfies the condition.
 async fn wanted(maps: &mut RoutesWatch, holds: impl Fn(&Routes) -> bool) -> Routes {
     loop {
-        let map = next(maps).await.expect("the maps ended");
+        let map = next(maps).await.expect("the routes watch closed");
         if holds(&map) {
             return map;
         }
@@ -95,7 +95,7 @@ async fn routes_watch_yields_the_current_table_and_each_change() {
     let mut before = first;
     loop {
         let map = next(&mut maps).await.unwrap();
-        assert_ne!(map, before, "no map comes twice");
+        assert_ne!(map, before, "the watch must not repeat a map");
         before = map;
         if put(&before) == Some(RouteCell::Available) {
             break;

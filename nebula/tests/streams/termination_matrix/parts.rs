@@ -171,7 +171,7 @@ macro_rules! service {
             async fn upload(&self, case: usize, items: Incoming<u64>) -> Result<u64, String>;
             #[api($($method)*)]
             async fn talk(&self, case: usize, items: Incoming<u64>) -> Result<impl Stream<Item = u64>, String>;
-            /// Takes a place: for ever, unless the cases complete.
+            /// Holds a concurrency slot forever, unless the cases complete.
             #[api]
             async fn occupy(&self);
         }

@@ -57,13 +57,13 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
     let (calls, extended) = (sum(|f| f.0), sum(|f| f.1));
     let (in_time, expired) = (sum(|f| f.2), sum(|f| f.3));
     println!(
-        "{calls} calls, extended {extended} times; {in_time} ended in time, {expired} were stopped"
+        "{calls} calls, extended {extended} times; {in_time} finished in time, {expired} were aborted"
     );
     assert!(
         !seeds::are_many() || (extended > calls / 4 && expired > calls / 100),
-        "nothing to see"
+        "too few extensions or expirations to check"
     );
-    assert!(!seeds::are_many() || in_time > calls / 2, "{in_time} of {calls} ended in time");
+    assert!(!seeds::are_many() || in_time > calls / 2, "{in_time} of {calls} finished in time");
 }
 
 /// Without faults no call fails, however long it takes, while the extensions suffice.
@@ -79,7 +79,7 @@ fn an_extended_call_is_not_lost_while_its_server_lives() {
         all.finish()?;
         match all.succeeded(0, Time::MAX) {
             (ok, calls) if ok == calls => Ok((all.extended, calls)),
-            (ok, calls) => Err(format!("{ok} of {calls} calls where all is well")),
+            (ok, calls) => Err(format!("only {ok} of {calls} calls succeeded without faults")),
         }
     });
     let (extended, calls) = lost.iter().fold((0, 0), |(a, b), (c, d)| (a + c, b + d));

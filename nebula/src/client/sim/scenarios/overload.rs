@@ -59,7 +59,7 @@ fn overload_ends_when_the_load_drops() {
             all.callers.iter().fold((0, 0), |(a, c), one| (a + one.attempts, c + one.calls));
         let reserve = u64::from(all.plan.budget.1) * all.callers.len() as u64;
         if attempts > made * 12 / 10 + reserve {
-            return Err(format!("{attempts} attempts of {made} calls"));
+            return Err(format!("{attempts} attempts for {made} calls"));
         }
         // A queue may still be full or slow by chance; a lasting overload would lose most calls.
         let lost = calls - ok;
@@ -74,7 +74,7 @@ fn overload_ends_when_the_load_drops() {
         let sum = |at: usize| its().map(|figures| figures[at]).sum::<usize>();
         let can = its().count() * 300 * 3 / 4;
         println!(
-            "{queue_size} seats: {} of {can} done in time, {} begun; then {} of {}; {} attempts of {}",
+            "queue size {queue_size}: {} of {can} finished in time, {} started; then {} of {}; {} attempts for {}",
             sum(0),
             sum(1),
             sum(2),
@@ -83,8 +83,8 @@ fn overload_ends_when_the_load_drops() {
             sum(5),
         );
         if seeds::are_many() {
-            assert!(sum(0) * 10 > can * 9, "{queue_size} seats: {} of {can}", sum(0));
-            assert!(sum(2) * 200 > sum(3) * 199, "{queue_size} seats: {} of {}", sum(2), sum(3));
+            assert!(sum(0) * 10 > can * 9, "queue size {queue_size}: {} of {can}", sum(0));
+            assert!(sum(2) * 200 > sum(3) * 199, "queue size {queue_size}: {} of {}", sum(2), sum(3));
         }
     }
 }

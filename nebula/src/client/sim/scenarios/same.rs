@@ -50,7 +50,7 @@ fn any(seed: u64, traced: bool) -> Result<Cluster, String> {
     all.finish()?;
     match all.succeeded(healed, Time::MAX) {
         (ok, calls) if ok == calls => Ok(all),
-        (ok, calls) => Err(format!("{ok} of {calls} calls after all was well")),
+        (ok, calls) => Err(format!("only {ok} of {calls} calls succeeded after recovery")),
     }
 }
 
@@ -62,7 +62,7 @@ fn callers_receive_correct_results_under_random_faults() {
         Ok((all.call_states.len(), all.attempts.len(), all.runs.len()))
     });
     let sum = |of: fn(&(usize, usize, usize)) -> usize| figures.iter().map(of).sum::<usize>();
-    println!("{} calls, {} attempts, {} bodies", sum(|f| f.0), sum(|f| f.1), sum(|f| f.2));
+    println!("{} calls, {} attempts, {} handler runs", sum(|f| f.0), sum(|f| f.1), sum(|f| f.2));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn simulations_have_equal_traces_only_with_equal_seeds() {
     for seed in [1, 6] {
         let first = trace(seed);
         assert!(first.lines().count() > 1000, "{}", first.lines().count());
-        assert!(first == trace(seed), "the same seed went two ways");
-        assert!(first != trace(seed + 8), "two seeds went the same way");
+        assert!(first == trace(seed), "the same seed produced different traces");
+        assert!(first != trace(seed + 8), "different seeds produced the same trace");
     }
 }

@@ -41,7 +41,7 @@ fn run_with_fault(seed: u64, plan: Plan, health: Health) -> Result<Cluster, Stri
     for caller in 0..all.plan.callers {
         let back = |run: &&_| is_back(&all, run, caller);
         if !all.runs.iter().any(|run| back(&run)) {
-            return Err(format!("caller {caller} never comes back to it"));
+            return Err(format!("caller {caller} never returned to the recovered server"));
         }
     }
     Ok(all)
@@ -78,7 +78,7 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
                 let may_have =
                     call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
                 if call.idempotent || call.began >= HURT || !may_have {
-                    return Err(format!("a call of {} is told {:?}", call.began, call.outcome));
+                    return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
                 }
             }
             for caller in 0..all.plan.callers {
@@ -86,7 +86,7 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
                 // that began together with one of these.
                 let tries = attempts(&all, caller, HURT, HEALED);
                 if tries > 6 {
-                    return Err(format!("caller {caller} tried it {tries} times"));
+                    return Err(format!("caller {caller} tried the faulty server {tries} times"));
                 }
             }
             Ok(())
@@ -105,13 +105,13 @@ fn silent_server_gets_no_calls_after_its_detection() {
             let may_have =
                 call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
             if call.idempotent || call.began >= KNOWN || !may_have {
-                return Err(format!("a call of {} is told {:?}", call.began, call.outcome));
+                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
             }
         }
         for caller in 0..all.plan.callers {
             match attempts(&all, caller, KNOWN, HEALED) {
                 0 => {}
-                tries => return Err(format!("caller {caller} tried it {tries} times")),
+                tries => return Err(format!("caller {caller} tried the faulty server {tries} times")),
             }
         }
         Ok(())
@@ -131,23 +131,23 @@ fn unresponsive_server_gets_one_probe_per_caller_after_two_lost_calls() {
             let its = failed(&all).filter(|call| call.caller == caller);
             let mut ends: Vec<_> = its.filter_map(|call| Some(call.outcome?.at)).collect();
             ends.sort_unstable();
-            let Some(ejected) = ends.get(1) else { return Err("nobody lost two calls".into()) };
+            let Some(ejected) = ends.get(1) else { return Err("the caller did not lose two calls".into()) };
             let tries = attempts(&all, caller, *ejected, HEALED);
             if tries > 1 {
-                return Err(format!("caller {caller} tried it {tries} times after {ejected}"));
+                return Err(format!("caller {caller} tried the server {tries} times after {ejected}"));
             }
         }
         for call in failed(&all) {
             if call.began >= HEALED
                 || call.outcome.is_some_and(|outcome| outcome.executed == Executed::Yes)
             {
-                return Err(format!("a call of {} is told {:?}", call.began, call.outcome));
+                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
             }
         }
         Ok((failed(&all).count(), all.begun(HURT, HEALED).count()))
     });
     let (lost, calls) = lost.iter().fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
-    println!("{lost} of {calls} calls were lost to it");
+    println!("{lost} of {calls} calls were lost on the unresponsive server");
 }
 
 /// A server that fails immediately with application errors has a low load, and is not ejected. With
@@ -175,14 +175,14 @@ fn failing_server_gets_two_of_n_calls_at_most() {
         }
         match failed(&all).filter(|call| call.began >= sick).count() {
             0 => Ok(((servers, loaded), firsts[0], calls)),
-            failed => Err(format!("{failed} calls failed after it was well")),
+            failed => Err(format!("{failed} calls failed after the server recovered")),
         }
     });
     for which in [2, 4, 8].into_iter().flat_map(|n| [(n, true), (n, false)]) {
         let its = || shares.iter().filter(|(of, ..)| *of == which);
         let got: usize = its().map(|(_, got, _)| got).sum();
         let calls: usize = its().map(|(.., calls)| calls).sum();
-        println!("of (servers, by load) {which:?} it gets {got} of {calls} calls");
+        println!("(servers, by load) = {which:?}: the failing server got {got} of {calls} calls");
     }
 }
 
@@ -208,7 +208,7 @@ fn restarting_server_fails_no_idempotent_call() {
             let may_have =
                 call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
             if call.idempotent || call.began >= healed || !may_have {
-                return Err(format!("a call of {} is told {:?}", call.began, call.outcome));
+                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
             }
         }
         Ok(())
@@ -236,12 +236,12 @@ fn fewer_than_half_of_the_calls_fail_when_three_of_four_servers_are_down() {
             if call.began >= healed
                 || call.outcome.is_some_and(|outcome| outcome.executed == Executed::Yes)
             {
-                return Err(format!("a call of {} is told {:?}", call.began, call.outcome));
+                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
             }
         }
         Ok((failed(&all).count(), all.begun(SECOND, healed).count()))
     });
     let (failed, calls) = shares.iter().fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
-    println!("{failed} of {calls} calls failed while three of four were down");
+    println!("{failed} of {calls} calls failed while three of four servers were down");
     assert!(failed * 2 < calls, "no better than without retries");
 }

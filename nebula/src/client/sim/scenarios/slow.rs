@@ -29,8 +29,8 @@ fn least_loaded_prefers_faster_servers() {
         }
     });
     let (slow, calls) = shares.iter().fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
-    println!("it gets {slow} of {calls} calls");
-    assert!(!seeds::are_many() || slow * 8 < calls, "{slow} of {calls}, where 1 of 4 is fair");
+    println!("the slow server got {slow} of {calls} calls");
+    assert!(!seeds::are_many() || slow * 8 < calls, "{slow} of {calls}; an even share is 1 in 4");
 }
 
 /// One server is twenty times slower than nine others: hedges reduce the 99th percentile, and stay
@@ -54,7 +54,7 @@ fn hedges_reduce_latency_within_their_budget() {
         let ((without, refused, _), (with, extra, calls)) =
             (run(CallMode::Unicast(policy))?, run(CallMode::Hedged(policy))?);
         if refused > calls / 5 || extra > calls / 5 + 50 {
-            return Err(format!("{extra} second attempts of {calls} calls"));
+            return Err(format!("{extra} extra attempts for {calls} calls"));
         }
         Ok((policy, without, with, extra, calls))
     });
@@ -66,7 +66,7 @@ fn hedges_reduce_latency_within_their_budget() {
         let (extra, calls) =
             (its().map(|one| one.3).sum::<u64>(), its().map(|one| one.4).sum::<u64>());
         println!(
-            "{policy}: p99 {} us, with {} us; {extra} of {calls}",
+            "{policy}: p99 {} us, hedged {} us; {extra} extra attempts for {calls} calls",
             without / seeds,
             with / seeds
         );

@@ -26,7 +26,7 @@ fn round_robin_counts_differ_by_one_at_most() {
             let mut firsts = all.firsts(0, Time::MAX, Some(caller));
             firsts.sort_unstable();
             if firsts[3] - firsts[0] > 1 {
-                return Err(format!("caller {caller} asks {firsts:?}"));
+                return Err(format!("caller {caller} has uneven first attempts: {firsts:?}"));
             }
         }
         Ok(())
@@ -63,7 +63,7 @@ fn local_first_and_closest_prefer_the_local_node() {
             let elsewhere = elsewhere.count();
             if elsewhere > 0 {
                 return Err(format!(
-                    "{elsewhere} of {} calls went elsewhere",
+                    "{elsewhere} of {} calls went to a remote node",
                     all.call_states.len()
                 ));
             }
@@ -111,12 +111,12 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
     let p99: Vec<_> = sums(|one| one.p99).iter().map(|sum| sum / figures.len() as Time).collect();
     let longest = sums(|one| one.longest as Time);
     println!(
-        "{policies:?}: longest {longest:?} in all, mean {mean:?} us, p99 {p99:?} us, of {calls:?} calls"
+        "{policies:?}: total peak load {longest:?}, mean {mean:?} us, p99 {p99:?} us, {calls:?} calls"
     );
     if seeds::are_many() {
         for at in 1..4 {
             let worse = mean[at] > mean[0] || p99[at] > p99[0] || longest[at] > longest[0];
-            assert!(!worse, "{:?} is worse than by chance", policies[at]);
+            assert!(!worse, "{:?} is worse than random", policies[at]);
         }
     }
 }
@@ -144,12 +144,12 @@ fn least_loaded_spreads_calls_when_loads_are_outdated() {
             let calls = firsts.iter().sum();
             let most = firsts.iter().copied().max().unwrap_or_default();
             if most > at_most(calls, 2.0 / 6.0) {
-                return Err(format!("{most} of {calls} calls of a period went to one server"));
+                return Err(format!("{most} of {calls} calls in one period went to one server"));
             }
             worst = worst.max(most as f64 / calls as f64);
         }
         Ok(worst)
     });
     let worst = figures.into_iter().fold(0.0_f64, f64::max);
-    println!("the largest share of a period: {worst:.2}, where 0.33 are due at most");
+    println!("largest share in one period: {worst:.2}, expected at most 0.33");
 }

@@ -53,7 +53,7 @@ fn sticky_key_moves_only_while_its_server_is_down() {
                 |owners: &BTreeSet<usize>| owners.first().copied().filter(|_| owners.len() == 1);
             let mut moved = 0;
             for (key, was) in &before {
-                let Some(was) = only(was) else { return Err(format!("key {key} is at {was:?}")) };
+                let Some(was) = only(was) else { return Err(format!("key {key} has owners {was:?}")) };
                 moved += usize::from(was == gone);
                 let stays = |now: &BTreeSet<usize>| match only(now) {
                     Some(now) if was == gone => now != gone,
@@ -61,11 +61,11 @@ fn sticky_key_moves_only_while_its_server_is_down() {
                 };
                 if during.get(key).is_some_and(|now| !stays(now)) {
                     return Err(format!(
-                        "key {key} of {was} is at {during:?} while {gone} is gone"
+                        "key {key} of server {was} is on {during:?} while {gone} is down"
                     ));
                 }
                 if after.get(key).is_some_and(|now| only(now) != Some(was)) {
-                    return Err(format!("key {key} of {was} is at {after:?} after {gone} is back"));
+                    return Err(format!("key {key} of server {was} is on {after:?} after {gone} recovered"));
                 }
             }
             if moved > at_most(before.len(), 1.0 / SERVERS as f64) {
@@ -78,5 +78,5 @@ fn sticky_key_moves_only_while_its_server_is_down() {
         },
     );
     let (moved, keys) = moved.iter().fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
-    println!("{moved} of {keys} keys moved with one of {SERVERS} servers");
+    println!("{moved} of {keys} keys moved when one of {SERVERS} servers went down");
 }

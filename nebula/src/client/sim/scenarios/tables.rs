@@ -126,7 +126,7 @@ fn selectors_match_the_current_nodes() {
             changes(&mut table, &mut next, &mut rng);
             let nodes = snapshot(&table, &mut rng);
             if nodes.len() != table.len() {
-                return Err(format!("step {step}: {} nodes of {}", nodes.len(), table.len()));
+                return Err(format!("step {step}: {} nodes, expected {}", nodes.len(), table.len()));
             }
             for _ in 0..4 {
                 let (selector, meant) = expression(5, &table, &mut rng);
@@ -136,12 +136,12 @@ fn selectors_match_the_current_nodes() {
                     let matching = found(nodes.matching(one), &table);
                     if matching != meant || nodes.matching(one).count() != meant.len() {
                         return Err(format!(
-                            "step {step}: `{text}` means {matching:?} of {table:?}"
+                            "step {step}: `{text}` matches {matching:?} in {table:?}"
                         ));
                     }
                 }
             }
-            plain(&nodes, &table).map_err(|what| format!("step {step}: {what} of {table:?}"))?;
+            plain(&nodes, &table).map_err(|what| format!("step {step}: {what} in {table:?}"))?;
         }
         Ok(())
     });
@@ -151,22 +151,22 @@ fn selectors_match_the_current_nodes() {
 fn plain(nodes: &Nodes, table: &Table) -> Result<(), String> {
     let connected = table.iter().filter(|(_, known)| known.connected);
     if !found(nodes.connected(), table).iter().eq(connected.map(|(number, _)| number)) {
-        return Err("other nodes are connected".into());
+        return Err("wrong set of connected nodes".into());
     }
     for (at, text) in TAGS.iter().enumerate() {
         let carry = table.iter().filter(|(_, known)| known.tags.contains(&at));
         if !found(nodes.with_tag(text), table).iter().eq(carry.map(|(number, _)| number)) {
-            return Err(format!("others carry {text}"));
+            return Err(format!("wrong set of nodes with tag {text}"));
         }
     }
     for (number, known) in table {
         let by_name = nodes.by_name(&name(known)).map(|one| one.connected());
         let of_name = table.values().filter(|one| name(one) == name(known));
         if by_name != Some(of_name.fold(false, |any, one| any | one.connected)) {
-            return Err(format!("{} is not the connected one", name(known)));
+            return Err(format!("lookup of {} did not return the connected node", name(known)));
         }
         if nodes.get(id(*number)).map(|one| one.name().to_owned()) != Some(name(known)) {
-            return Err(format!("{number} is not found"));
+            return Err(format!("node {number} not found"));
         }
     }
     Ok(())

@@ -34,7 +34,7 @@ fn fanout_ignores_a_second_reply_of_a_node() {
     let mut fanout = FanoutMachine::<u8, ()>::new(vec![node(1), node(2)], Some(1));
     let denied = Err(CallError::Denied(AttemptLog::default()));
     assert_eq!(fanout.on_reply(1, denied, MS, true), None);
-    assert_eq!(fanout.on_reply(1, Ok(1), MS, true), None, "second answer");
+    assert_eq!(fanout.on_reply(1, Ok(1), MS, true), None, "duplicate reply");
     assert_eq!(fanout.on_reply(2, Ok(1), MS, true), None, "not a target");
     assert_eq!((fanout.open, fanout.successes.len()), (1, 0));
 }

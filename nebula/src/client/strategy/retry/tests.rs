@@ -99,7 +99,7 @@ fn call_starts_over_only_when_a_node_neither_refused_it_nor_was_overloaded() {
     assert_eq!(
         after(refusing(), busy(retry_after)),
         RetryDecision::GiveUp,
-        "its caller hears of it at once"
+        "the caller must get the error immediately"
     );
     assert_waits(after(failed(Executed::No), refusing()), Duration::ZERO, 10);
     // The requested time also applies if another node is the one that is worth a second attempt.
@@ -152,9 +152,9 @@ fn a_hedge_takes_a_candidate_and_a_retry() {
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng),
         RetryDecision::TryNext
     );
-    assert!(!call.has_next() && !call.hedge(&budget), "nobody is left");
+    assert!(!call.has_next() && !call.hedge(&budget), "no candidate is left");
     let mut call = FailoverMachine::new(2, true);
-    assert!(!call.hedge(&budget), "the budget is spent");
+    assert!(!call.hedge(&budget), "the retry budget is exhausted");
     assert!(call.has_next());
 }
 
@@ -238,7 +238,7 @@ fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     }
     let mut call = FailoverMachine::new(1, false);
     assert_eq!(call.on_failure(stopped, LONG, &budget, &mut rng()), RetryDecision::GiveUp);
-    assert!(budget.withdraw(), "none of them has taken it");
+    assert!(budget.withdraw(), "waiting must not consume the retry budget");
 }
 
 #[test]
@@ -390,7 +390,7 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
             assert!(retries * 1000 <= 50_000 + 200 * calls);
         }
     }
-    assert!(retries * 1000 > 150 * calls, "{retries} retries: the budget was never used up");
+    assert!(retries * 1000 > 150 * calls, "{retries} retries: the budget was never exhausted");
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn call_is_sent_to_no_third_node_when_two_were_lost_with_it() {
     let mut machine = FailoverMachine::new(8, true);
     let mut next = |failed| machine.on_failure(failed, Duration::from_secs(5), &budget, &mut rng);
     assert_eq!(next(lost), RetryDecision::TryNext);
-    assert_eq!(next(failed(Executed::No)), RetryDecision::TryNext, "it was not asked");
+    assert_eq!(next(failed(Executed::No)), RetryDecision::TryNext, "the method did not run there");
     assert_eq!(next(lost), RetryDecision::GiveUp);
     assert!(machine.has_lost_too_many() && !machine.hedge(&budget));
 }

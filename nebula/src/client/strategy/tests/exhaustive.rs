@@ -5,11 +5,11 @@
 //! outstanding node may be the next to reply, with each of its results. After each decision every
 //! node sends another result, which must be ignored.
 //!
-//! For up to [`ALL_KINDS`] nodes, each node has each [`ReplyKind`] at each place. For more nodes it
-//! has a success or one failure, whose kind follows from the node and the step, so that each kind
-//! occurs at each place but not every combination of kinds does. Nothing else is left out: no
-//! symmetry between nodes is used. The number of points is compared with the number that
-//! combinatorics gives.
+//! For up to [`ALL_KINDS`] nodes, each node has each [`ReplyKind`] at each position. With more
+//! nodes, a node has a success or one failure, whose kind follows from the node and the step, so
+//! that each kind occurs at each position but not every combination of kinds does. Nothing else is
+//! left out: no symmetry between nodes is used. The number of points is compared with the number
+//! that combinatorics gives.
 
 use std::fmt::Debug;
 
@@ -162,7 +162,7 @@ impl<M: Model> Walk<M> {
                 assert_eq!(decision, self.model.decides(self.nodes, &self.arrived), "{self:?}");
                 let opposite =
                     if reply == ReplyKind::Success { ReplyKind::App } else { ReplyKind::Success };
-                assert_eq!(next.on_result(index, opposite, step), None, "said twice: {self:?}");
+                assert_eq!(next.on_result(index, opposite, step), None, "duplicate reply counted: {self:?}");
                 assert_eq!(next.on_result(self.nodes, ReplyKind::Success, step), None, "{self:?}");
                 if decision.is_none() {
                     self.on(&next);
@@ -244,8 +244,8 @@ fn quorum_matches_the_model_for_up_to_seven_nodes() {
         }
     }
     println!(
-        "| 15 | a quorum never lies | reached ⇔ enough distinct nodes succeeded, told at the first \
-         event that decides | 0 deviations from a naive count | all {total} points of quorums of 1 \
+        "| 15 | a quorum never lies | reached ⇔ enough distinct nodes succeeded, reported at the \
+         first deciding event | 0 deviations from a naive count | all {total} points of quorums of 1 \
          to 7 nodes |"
     );
 }

@@ -127,7 +127,7 @@ fn end_of_quorum(quorum: Machine) -> End {
             assert_eq!(votes.successes().len(), votes.required());
             let said = |(index, shown)| match shown {
                 FinalResult::Received(reply, step) => (index, reply, step),
-                other => panic!("a vote of node {index}: {other:?}"),
+                other => panic!("unexpected vote from node {index}: {other:?}"),
             };
             let successes = votes.successes().iter().map(|reply| {
                 let (index, reply, step) = said(shown(&Entry::from(reply.clone())));
@@ -151,7 +151,7 @@ fn end_of_first(first: Machine) -> End {
     match first.into_first(after(END), silent) {
         Ok(reply) => match shown(&Entry::from(reply)) {
             (index, FinalResult::Received(ReplyKind::Success, step)) => End::First(index, step),
-            other => panic!("a first success: {other:?}"),
+            other => panic!("unexpected first success: {other:?}"),
         },
         Err(FirstError::NoSuccess(replies)) => listed(Kind::NoSuccess, &replies),
         Err(other) => panic!("{other:?} after calls were made"),
@@ -160,7 +160,7 @@ fn end_of_first(first: Machine) -> End {
 
 /// Returns this number of nodes, the id of each of which is its index.
 fn nodes(count: usize) -> Vec<NodeRef> {
-    (0..count).map(|index| node(u8::try_from(index).expect("few nodes"))).collect()
+    (0..count).map(|index| node(u8::try_from(index).expect("too many nodes"))).collect()
 }
 
 fn after(step: u32) -> Duration {
@@ -194,7 +194,7 @@ fn shown(entry: &Entry<usize, usize>) -> (usize, FinalResult) {
             its_own(log);
             return (index, FinalResult::Cancelled);
         }
-        other => panic!("node {index} never said {other:?}"),
+        other => panic!("node {index} never replied with {other:?}"),
     };
     (index, FinalResult::Received(reply, step))
 }
@@ -202,7 +202,7 @@ fn shown(entry: &Entry<usize, usize>) -> (usize, FinalResult) {
 fn listed(kind: Kind, replies: &Replies<usize, usize>) -> End {
     let listed = replies.iter().enumerate().map(|(position, entry)| {
         let (index, shown) = shown(entry);
-        assert_eq!(index, position, "each target once, in order");
+        assert_eq!(index, position, "each target must be listed once, in target order");
         shown
     });
     End::Listed(kind, listed.collect())

@@ -1,5 +1,5 @@
-//! Runs the tables of results and expected ends in the text files beside this one. Cases named
-//! `QUO-` and `MUL-` are those of the conformance list, `row-` those of the list of features.
+//! Table-driven tests: the text files in this directory list results and expected outcomes. Cases
+//! named `QUO-` and `MUL-` come from the conformance list, and `row-` cases from the feature list.
 //!
 //! The test fails for a line that cannot be read, and for a missing line.
 
@@ -15,20 +15,20 @@ use crate::client::strategy::threshold::{at_least, available_majority, majority}
 fn lines(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     let lines = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| {
-        let (case, rest) = line.split_once("  ").unwrap_or_else(|| panic!("no case: {line}"));
-        let (given, end) = rest.split_once("=>").unwrap_or_else(|| panic!("no end: {line}"));
+        let (case, rest) = line.split_once("  ").unwrap_or_else(|| panic!("missing case id: {line}"));
+        let (given, end) = rest.split_once("=>").unwrap_or_else(|| panic!("missing `=>`: {line}"));
         (case, given.trim(), end.trim())
     })
 }
 
-/// Parses the number behind `name=`.
+/// Parses the number after `name=`.
 fn number(name: &str, word: &str) -> usize {
     let number = word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
-    number.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("no {name}: {word}"))
+    number.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("invalid {name}: {word}"))
 }
 
 fn index(letter: char) -> usize {
-    assert!(letter.is_ascii_lowercase(), "no node: {letter}");
+    assert!(letter.is_ascii_lowercase(), "invalid node: {letter}");
     usize::from(letter as u8 - b'a')
 }
 
@@ -43,7 +43,7 @@ fn reply_kind(sign: char) -> ReplyKind {
         '!' => ReplyKind::App,
         '~' => ReplyKind::TurnedDown,
         '?' => ReplyKind::Late,
-        other => panic!("nobody says {other}"),
+        other => panic!("invalid reply kind: {other}"),
     }
 }
 
@@ -68,7 +68,7 @@ fn run(mut machine: Strategy, events: &str) -> String {
                 continue;
             }
             (_, [sign, node]) => machine.on_result(index(*node), reply_kind(*sign), step),
-            _ => panic!("no event: {event}"),
+            _ => panic!("invalid event: {event}"),
         };
         if decision.is_some() {
             assert_eq!(end, None, "decided twice, the second time by {event}");
@@ -80,7 +80,7 @@ fn run(mut machine: Strategy, events: &str) -> String {
             assert_eq!(decision, Some(expected), "{told}");
         }
     }
-    describe(machine.end(), &end.expect("a decision or the deadline"))
+    describe(machine.end(), &end.expect("the events must reach a decision or the deadline"))
 }
 
 fn describe(end: End, when: &str) -> String {
@@ -123,14 +123,14 @@ fn describe(end: End, when: &str) -> String {
 
 /// Returns the end of one line of a strategy.
 fn end(given: &str) -> String {
-    let (strategy, events) = given.split_once(':').unwrap_or_else(|| panic!("no `:`: {given}"));
+    let (strategy, events) = given.split_once(':').unwrap_or_else(|| panic!("missing `:`: {given}"));
     match strategy.split_whitespace().collect::<Vec<_>>()[..] {
         ["quorum", n, need] => {
             let machine = Strategy::quorum(number("n", n), number("need", need));
             match machine {
                 Ok(machine) => run(machine, events),
                 Err(QuorumError::Unreachable { workers, required }) => {
-                    assert_eq!(events.trim(), "", "nobody is asked");
+                    assert_eq!(events.trim(), "", "a rejected quorum calls no node");
                     format!("unreachable: workers {workers}, required {required}")
                 }
                 Err(other) => panic!("{other:?}"),
@@ -148,14 +148,14 @@ fn end(given: &str) -> String {
             let machine = Strategy::all(number("n", n));
             machine.map_or_else(|_| "no target".to_owned(), |machine| run(machine, events))
         }
-        _ => panic!("no strategy: {strategy}"),
+        _ => panic!("invalid strategy: {strategy}"),
     }
 }
 
 /// Returns the result of a line about a threshold.
 fn needed(given: &str) -> String {
     let [name, configured, live] = given.split_whitespace().collect::<Vec<_>>()[..] else {
-        panic!("no threshold: {given}");
+        panic!("invalid threshold: {given}");
     };
     let threshold: Box<dyn Required> = match name {
         "majority" => Box::new(majority()),
@@ -163,7 +163,7 @@ fn needed(given: &str) -> String {
         other => {
             let number = other.strip_prefix("at_least(").and_then(|rest| rest.strip_suffix(')'));
             let number = number.and_then(|number| number.parse().ok());
-            Box::new(at_least(number.unwrap_or_else(|| panic!("no threshold: {other}"))))
+            Box::new(at_least(number.unwrap_or_else(|| panic!("invalid threshold: {other}"))))
         }
     };
     let (configured, live) = (number("configured", configured), number("live", live));

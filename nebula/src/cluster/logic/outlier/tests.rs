@@ -88,10 +88,10 @@ fn ejection_jitter_is_ten_percent() {
 #[test]
 fn ejected_node_is_probed_by_one_call_at_a_time() {
     let (mut outliers, began, all) = (OutlierTable::default(), start(), candidates(3));
-    assert!(!outliers.begins(&id(1), began), "nothing is held against it");
+    assert!(!outliers.begins(&id(1), began), "a node without failures needs no probe");
     fails(&mut outliers, 1, began);
     fails(&mut outliers, 1, began);
-    assert!(!outliers.begins(&id(1), began), "it is asked as the last one");
+    assert!(!outliers.begins(&id(1), began), "a last-resort call is not a probe");
     let due = began + 2 * SECOND;
     assert!(outliers.begins(&id(1), due));
     assert!(!outliers.begins(&id(1), due));
@@ -136,9 +136,9 @@ fn failures_of_calls_older_than_the_ejection_are_ignored() {
     assert_eq!(fail(began, now), None);
     assert_eq!(fail(began, now), Some(2 * SECOND));
     for later in [now, now + SECOND, now + 9 * SECOND] {
-        assert_eq!(fail(began, later), None, "it began before");
+        assert_eq!(fail(began, later), None, "the call began before the ejection");
     }
-    assert_eq!(fail(now + SECOND, now + 2 * SECOND - MS), None, "it is out already");
+    assert_eq!(fail(now + SECOND, now + 2 * SECOND - MS), None, "the node is already ejected");
     assert_eq!(fail(now + SECOND, now + 2 * SECOND), Some(4 * SECOND));
 }
 

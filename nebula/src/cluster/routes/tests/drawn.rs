@@ -48,7 +48,7 @@ fn map_text_has_a_symbol_for_each_state() {
     let text = map.to_string();
     assert!(text.contains("\n◉ ✗ ● ○ ≠  S.m  &db | &web\n"), "{text}");
     assert!(text.contains("≠ served in another shape"), "{text}");
-    assert!(!text.contains("not served"), "only what occurs is explained: {text}");
+    assert!(!text.contains("not served"), "the legend must list only symbols in use: {text}");
 }
 
 #[test]
