@@ -43,7 +43,7 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
         ".",
         "cargo run --release -- cluster --nodes 10,100,200 --processes 50",
     ),
-    benchmark("growth", "How the cost grows", ".", "cargo run --release -- grow"),
+    benchmark("growth", "Scaling", ".", "cargo run --release -- grow"),
     benchmark(
         "io-thread",
         "I/O on its own thread",
@@ -54,13 +54,13 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
     benchmark("events", "Events", "events", "cargo run --release"),
     benchmark("shared-state", "Shared state", "shared", "cargo run --release"),
     benchmark("locks", "Locks", "locks", "cargo run --release"),
-    benchmark("jobs", "Stored jobs", "jobs", "cargo run --release"),
+    benchmark("jobs", "Background jobs", "jobs", "cargo run --release"),
     benchmark("keyed", "Keyed services", ".", "cargo run --release -- keyed"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
     benchmark("schemas", "Schemas", "gateway", "cargo run --release -- describe"),
     benchmark("bridges", "Bridges", ".", "cargo run --release -- bridges"),
     benchmark("relays", "Relays", "relays", "cargo run --release -- --part calls"),
-    benchmark("relay-memory", "Memory of a relay", "relays", "cargo run --release -- --part idle"),
+    benchmark("relay-memory", "Relay memory", "relays", "cargo run --release -- --part idle"),
     benchmark("compile-time", "Compile time and binary size", ".", "./methods"),
 ];
 
@@ -83,7 +83,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let ids: Vec<_> = BENCHMARKS.iter().map(|one| one.id).collect();
     let chosen: Vec<_> = only.as_deref().map_or(ids.clone(), |only| only.split(',').collect());
     if let Some(unknown) = chosen.iter().find(|id| !ids.contains(id)) {
-        return Err(format!("no benchmark `{unknown}`, but {}", ids.join(", ")).into());
+        return Err(format!("unknown benchmark `{unknown}`; use one of {}", ids.join(", ")).into());
     }
     let chosen: Vec<_> = BENCHMARKS.iter().filter(|one| chosen.contains(&one.id)).collect();
     // Build first: a running compiler, and the flushing of its output to disk, would skew the
@@ -91,7 +91,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     for folder in chosen.iter().map(|one| one.folder).collect::<BTreeSet<_>>() {
         let status = command("cargo build --release", folder)?.status()?;
         if !status.success() {
-            return Err(format!("`{folder}` does not build").into());
+            return Err(format!("cannot build `{folder}`").into());
         }
     }
     let mut failed = Vec::new();
@@ -113,7 +113,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
 /// Returns a command that runs in `folder` and builds as if invoked from a shell.
 fn command(line: &str, folder: &str) -> Result<Command, Failure> {
     let mut words = line.split(' ');
-    let mut command = Command::new(words.next().ok_or("an empty command")?);
+    let mut command = Command::new(words.next().ok_or("the command is empty")?);
     command.args(words).current_dir(Path::new(HERE).join(folder)).stderr(Stdio::inherit());
     forget_package(&mut command);
     // Incremental builds produce slower binaries.
@@ -132,7 +132,7 @@ impl BenchmarkCommand {
         if !output.status.success() {
             // The output may contain partial results.
             eprint!("{}", String::from_utf8_lossy(&output.stdout));
-            return Err(format!("`{}` has failed: {}", self.command, output.status).into());
+            return Err(format!("`{}` failed: {}", self.command, output.status).into());
         }
         let printed = String::from_utf8(output.stdout)?;
         let folder = Path::new("bench").join(self.folder);
@@ -207,7 +207,7 @@ mod tests {
         let text = "a\n<!-- x: begin -->\nold\n<!-- x: end -->\nb\n";
         let new = between(text, "x", "new\n").unwrap();
         assert_eq!(new, "a\n<!-- x: begin -->\nnew\n<!-- x: end -->\nb\n");
-        assert_eq!(between(&new, "x", "new").unwrap(), new, "again");
+        assert_eq!(between(&new, "x", "new").unwrap(), new, "replacing must be idempotent");
         assert!(between(text, "y", "new").is_err());
     }
 }

@@ -52,8 +52,8 @@ async fn measure(rounds: usize, slice: Duration) -> Result<String, Failure> {
     let clients = start().await?;
     let mut rows = Vec::new();
     let mut figures = format!(
-        "µs of all nodes for each call, on one thread: medians of {rounds} turns of {slice:?}.\n\n\
-         | callers | bytes | in a cluster without a bridge | in a cluster with one | through two bridges |\n\
+        "CPU µs per call, for all nodes on one thread: medians of {rounds} rounds of {slice:?}.\n\n\
+         | callers | bytes | in a cluster without a bridge | in a cluster with a bridge | through two bridges |\n\
          |---:|---:|---:|---:|---:|\n"
     );
     for (callers, bytes) in WORKLOADS {
@@ -71,8 +71,8 @@ async fn measure(rounds: usize, slice: Duration) -> Result<String, Failure> {
         });
         writeln!(figures, "| {callers} | {bytes} | {plain:.1} | {near:.1} | {far:.1} |")?;
         rows.push(TargetRow {
-            what: format!("a call of {bytes} B through two bridges, {callers} at once"),
-            limit: format!("≤ {TARGET} × one in a cluster"),
+            what: format!("a {bytes} B call through two bridges, concurrency {callers}"),
+            limit: format!("≤ {TARGET} × a call within a cluster"),
             measured: format!("{:.2} ×", far / plain),
             met: Some(far <= TARGET * plain),
         });
@@ -127,7 +127,7 @@ async fn start() -> Result<[MirrorClient; 3], Failure> {
 }
 
 fn node(realm: &str, name: &str, seed: Option<&Node>) -> NodeBuilder {
-    let builder = Node::builder(name).realm(realm).cookie(format!("of the benchmark, for {realm}"));
+    let builder = Node::builder(name).realm(realm).cookie(format!("benchmark secret for {realm}"));
     let builder = builder.listen(([127, 0, 0, 1], 0).into());
     let builder = builder.local_discovery(false).seeds_from_env(false);
     seed.iter().fold(builder, |builder, seed| builder.seed(seed.local_addr().to_string()))

@@ -60,8 +60,8 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let processes = args.number_option("--processes", 20)?;
     args.end()?;
     let mut text =
-        "| nodes | membership, B/s | directory, B/s | samples, B/s | together, B/s | messages/s | \
-                    on the wire, B/s | packets/s | new connections/s | open connections |\n"
+        "| nodes | membership, B/s | directory, B/s | samples, B/s | total, B/s | messages/s | \
+         on the wire, B/s | packets/s | new connections/s | open connections |\n"
             .to_owned();
     text.push_str(&format!("|---:|{}\n", "---:|".repeat(9)));
     let mut rows = Vec::new();
@@ -90,7 +90,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         cpu = Some(each);
         let _ = writeln!(
             text,
-            "\n{processes} processes, one node each: {each:.2} ms of CPU time for each node and \
+            "\n{processes} processes, one node each: {each:.2} ms of CPU time per node per \
              second; other programs kept {others:.2} cores busy.",
         );
     }
@@ -109,7 +109,7 @@ fn targets(rows: &[Row], cpu: Option<f64>, processes: usize) -> Vec<TargetRow> {
             what: "an idle node of a large cluster: bytes on the wire".to_owned(),
             limit: "≤ 4 KiB/s, at most 1.2 × that of 100 nodes".to_owned(),
             measured: format!(
-                "{:.2} KiB/s of {}, {ratio:.2} ×",
+                "{:.2} KiB/s with {} nodes, {ratio:.2} ×",
                 largest.wire / 1024.0,
                 largest.nodes
             ),
@@ -250,7 +250,7 @@ mod tests {
         let met = |rows: &[Row]| targets(rows, None, 0).first().map(|target| target.met);
         assert_eq!(met(&[row(100, 3000.0), row(1000, 3072.0)]), Some(Some(true)));
         assert_eq!(met(&[row(100, 3000.0), row(1000, 3700.0)]), Some(Some(false)), "1.23 ×");
-        assert_eq!(met(&[row(100, 4000.0), row(1000, 4097.0)]), Some(Some(false)), "too much");
+        assert_eq!(met(&[row(100, 4000.0), row(1000, 4097.0)]), Some(Some(false)), "over 4 KiB/s");
         assert_eq!(met(&[row(100, 3000.0)]), None);
     }
 }

@@ -64,8 +64,8 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     }
     let busy = crate::sample::median(all.iter().map(|sample| sample.others).collect());
     let text = format!(
-        "{} turns of {} ms each, medians of each figure. Other programs kept {busy:.2} cores busy \
-         in the median turn.\n\n{text}",
+        "Medians of {} rounds of {} ms each. Other programs kept {busy:.2} cores busy \
+         in the median round.\n\n{text}",
         turns.rounds, turns.millis,
     );
     println!("{text}{}", crate::sizes::table(turns.rounds)?);
@@ -78,7 +78,7 @@ fn payloads(turns: Turns) -> Result<Table, Failure> {
     let orders = PAYLOADS.map(|bytes| (FEW_CALLERS, bytes));
     let samples = one_server(turns, &orders)?;
     let mut text = format!(
-        "**Payload**, {FEW_CALLERS} callers of a typed method.\n\n| bytes | CPU µs | CPU ns a byte | \
+        "**Payload**, {FEW_CALLERS} callers of a typed method.\n\n| bytes | CPU µs | CPU ns/byte | \
          calls/s | MB/s | p50 µs | p99 µs |\n|---:|---:|---:|---:|---:|---:|---:|\n"
     );
     for (bytes, sample) in PAYLOADS.iter().zip(&samples) {
@@ -112,9 +112,10 @@ fn callers(turns: Turns) -> Result<Table, Failure> {
 
 fn nodes(turns: Turns) -> Result<Table, Failure> {
     let mut text = format!(
-        "**Nodes that serve the method**, {FEW_CALLERS} callers, {SMALL_BODY} B. They share a process; what it and \
-         the client use while nobody calls is taken off, and stands in the last column.\n\n\
-         | nodes | a named one, CPU µs | as the policy says, CPU µs | calls/s | idle, CPU ms a second \
+        "**Nodes that serve the method**, {FEW_CALLERS} callers, {SMALL_BODY} B. The nodes share \
+         a process. The idle CPU time of that process and the client is subtracted, and shown in \
+         the last column.\n\n\
+         | nodes | fixed node, CPU µs | load-balanced, CPU µs | calls/s | idle, CPU ms/s \
          |\n|---:|---:|---:|---:|---:|\n"
     );
     let mut all = Vec::new();
@@ -166,8 +167,8 @@ fn served(turns: Turns) -> Result<Table, Failure> {
     std::thread::sleep(IDLE_TIME);
     measure(turns, &mut points)?;
     let mut text = format!(
-        "**What a node serves**, {FEW_CALLERS} callers of an untyped method, {SMALL_BODY} B.\n\n\
-         | services | methods of each | CPU µs | calls/s |\n|---:|---:|---:|---:|\n"
+        "**Services per node**, {FEW_CALLERS} callers of an untyped method, {SMALL_BODY} B.\n\n\
+         | services | methods per service | CPU µs | calls/s |\n|---:|---:|---:|---:|\n"
     );
     let samples: Vec<_> = points.iter().map(|point| point.series.median()).collect();
     for ((services, methods), Sample { cpu, per_second, .. }) in SERVED.iter().zip(&samples) {

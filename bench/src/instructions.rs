@@ -103,7 +103,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     match over.as_slice() {
         [] => Ok(()),
         names => Err(format!(
-            "{} take more instructions than instructions.txt says; if that is meant to be, run \
+            "{} regressed compared with instructions.txt; if that is intended, run \
              `instructions --accept`",
             names.join(", ")
         )
@@ -124,12 +124,12 @@ fn instructions(name: &str, times: u32) -> Result<u64, Failure> {
         .args(["count", name, &times.to_string()])
         .stdout(Stdio::null())
         .output()
-        .map_err(|error| format!("valgrind does not start: {error}"))?;
+        .map_err(|error| format!("cannot run valgrind: {error}"))?;
     let text = String::from_utf8_lossy(&output.stderr);
     let line = text.lines().find_map(|line| line.split_once("Collected :"));
     match line {
         Some((_, count)) if output.status.success() => Ok(count.trim().parse()?),
-        _ => Err(format!("`count {name}` fails under valgrind:\n{text}").into()),
+        _ => Err(format!("`count {name}` failed under valgrind:\n{text}").into()),
     }
 }
 
@@ -140,11 +140,11 @@ fn system_calls(name: &str, times: u32) -> Result<u64, Failure> {
         .arg(std::env::current_exe()?)
         .args(["count", name, &times.to_string()])
         .output()
-        .map_err(|error| format!("strace does not start: {error}"))?;
+        .map_err(|error| format!("cannot run strace: {error}"))?;
     let text = String::from_utf8_lossy(&output.stderr);
     match text.lines().find_map(|line| line.strip_suffix("total")) {
         Some(count) if output.status.success() => Ok(count.trim().parse()?),
-        _ => Err(format!("`count {name}` fails under strace:\n{text}").into()),
+        _ => Err(format!("`count {name}` failed under strace:\n{text}").into()),
     }
 }
 
@@ -152,10 +152,10 @@ fn system_calls(name: &str, times: u32) -> Result<u64, Failure> {
 /// thread and virtual time, so that runs are deterministic.
 ///
 /// # Errors
-/// There is no such operation, or a node does not start.
+/// The operation is unknown, or a node does not start.
 pub fn count(mut args: Args) -> Result<(), Failure> {
-    let name = args.next().ok_or("which operation?")?;
-    let times: u32 = args.number("the number of times")?;
+    let name = args.next().ok_or("missing the operation")?;
+    let times: u32 = args.number("the number of repetitions")?;
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     match name.as_str() {
         "snapshot" | "selector-parse" | "selector-match" => knowledge(&runtime, &name, times),
@@ -179,7 +179,7 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "remote-keyed-by-64" => runtime.block_on(with_keys::<true>(times)),
         "syscalls-64-times-100" => over_udp(100 * times, 64),
         "syscalls-64k-times-100" => over_udp(100 * times, 64 << 10),
-        _ => Err(format!("there is no operation `{name}`").into()),
+        _ => Err(format!("unknown operation `{name}`").into()),
     }
 }
 
@@ -194,7 +194,7 @@ fn in_task(
 
 fn knowledge(runtime: &Runtime, name: &str, times: u32) -> Result<(), Failure> {
     let [.., text] = SELECTORS;
-    let selector: Selector = text.parse().map_err(|_| "a selector that does not parse")?;
+    let selector: Selector = text.parse().map_err(|_| "invalid selector")?;
     let (node, nodes) = (runtime.block_on(node())?, thousand());
     for _ in 0..times {
         match name {
@@ -220,7 +220,7 @@ async fn here(name: String, times: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A service whose method is not ready at its first poll, like one that asks a database.
+/// A service whose method is pending at its first poll, like a method that queries a database.
 #[service(global)]
 trait Waiter {
     #[api]

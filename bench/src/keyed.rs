@@ -17,8 +17,8 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/gen_server.
 const ERLANG: &str = "erlang";
 /// The id and the name of each candidate.
 const CANDIDATES: [(&str, &str); 6] = [
-    ("keyed-one", "nebula, one object"),
-    ("keyed", "nebula, 10,000 objects"),
+    ("keyed-one", "nebula, one actor"),
+    ("keyed", "nebula, 10,000 actors"),
     ("sticky", "nebula, sticky calls with the key in a header"),
     ("nebula", "nebula, calls without a key"),
     ("ractor", "ractor_cluster, one actor"),
@@ -54,7 +54,7 @@ impl Pair {
         let ids = [client.child.id(), server.child.id()];
         let used = || Ok::<_, Failure>(cpu_time(ids[0])? + cpu_time(ids[1])?);
         let (began, before) = (Instant::now(), used()?);
-        writeln!(client.child.stdin.as_mut().ok_or("a process without input")?, "{order}")?;
+        writeln!(client.child.stdin.as_mut().ok_or("the child's stdin is closed")?, "{order}")?;
         let calls: f64 = client.line()?.parse()?;
         let per_second = calls / began.elapsed().as_secs_f64();
         let cpu = (used()? - before).as_secs_f64() * 1e6 / calls;
@@ -78,11 +78,11 @@ impl ErlangNode {
         let mut command = Command::new("escript");
         command.args([SCRIPT, role]).env("ERL_FLAGS", flags);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let output = BufReader::new(child.stdout.take().ok_or("a process without output")?);
+        let output = BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
         let mut node = Self { child, output };
         match node.line()?.as_str() {
             "ready" => Ok(node),
-            other => Err(format!("Erlang says `{other}`").into()),
+            other => Err(format!("unexpected output from Erlang: `{other}`").into()),
         }
     }
 
@@ -113,7 +113,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     for (id, name) in CANDIDATES {
         match Pair::start(id) {
             Ok(pair) => pairs.push((id, name, pair, CALLERS.map(|_| Series::default()))),
-            Err(error) if id == ERLANG => eprintln!("Erlang does not start: {error}"),
+            Err(error) if id == ERLANG => eprintln!("cannot start Erlang: {error}"),
             Err(error) => return Err(error),
         }
     }
@@ -138,28 +138,28 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let rate =
         |id| of("keyed-one").zip(of(id)).map(|(own, other)| own.per_second / other.per_second);
     let targets = [
-        row("CPU of a call to a living object, beside a sticky call", "≤ 1.15 ×", cpu, |it| {
+        row("CPU per call to an active actor, relative to a sticky call", "≤ 1.15 ×", cpu, |it| {
             it <= 1.15
         }),
-        row("calls/s of one object, beside ractor_cluster", "≥ 2 ×", rate("ractor"), |it| {
+        row("calls/s of one actor, relative to ractor_cluster", "≥ 2 ×", rate("ractor"), |it| {
             it >= 2.0
         }),
-        row("calls/s of one object, beside a `gen_server`", "≥ 2 ×", rate(ERLANG), |it| {
+        row("calls/s of one actor, relative to a `gen_server`", "≥ 2 ×", rate(ERLANG), |it| {
             it >= 2.0
         }),
     ];
     println!("{}", table(&targets));
     println!(
-        "The targets are for 64 callers. Calls have {BYTES} B, and only those of nebula are encrypted."
+        "The targets are for 64 callers. Payloads are {BYTES} B, and only nebula's calls are encrypted."
     );
     for (workload, callers) in CALLERS.into_iter().enumerate() {
-        println!("\n| {callers} at a time | calls/s | CPU µs a call | ± |\n|---|---:|---:|---:|");
+        println!("\n| concurrency {callers} | calls/s | CPU µs per call | ± |\n|---|---:|---:|---:|");
         for (_, name, _, series) in &pairs {
             let (median, spread) = (series[workload].median(), 100.0 * series[workload].spread());
             println!("| {name} | {:.0} | {:.2} | {spread:.0} % |", median.per_second, median.cpu);
         }
     }
     let others = of("keyed").map_or(0.0, |sample| sample.others);
-    println!("\nOther processes kept {others:.2} cores busy in the median turn.");
+    println!("\nOther processes kept {others:.2} cores busy in the median round.");
     Ok(())
 }

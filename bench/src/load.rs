@@ -52,7 +52,7 @@ async fn call<P: Peer>(
         let reply = peer.echo(payload.clone()).await?;
         times.push(from.elapsed());
         if reply.len() != payload.len() {
-            return Err("a reply of another length".into());
+            return Err("the reply differs in length from the request".into());
         }
         if began.elapsed() >= lasts {
             return Ok(times);

@@ -22,7 +22,7 @@ pub const SELECTORS: [&str; 3] =
 /// Calls per round.
 const CALLS: u64 = 100_000;
 
-/// A service whose method returns at once.
+/// A service whose method returns immediately.
 #[service(global)]
 pub trait Counter {
     /// Returns the next number.

@@ -5,7 +5,7 @@ use harness::Failure;
 use harness::args::Args;
 
 const USAGE: &str = "\
-give one of
+use one of
   all [--only id,id]
   compare [--quick] [--rounds N] [--slice MS] [--only id,id] [--part name,name]
           [--idle CONNECTIONS] [--idle-nodes NODES] [--chart FILE]
@@ -16,7 +16,7 @@ give one of
   micro
   profile CANDIDATE CALLERS SECONDS [BYTES]
   instructions [--accept]
-or nothing, for `compare --quick`";
+the default is `compare --quick`";
 
 fn main() -> Result<(), Failure> {
     // Libraries that use the process-default TLS provider get the same provider as all others.
@@ -41,6 +41,6 @@ fn main() -> Result<(), Failure> {
         Some("instructions") => instructions::run(args),
         Some("micro") => micro::rebuild(),
         None => compare::run(Args::new(["--quick"].map(str::to_owned))),
-        Some(other) => Err(format!("unknown word `{other}`: {USAGE}").into()),
+        Some(other) => Err(format!("unknown command `{other}`; {USAGE}").into()),
     }
 }

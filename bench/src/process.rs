@@ -43,7 +43,7 @@ impl Process {
         }
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let commands = child.stdin.take();
-        let output = BufReader::new(child.stdout.take().ok_or("a process without output")?);
+        let output = BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
         Ok(Self { child, commands, output })
     }
 
@@ -54,13 +54,13 @@ impl Process {
     pub fn line(&mut self) -> Result<String, Failure> {
         let mut line = String::new();
         match self.output.read_line(&mut line)? {
-            0 => Err("a process ended before it answered".into()),
+            0 => Err("the child process exited before it replied".into()),
             _ => Ok(line.trim_end().to_owned()),
         }
     }
 
     fn send(&mut self, order: &str) -> Result<(), Failure> {
-        let commands = self.commands.as_mut().ok_or("a process that takes no orders")?;
+        let commands = self.commands.as_mut().ok_or("the child's stdin is closed")?;
         Ok(writeln!(commands, "{order}")?)
     }
 }
@@ -90,7 +90,7 @@ impl Server {
         let mut process = Process::start(&words, core)?;
         let line = process.line()?;
         let mut parts = line.split_whitespace().skip(1);
-        let addr = parts.next().ok_or("a server that does not say where it is")?.to_owned();
+        let addr = parts.next().ok_or("the server did not report its address")?.to_owned();
         let mut pids = parts.map(str::parse).collect::<Result<Vec<u32>, _>>()?;
         pids.push(process.child.id());
         Ok(Self { addr, pids, _process: process })

@@ -10,7 +10,7 @@ use crate::process::{Client, Server};
 /// # Errors
 /// An argument is invalid, or a process fails.
 pub fn run(mut args: Args) -> Result<(), Failure> {
-    let id = args.next().ok_or("which candidate?")?;
+    let id = args.next().ok_or("missing the candidate")?;
     let callers: usize = args.number("the number of callers")?;
     let seconds: u64 = args.number("the number of seconds")?;
     let bytes: usize = args.next().map_or(Ok(64), |word| word.parse())?;

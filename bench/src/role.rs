@@ -53,7 +53,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
 /// # Errors
 /// The server does not start.
 pub fn serve(mut args: Args) -> Result<(), Failure> {
-    let id = args.next().ok_or("which candidate?")?;
+    let id = args.next().ok_or("missing the candidate")?;
     raise_limits()?;
     let services = args.number_option("--services", 1)?;
     let methods = args.number_option("--methods", 1)?;
@@ -76,7 +76,7 @@ pub fn serve(mut args: Args) -> Result<(), Failure> {
 /// The node does not start, or the call fails.
 pub fn start(mut args: Args) -> Result<(), Failure> {
     let began = Instant::now();
-    let addr = args.next().ok_or("where is the server?")?;
+    let addr = args.next().ok_or("missing the server address")?;
     runtime()?.block_on(async {
         let client = Nebula::connect(&addr).await?;
         client.echo(Bytes::from_static(&[7; 64])).await?;
@@ -90,9 +90,9 @@ pub fn start(mut args: Args) -> Result<(), Failure> {
 /// # Errors
 /// The connection fails, or stdout is closed. Failed commands are reported on stdout.
 pub fn drive(mut args: Args) -> Result<(), Failure> {
-    let id = args.next().ok_or("which candidate?")?;
+    let id = args.next().ok_or("missing the candidate")?;
     raise_limits()?;
-    let addr = args.next().ok_or("where is the server?")?;
+    let addr = args.next().ok_or("missing the server address")?;
     let servers = args.map(|word| word.parse()).collect::<Result<Vec<u32>, _>>()?;
     runtime()?.block_on(async {
         with_peer!(id.as_str(), P => {
@@ -133,7 +133,7 @@ impl<P: Peer> Driver<P> {
             Some("connect") => self.connect(words).await,
             Some("idle") => self.idle(words).await,
             Some("fanout") => fanout::order(&self.addr, &self.servers, words).await,
-            other => Err(format!("an unknown order: {other:?}").into()),
+            other => Err(format!("unknown command {other:?}").into()),
         }
     }
 
@@ -142,7 +142,7 @@ impl<P: Peer> Driver<P> {
         let load = Load {
             callers: words.number("the number of callers")?,
             bytes: words.number("the size")?,
-            lasts: Duration::from_millis(words.number("the time")?),
+            lasts: Duration::from_millis(words.number("the duration")?),
         };
         let beside = bulk.map(|bytes| {
             let (peer, load) = (self.peer.clone(), Load { callers: 2, bytes, ..load });
@@ -172,7 +172,7 @@ impl<P: Peer> Driver<P> {
 
     /// Opens new connections sequentially, and makes one call on each.
     async fn connect(&self, mut words: Args) -> Result<String, Failure> {
-        let lasts = Duration::from_millis(words.number("the time")?);
+        let lasts = Duration::from_millis(words.number("the duration")?);
         let meter = Meter::with(&self.servers);
         let mark = meter.mark()?;
         let times = self.peer.connects(&self.addr, lasts).await?;
@@ -191,7 +191,7 @@ impl<P: Peer> Driver<P> {
 
     /// Measures the memory of the server for each additional client, in KiB.
     async fn idle(&self, mut words: Args) -> Result<String, Failure> {
-        let clients: usize = words.number("how many")?;
+        let clients: usize = words.number("the number of clients")?;
         let before = self.server_memory()?;
         let mut clients_kept = Vec::new();
         for _ in 0..clients {

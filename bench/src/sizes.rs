@@ -44,12 +44,12 @@ const ROWS: [Row; 8] = [
     },
     Row { name: "groups start one by one", sizes: [25, 100, 250], measure: start_groups },
     Row {
-        name: "entries of one key of a `Presence` come and go",
+        name: "entries of one `Presence` key are added and removed",
         sizes: [20_000, 60_000, 200_000],
         measure: visit_room,
     },
     Row {
-        name: "entries that a new node fetches: the slowest read on both nodes",
+        name: "entries that a new node fetches: the slowest read on either node",
         sizes: [50_000, 150_000, 500_000],
         measure: read_beside_fetch,
     },
@@ -59,7 +59,7 @@ const ROWS: [Row; 8] = [
         measure: begin_watches,
     },
     Row {
-        name: "jobs on each of 12 nodes: all run, and a lock changes hands",
+        name: "periodic jobs on each of 12 nodes: all run, and a lock is handed over",
         sizes: [95, 300, 950],
         measure: run_jobs,
     },
@@ -71,8 +71,8 @@ const ROWS: [Row; 8] = [
 /// A node fails to start, or rejects the operation.
 pub fn table(rounds: usize) -> Result<String, Failure> {
     let mut text = format!(
-        "**Ten times the size**, the shortest of {rounds} times.\n\n\
-         | work | sizes | ms | growth |\n|---|---:|---:|---:|\n"
+        "**Tenfold input size**, best of {rounds} runs.\n\n\
+         | operation | sizes | ms | growth |\n|---|---:|---:|---:|\n"
     );
     for Row { name, sizes, measure } in ROWS {
         let mut millis = [f64::INFINITY; 3];
@@ -111,7 +111,7 @@ impl Cluster {
     async fn start(&mut self) -> Result<Node, Failure> {
         let number = u8::try_from(self.nodes.len() + 1)?;
         let addr = SocketAddr::from(([10, 0, 0, number], 7000));
-        let builder = Node::builder(format!("n{number}")).cookie("of a benchmark");
+        let builder = Node::builder(format!("n{number}")).cookie("benchmark secret");
         let builder = builder.memory(self.network.clone(), addr);
         let seeds = self.nodes.iter().map(|node| node.mesh().addr().to_string());
         let node = seeds.fold(builder, |builder, seed| builder.seed(seed)).start().await?;
@@ -212,7 +212,7 @@ fn read_beside_fetch(entries: usize) -> Measured {
         let synced = new.synced().await;
         is_done.store(true, Ordering::Relaxed);
         synced?;
-        reader.join().map_err(|_| "the reader has panicked".into())
+        reader.join().map_err(|_| "the reader panicked".into())
     })
 }
 

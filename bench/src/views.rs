@@ -7,7 +7,7 @@ use harness::Failure;
 use macula::directory::{MethodRecord, NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
 
-/// The number of methods of each node. All nodes serve the first one.
+/// The number of methods of each node. All nodes serve the first method.
 const METHODS: u64 = 10;
 
 /// `news-N` applies one new record to a view of N nodes; `rebuild-N` rebuilds that view.
@@ -16,7 +16,7 @@ const METHODS: u64 = 10;
 /// # Errors
 /// The name is invalid.
 pub fn count(name: &str, times: u32) -> Result<(), Failure> {
-    let unknown = || format!("there is no operation `{name}`");
+    let unknown = || format!("unknown operation `{name}`");
     let (what, nodes) = name.split_once('-').ok_or_else(unknown)?;
     // The distance between two nodes that serve the same methods.
     let kinds = if what == "methods" { u64::MAX } else { 10 };

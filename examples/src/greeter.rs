@@ -5,7 +5,7 @@ use nebula::prelude::*;
 /// Greets people.
 #[service(global)]
 pub trait Greeter {
-    /// Returns a greeting for `name`, with the node that creates it.
+    /// Returns a greeting for `name` that identifies the serving node.
     #[api(idempotent)]
     async fn hello(&self, name: String) -> String;
 }

@@ -9,5 +9,5 @@ use nebula::__fuzz::Target;
 /// Panics if no target has this name, or if the target finds a bug.
 pub fn run(targets: &[Target], name: &str, bytes: &[u8]) {
     let target = targets.iter().find(|target| target.name == name);
-    (target.expect("the target exists").run)(bytes);
+    (target.expect("unknown fuzz target").run)(bytes);
 }

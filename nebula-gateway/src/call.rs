@@ -209,7 +209,7 @@ impl RequestReader {
         let length =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let too_large = || {
-            let text = format!("The body may have {} bytes at most", self.max_body);
+            let text = format!("the request body must be at most {} bytes", self.max_body);
             Status::too_large(text).with("limit", self.max_body)
         };
         if length.is_some_and(|length: usize| length > self.max_body) {
@@ -223,7 +223,7 @@ impl RequestReader {
             body.drain(..BYTE_ORDER_MARK.len());
         }
         match is_too_deep(&body) {
-            true => Err(invalid_json(format_args!("it nests deeper than {MAX_DEPTH} levels"))),
+            true => Err(invalid_json(format_args!("nesting exceeds {MAX_DEPTH} levels"))),
             false => Ok(body),
         }
     }
@@ -236,13 +236,13 @@ fn arguments(body: Vec<u8>) -> Result<Box<RawValue>, Status> {
     match arguments.get().starts_with(['[', '{']) {
         true => Ok(arguments),
         false => Err(Status::bad_request(
-            "Send the arguments as a JSON object with their names, or as an array",
+            "the arguments must be a JSON object keyed by name, or an array",
         )),
     }
 }
 
 fn invalid_json(reason: impl Display) -> Status {
-    Status::bad_request(format!("The body is no valid JSON: {reason}"))
+    Status::bad_request(format!("invalid JSON body: {reason}"))
 }
 
 /// Whether the arrays and objects in `json` nest too deeply. Does not otherwise validate the JSON.
@@ -276,7 +276,7 @@ fn check_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
         _ => Err(Status::new(
             "unsupported_media_type",
             415,
-            "Send JSON with the header `content-type: application/json`",
+            "the request must be JSON, with the header `content-type: application/json`",
         )),
     }
 }
@@ -287,7 +287,7 @@ fn wanted_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     match seconds.and_then(|seconds: f64| Duration::try_from_secs_f64(seconds).ok()) {
         Some(timeout) if !timeout.is_zero() => Ok(Some(timeout)),
         _ => {
-            let text = format!("The header `{TIMEOUT}` is a number of seconds, such as `2.5`");
+            let text = format!("the header `{TIMEOUT}` must be a number of seconds, such as `2.5`");
             Err(Status::parameter_invalid(TIMEOUT).with("reason", text))
         }
     }
@@ -309,7 +309,7 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
         let progress = async {
             while read.len() < expected {
                 let Some(part) = parts.next().await else { return Ok::<_, Status>(true) };
-                let part = part.map_err(|_| Status::bad_request("The body ended early"))?;
+                let part = part.map_err(|_| Status::bad_request("the request body is truncated"))?;
                 read.extend_from_slice(&part);
                 if read.len() > limit {
                     return Ok(true);
@@ -317,7 +317,7 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
             }
             Ok(false)
         };
-        let late = |_| Status::new("request_timeout", 408, "The body did not arrive in time");
+        let late = |_| Status::new("request_timeout", 408, "timed out reading the request body");
         let has_ended = timeout(PROGRESS, progress).await.map_err(late)??;
         if has_ended {
             return Ok((read.len() <= limit).then_some(read));

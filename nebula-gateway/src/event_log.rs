@@ -61,7 +61,7 @@ impl<T> EventLog<T> {
     }
 
     /// Appends an event of size `bytes`. If `published` is set, the event is also retained as the
-    /// last of its key, unless a newer one is known.
+    /// last of its key, unless a newer event is known.
     pub(crate) fn push(
         &mut self,
         key: &str,

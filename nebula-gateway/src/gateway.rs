@@ -41,7 +41,7 @@ const MAX_BODY: usize = 1 << 20;
 /// Stream and event responses carry the headers `x-accel-buffering: no`, which disables buffering
 /// in nginx, and `cache-control: no-cache, no-transform`, which keeps other proxies from
 /// compressing them.
-#[must_use = "it does nothing until its `router()` is served"]
+#[must_use = "a gateway does nothing until its `router()` is served"]
 pub struct Gateway {
     node: Node,
     title: String,
@@ -135,10 +135,10 @@ impl Gateway {
     ///     let token = request.headers.get("authorization").and_then(|value| value.to_str().ok());
     ///     let user = match token {
     ///         Some("Bearer 1234") => "ada",
-    ///         _ => return Err(Status::unauthorized("Log in first")),
+    ///         _ => return Err(Status::unauthorized("log in first")),
     ///     };
     ///     let mut headers = Headers::new();
-    ///     headers.insert("user", user).map_err(|_| Status::bad_request("The name is too long"))?;
+    ///     headers.insert("user", user).map_err(|_| Status::bad_request("the name is too long"))?;
     ///     Ok(headers)
     /// }
     ///
@@ -250,7 +250,7 @@ impl Gateway {
 }
 
 async fn refuse_method() -> Status {
-    let text = "Call methods with POST, and follow events with GET";
+    let text = "method not allowed; use POST to call a method, and GET to subscribe to events";
     Status::new("method_not_allowed", 405, text)
 }
 

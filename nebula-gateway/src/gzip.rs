@@ -34,7 +34,7 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     let (mut parts, body) = response.into_parts();
     // The body is in memory, so this fails only when the runtime shuts down.
     let Ok(packed) = pack(body).await else {
-        return Status::internal_error("The response cannot be compressed").into_response();
+        return Status::internal_error("cannot compress the response").into_response();
     };
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     parts.headers.insert(CONTENT_LENGTH, packed.len().into());
@@ -77,7 +77,7 @@ pub(crate) fn is_packed(headers: &HeaderMap) -> Result<bool, Status> {
         (None, _) => Ok(false),
         (Some(name), None) if is_gzip(name) => Ok(true),
         _ => {
-            let text = "Send the body as it is, or with `content-encoding: gzip`";
+            let text = "unsupported content encoding; use `content-encoding: gzip` or no encoding";
             Err(Status::new("unsupported_media_type", 415, text))
         }
     }
@@ -91,5 +91,5 @@ pub(crate) async fn unpack(packed: Vec<u8>, limit: usize) -> Result<Option<Vec<u
         decoder.read_to_end(&mut plain).map(|length| (length <= limit).then_some(plain))
     });
     let plain = plain.await.unwrap_or_else(|error| Err(error.into()));
-    plain.map_err(|error| Status::bad_request(format!("The body is no valid gzip: {error}")))
+    plain.map_err(|error| Status::bad_request(format!("invalid gzip body: {error}")))
 }

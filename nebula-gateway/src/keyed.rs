@@ -15,7 +15,7 @@ pub(crate) fn insert_key(headers: &mut Headers, key: Option<&str>) -> Result<(),
     let key = key.filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len()));
     let inserted = key.and_then(|key| headers.insert(KEY_HEADER, key).ok());
     inserted.ok_or_else(|| {
-        Status::new("invalid_key", 400, "A key is a text of 1 to 256 bytes of UTF-8")
+        Status::new("invalid_key", 400, "the actor key must be a UTF-8 string of 1 to 256 bytes")
     })
 }
 
@@ -26,8 +26,8 @@ fn key_schema() -> Value {
 /// The key header as an OpenAPI parameter, which is optional if the gateway may choose the key.
 pub(crate) fn key_parameter(may_choose_key: bool) -> Value {
     let description = match may_choose_key {
-        true => "The key of the object, unless the gateway chooses it",
-        false => "The key of the object",
+        true => "The actor key, unless the gateway chooses it",
+        false => "The actor key",
     };
     json!({
         "name": KEY_HEADER,
@@ -46,7 +46,7 @@ pub(crate) fn add_key_argument(input: &mut Value, headers: &Headers) {
     };
     if let Value::Object(properties) = input.entry("properties").or_insert(json!({})) {
         let mut schema = key_schema();
-        schema["description"] = "The key of the object to call, such as its name or id".into();
+        schema["description"] = "The key of the actor to call, such as its name or id".into();
         properties.insert(KEY_HEADER.to_owned(), schema);
     }
     if let Value::Array(required) = input.entry("required").or_insert(json!([])) {
@@ -69,7 +69,7 @@ pub(crate) fn take_key_argument(
     let Some(key) = fields.remove(KEY_HEADER) else {
         if service.is_some() && headers.get(KEY_HEADER).is_none() {
             let text =
-                "This tool calls one of many objects: name it with the argument `nebula-key`";
+                "this tool calls one of many actors; pass the actor key in the argument `nebula-key`";
             return Err(Status::new("key_required", 400, text));
         }
         return Ok(arguments);
@@ -79,7 +79,7 @@ pub(crate) fn take_key_argument(
         None => insert_key(headers, key.as_deref())?,
         Some(chosen) if key.as_deref() == Some(chosen) => {}
         Some(_) => {
-            return Err(Status::forbidden("The object is chosen already: leave out `nebula-key`"));
+            return Err(Status::forbidden("the actor key is already set; omit `nebula-key`"));
         }
     }
     to_raw_value(&fields).map_err(|error| Status::internal_error(error.to_string()))

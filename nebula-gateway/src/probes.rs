@@ -72,7 +72,7 @@ fn describe(service: &ServiceHandle) -> String {
     let (name, status) = (service.name(), service.status());
     match status.running {
         ServiceState::Running if status.draining => format!("`{name}` is draining"),
-        ServiceState::Running => format!("`{name}` runs, and a plugin of it is not ready"),
+        ServiceState::Running => format!("`{name}` is running, but one of its plugins is not ready"),
         state => format!("`{name}` is {state}"),
     }
 }

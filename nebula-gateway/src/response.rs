@@ -63,7 +63,7 @@ impl CallFailure {
         match self {
             Self::Own(error) => {
                 let message = serde_json::from_str(error.get());
-                let message = message.unwrap_or_else(|_| "The method returned an error".to_owned());
+                let message = message.unwrap_or_else(|_| "the method returned an error".to_owned());
                 serde_json::to_string(&OwnError { code: "error", http: 422, message, error })
             }
             Self::Failed(status, _) => serde_json::to_string(&status.public()),
@@ -122,7 +122,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 }
                 Some(Outcome::ReplyUnwritable(reason)) if reason.contains(NOT_A_NUMBER) => {
                     let text =
-                        "The result has a number that is NaN or infinite, which JSON cannot hold";
+                        "cannot serialize the result as JSON: it contains a NaN or infinite number";
                     Status::new("result_not_json", 500, text)
                 }
                 _ => bad_gateway(&error.status()),
@@ -144,7 +144,7 @@ fn is_about_the_node(reason: &str) -> bool {
 /// The status for a failure between the gateway and a service. The details name nodes, so they are
 /// only logged, under a reference id.
 fn bad_gateway(internal: &Status) -> Status {
-    let text = "The gateway and the service do not understand each other";
+    let text = "the gateway and the service are incompatible";
     let status = Status::new("bad_gateway", 502, text);
     match internal.public().reference() {
         Some(reference) => status.with("reference", reference),
@@ -228,7 +228,7 @@ pub(crate) async fn respond(
         tracing::warn!(
             target: "nebula_gateway::response",
             error = %failure,
-            "a stream to an HTTP client has failed"
+            "stream to an HTTP client failed"
         );
         if tells_end {
             let (executed, error) = (failure.executed(), failure.to_json());

@@ -51,7 +51,7 @@ impl Plan {
 fn candidate(id: &str) -> Result<&'static Candidate, Failure> {
     let found = CANDIDATES.iter().find(|candidate| candidate.id == id);
     let ids = || CANDIDATES.iter().map(|candidate| candidate.id).collect::<Vec<_>>().join(", ");
-    found.ok_or_else(|| format!("no candidate `{id}`, but {}", ids()).into())
+    found.ok_or_else(|| format!("unknown candidate `{id}`; use one of {}", ids()).into())
 }
 
 /// Runs the comparison and prints the results.
@@ -63,7 +63,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
     if plan.candidates.iter().any(|candidate| candidate.id == "nats")
         && nats::broker_version().is_none()
     {
-        eprintln!("NATS is left out: there is no `nats-server` on the path or in NATS_SERVER");
+        eprintln!("skipping NATS: `nats-server` is not on the PATH or in NATS_SERVER");
         plan.candidates.retain(|candidate| candidate.id != "nats");
     }
     let began = Instant::now();
@@ -87,7 +87,7 @@ fn measure(plan: &Plan, workload: &'static Workload, candidates: &[&'static Cand
         for (candidate, samples) in &mut rows {
             match turn::run(candidate, workload, plan.times) {
                 Ok(sample) => samples.push(sample),
-                Err(error) => eprintln!("        a turn of {} failed: {error}", candidate.name),
+                Err(error) => eprintln!("        {}: round failed: {error}", candidate.name),
             }
         }
     }

@@ -56,7 +56,7 @@ impl Group {
         let mut publisher = Process::start(&["publish", candidate.id, traffic, &bytes])?;
         let line = publisher.line()?;
         let mut words = line.split_whitespace();
-        let addr = words.next().ok_or("a publisher without an address")?;
+        let addr = words.next().ok_or("the publisher did not report its address")?;
         let mut processes = words.map(str::parse).collect::<Result<Vec<u32>, _>>()?;
         processes.push(publisher.id());
         let mut subscribers = Vec::new();
@@ -81,7 +81,7 @@ impl Group {
                 return Ok(());
             }
         }
-        Err("a subscriber receives nothing".into())
+        Err("timed out waiting for all subscribers to receive an event".into())
     }
 
     /// The number of events that each subscriber has received so far.

@@ -35,7 +35,7 @@ impl Payloads {
 /// # Errors
 /// The payload is too short to contain a sequence number.
 pub fn number(payload: &[u8]) -> Result<u64, Failure> {
-    let first = payload.first_chunk().ok_or("an event without a number")?;
+    let first = payload.first_chunk().ok_or("invalid event: missing sequence number")?;
     Ok(u64::from_be_bytes(*first))
 }
 

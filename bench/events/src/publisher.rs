@@ -28,9 +28,9 @@ use crate::workload::Traffic;
 /// # Errors
 /// The candidate fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
-    let id = args.next().ok_or("which candidate?")?;
-    let traffic = args.next().ok_or("which traffic?")?.parse()?;
-    let bytes = args.number("the size of an event")?;
+    let id = args.next().ok_or("missing the candidate")?;
+    let traffic = args.next().ok_or("missing the traffic pattern")?.parse()?;
+    let bytes = args.number("the event size")?;
     let runtime = Runtime::new()?;
     with_connection!(id.as_str(), C => {
         let Hosted { connection, addr, helpers } = runtime.block_on(C::host())?;
@@ -91,10 +91,10 @@ impl<C: Connection> Process<C> {
             "stop" => self.stop(),
             "round-trips" => self.round_trips(words),
             "calls" => {
-                let calls = self.connection.calls().ok_or("this candidate has no calls")?;
+                let calls = self.connection.calls().ok_or("this candidate does not support RPC")?;
                 self.measure(calls, words).map(|(_, measured)| measured)
             }
-            other => Err(format!("an unknown order: `{other}`").into()),
+            other => Err(format!("unknown command `{other}`").into()),
         }
     }
 
@@ -132,7 +132,7 @@ impl<C: Connection> Process<C> {
 
     fn stop(&mut self) -> Result<Vec<f64>, Failure> {
         let State::Streaming(stream) = std::mem::replace(&mut self.state, State::Broken) else {
-            return Err("there is no stream".into());
+            return Err("no stream is running".into());
         };
         stream.progress.stops.store(true, Ordering::Relaxed);
         self.state = State::Idle(self.runtime.block_on(stream.task)??);
@@ -152,8 +152,8 @@ impl<C: Connection> Process<C> {
         mut round_trip: R,
         mut words: Args,
     ) -> Result<(R, Vec<f64>), Failure> {
-        let warm_up = Duration::from_millis(words.number("the warm-up")?);
-        let slice = Duration::from_millis(words.number("the slice")?);
+        let warm_up = Duration::from_millis(words.number("the warm-up time")?);
+        let slice = Duration::from_millis(words.number("the measurement time")?);
         let task = self.runtime.spawn(async move {
             let measured = round_trips::measure(&mut round_trip, warm_up, slice).await?;
             Ok::<_, Failure>((round_trip, measured))
@@ -194,7 +194,7 @@ impl<C: Connection> RoundTrip for Source<C> {
     async fn run(&mut self) -> Result<(), Failure> {
         let number = self.published;
         self.publish().await?;
-        let answers = self.answers.as_mut().ok_or("nobody listens to the answers")?;
+        let answers = self.answers.as_mut().ok_or("not subscribed to replies")?;
         // Late replies to earlier events arrive while the processes discover each other.
         while answers.next().await? != number {}
         Ok(())

@@ -44,7 +44,7 @@ fn target(results: &Results) -> Option<TargetRow> {
     let (what, limit, met) = match results.workload.limit {
         TargetLimit::PerSecond(least) => {
             let limit = format!("≥ {}", thousands(least));
-            ("events/s for each subscriber", limit, rate(samples) >= least)
+            ("events/s per subscriber", limit, rate(samples) >= least)
         }
         TargetLimit::Micros([p50, p99]) => {
             let met =
@@ -52,7 +52,7 @@ fn target(results: &Results) -> Option<TargetRow> {
             ("half of a round trip, p50, p99", format!("≤ {p50} µs, {p99} µs"), met)
         }
         TargetLimit::Times(most) => {
-            ("p99 of a call", format!("≤ {most} × alone"), times_beside(samples) <= most)
+            ("call p99", format!("≤ {most} × alone"), times_beside(samples) <= most)
         }
     };
     let others = results.rows.iter().filter(|(one, _)| one.id != "nebula");
@@ -78,8 +78,8 @@ fn settings(plan: &Plan, results: &[Results]) -> String {
     let usual = median(&samples, |sample| sample.others);
     let worst = samples.iter().map(|sample| sample.others).fold(0.0, f64::max);
     format!(
-        "{rounds} turns of {slice} ms each, medians of each figure.\nOther programs \
-         kept {usual:.2} cores busy in the median turn and {worst:.2} in the worst.\n"
+        "Medians of {rounds} rounds of {slice} ms each.\nOther programs \
+         kept {usual:.2} cores busy in the median round and {worst:.2} in the worst.\n"
     )
 }
 
@@ -126,7 +126,7 @@ fn columns(workload: &Workload) -> Vec<Column> {
         Measure::Calls => vec![
             column("p50 alone, µs", |all| figure(median(all, |one| one.p50))),
             column("p99 alone, µs", |all| figure(median(all, |one| one.p99))),
-            column("p99 beside events, µs", |all| figure(median(all, |one| one.p99_beside))),
+            column("p99 during events, µs", |all| figure(median(all, |one| one.p99_beside))),
             column("ratio", |all| format!("{:.2}", times_beside(all))),
             column("events/s", |all| thousands(median(all, |one| one.delivered))),
         ],

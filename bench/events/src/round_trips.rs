@@ -44,7 +44,7 @@ pub async fn measure(
     loop {
         match timeout(FIRST, round_trip.run()).await {
             Ok(done) => break done?,
-            Err(_) if attempts == ATTEMPTS => return Err("no answer from the subscriber".into()),
+            Err(_) if attempts == ATTEMPTS => return Err("no reply from the subscriber".into()),
             Err(_) => attempts += 1,
         }
     }
@@ -61,7 +61,7 @@ pub async fn measure(
             p99: percentile(&times, 99),
         })
     };
-    timeout(warm_up + slice + STUCK, all).await.map_err(|_| "an answer was lost")?
+    timeout(warm_up + slice + STUCK, all).await.map_err(|_| "timed out waiting for a reply")?
 }
 
 async fn repeat(

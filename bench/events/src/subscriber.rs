@@ -32,10 +32,10 @@ struct Received {
 /// # Errors
 /// The candidate fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
-    let id = args.next().ok_or("which candidate?")?;
-    let traffic = args.next().ok_or("which traffic?")?.parse()?;
-    let bytes = args.number("the size of an event")?;
-    let addr = args.next().ok_or("where is the publisher?")?;
+    let id = args.next().ok_or("missing the candidate")?;
+    let traffic = args.next().ok_or("missing the traffic pattern")?.parse()?;
+    let bytes = args.number("the event size")?;
+    let addr = args.next().ok_or("missing the publisher address")?;
     let runtime = Runtime::new()?;
     with_connection!(id.as_str(), C => {
         let connection = runtime.block_on(C::join(&addr))?;
@@ -58,7 +58,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
                 }
                 Ok(received.numbers(began))
             }
-            other => Err(format!("an unknown order: `{other}`").into()),
+            other => Err(format!("unknown command `{other}`").into()),
         })?;
         drop(connection);
         runtime.shutdown_background();

@@ -29,7 +29,7 @@ impl FromStr for Traffic {
     fn from_str(word: &str) -> Result<Self, Failure> {
         let all = [Self::Stream, Self::RoundTrips];
         let found = all.into_iter().find(|one| one.word() == word);
-        found.ok_or_else(|| format!("no traffic is called `{word}`").into())
+        found.ok_or_else(|| format!("unknown traffic pattern `{word}`").into())
     }
 }
 
@@ -77,7 +77,7 @@ pub const WORKLOADS: &[Workload] = &[
     workload("4 KiB, 1 subscriber", Measure::Throughput, 4 << 10, 1, TargetLimit::PerSecond(8e4)),
     workload("64 B, one at a time", Measure::Latency, 64, 1, TargetLimit::Micros([60.0, 150.0])),
     workload(
-        "Calls of 64 B beside events of 128 B",
+        "64 B calls during a stream of 128 B events",
         Measure::Calls,
         128,
         1,

@@ -97,7 +97,7 @@ pub async fn targets() -> Result<Vec<TargetRow>, Failure> {
         times.push(began.elapsed());
         let mut schemas = service.methods.iter().map(|method| method.schemas.as_ref());
         if !schemas.all(|schemas| schemas.is_some_and(|schemas| schemas.gaps.is_empty())) {
-            return Err("a method is not described".into());
+            return Err("a method has no complete schema".into());
         }
         node.shutdown().await?;
     }
@@ -110,7 +110,7 @@ pub async fn targets() -> Result<Vec<TargetRow>, Failure> {
         met: Some(time <= MAX_TIME),
     };
     let size = TargetRow {
-        what: "machine code of a program with these methods and a gateway".to_owned(),
+        what: "code size of a program with these methods and a gateway".to_owned(),
         measured: code_size()
             .map_or("needs Linux".to_owned(), |it| format!("{:.1} MB", it as f64 / 1e6)),
         ..TargetRow::default()

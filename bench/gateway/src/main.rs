@@ -25,7 +25,7 @@ const TURN: Duration = Duration::from_secs(2);
 /// The handlers that are measured: the name in the table, and the path.
 const HANDLERS: [(&str, &str); 3] = [
     ("axum alone", "/plain/find"),
-    ("gateway, service on its own node", "/Local/find"),
+    ("gateway, local service", "/Local/find"),
     ("gateway, service in another process", "/Remote/find"),
 ];
 
@@ -56,7 +56,7 @@ impl Server {
         let mut command = Command::new(std::env::current_exe()?);
         let mut child = command.arg(role).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
-        let output = child.stdout.take().ok_or("no output")?;
+        let output = child.stdout.take().ok_or("cannot capture the child's stdout")?;
         BufReader::new(output).read_line(&mut line)?;
         Ok(Self { child, line: line.trim().to_owned() })
     }
@@ -82,13 +82,13 @@ fn main() -> Result<(), Failure> {
             println!("{}", harness::targets::table(&describe::targets()?));
             return Ok(());
         }
-        Some(_) => return Err("it takes no argument but `describe`".into()),
+        Some(_) => return Err("unknown argument; only `describe` is supported".into()),
         None => {}
     }
     let _service = Server::start("service")?;
     let gateway = Server::start("gateway")?;
     println!(
-        "| connections | request to | requests/s | CPU µs each | beyond axum | p50 µs | p99 µs |"
+        "| connections | handler | requests/s | CPU µs per request | overhead over axum | p50 µs | p99 µs |"
     );
     println!("|---:|---|---:|---:|---:|---:|---:|");
     let mut targets = Vec::new();
@@ -129,7 +129,7 @@ fn limits(connections: usize, name: &str, cpu: f64, rate: f64) -> Vec<TargetRow>
         met: Some(met),
     };
     let limit = format!("≤ {MAX_CPU} µs");
-    let mut all = vec![target("CPU beyond axum", limit, format!("{cpu:.0} µs"), cpu <= MAX_CPU)];
+    let mut all = vec![target("CPU overhead over axum", limit, format!("{cpu:.0} µs"), cpu <= MAX_CPU)];
     if connections > 1 {
         let limit = format!("≥ {MIN_RATE}");
         all.push(target("requests/s", limit, format!("{rate:.0}"), rate >= MIN_RATE));

@@ -30,8 +30,8 @@ impl Args {
     /// # Errors
     /// The argument is missing or not a number.
     pub fn number<T: std::str::FromStr>(&mut self, what: &str) -> Result<T, Failure> {
-        let word = self.next().ok_or_else(|| format!("{what} is missing"))?;
-        word.parse().map_err(|_| format!("{what} is a number, not `{word}`").into())
+        let word = self.next().ok_or_else(|| format!("missing {what}"))?;
+        word.parse().map_err(|_| format!("{what} must be a number, not `{word}`").into())
     }
 
     /// Parses the value of an option as a number.
@@ -45,7 +45,7 @@ impl Args {
     ) -> Result<T, Failure> {
         match self.option(name) {
             Some(word) => {
-                word.parse().map_err(|_| format!("{name} takes a number, not `{word}`").into())
+                word.parse().map_err(|_| format!("{name} must be a number, not `{word}`").into())
             }
             None => Ok(default),
         }
@@ -57,7 +57,7 @@ impl Args {
     /// An argument is left.
     pub fn end(&mut self) -> Result<(), Failure> {
         match self.next() {
-            Some(word) => Err(format!("what does `{word}` mean here?").into()),
+            Some(word) => Err(format!("unexpected argument `{word}`").into()),
             None => Ok(()),
         }
     }

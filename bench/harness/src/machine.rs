@@ -46,5 +46,5 @@ fn children() -> Result<f64, Failure> {
 /// Describes the load of the machine during each step.
 pub fn text(loads: &[f64]) -> String {
     let loads: Vec<_> = loads.iter().map(|load| format!("{load:.2}")).collect();
-    format!("Other programs kept this many cores busy in each step: {}.\n", loads.join(", "))
+    format!("Cores kept busy by other programs in each step: {}.\n", loads.join(", "))
 }

@@ -84,14 +84,14 @@ pub fn cpu_time(process: u32) -> Result<Duration, Failure> {
 /// The process has exited.
 pub fn resident(process: u32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{process}/statm"))?;
-    let pages: u64 = text.split_whitespace().nth(1).ok_or("an unreadable statm file")?.parse()?;
+    let pages: u64 = text.split_whitespace().nth(1).ok_or("invalid /proc/PID/statm")?.parse()?;
     Ok(pages * PAGE)
 }
 
 /// The busy time of all cores since boot, with a resolution of 10 ms.
 fn machine() -> Result<Duration, Failure> {
     let stat = std::fs::read_to_string("/proc/stat")?;
-    let first = stat.lines().next().ok_or("an empty stat file")?;
+    let first = stat.lines().next().ok_or("/proc/stat is empty")?;
     // User, nice, system, idle, iowait, irq, softirq. The next field is steal time, used by other
     // virtual machines.
     let fields = first.split_whitespace().skip(1).take(7).enumerate();

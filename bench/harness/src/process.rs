@@ -28,7 +28,7 @@ impl Process {
         let command = command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let orders = child.stdin.take();
-        let output = BufReader::new(child.stdout.take().ok_or("a process without output")?);
+        let output = BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
         Ok(Self { child, orders, output })
     }
 
@@ -39,7 +39,7 @@ impl Process {
     pub fn line(&mut self) -> Result<String, Failure> {
         let mut line = String::new();
         match self.output.read_line(&mut line)? {
-            0 => Err("a process ended before it answered".into()),
+            0 => Err("the child process exited before it replied".into()),
             _ => Ok(line.trim_end().to_owned()),
         }
     }
@@ -49,14 +49,14 @@ impl Process {
     /// # Errors
     /// The command failed, or the reply does not contain exactly `N` numbers.
     pub fn order<const N: usize>(&mut self, order: &str) -> Result<[f64; N], Failure> {
-        let orders = self.orders.as_mut().ok_or("a process that takes no orders")?;
+        let orders = self.orders.as_mut().ok_or("the child's stdin is closed")?;
         writeln!(orders, "{order}")?;
         let line = self.line()?;
         if let Some(why) = line.strip_prefix("failed ") {
             return Err(format!("`{order}`: {why}").into());
         }
         let numbers = line.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
-        numbers.try_into().map_err(|_| format!("`{order}`: unexpected answer `{line}`").into())
+        numbers.try_into().map_err(|_| format!("`{order}`: unexpected reply `{line}`").into())
     }
 
     /// The process id.

@@ -77,28 +77,28 @@ async fn main() -> Result<(), Failure> {
     let (own, apalis) = (median(own), apalis.map(median));
     let best_with = |batch| {
         let rates = Setting::ALL.iter().zip(apalis).filter(|(setting, _)| setting.batch == batch);
-        ("apalis at its best", rates.map(|(_, rate)| rate).fold(0.0, f64::max))
+        ("best apalis setting", rates.map(|(_, rate)| rate).fold(0.0, f64::max))
     };
     let mut rows = vec![
         ratio_row(
-            "jobs that one runner carries out, both with 1024 at once",
+            "throughput of one runner, both at a concurrency of 1024",
             median(wide),
             best_with(1024),
             3.0,
         ),
-        ratio_row("the same with 256 at once, the default of nebula", own, best_with(256), 3.0),
+        ratio_row("the same at a concurrency of 256, nebula's default", own, best_with(256), 3.0),
         ratio_row(
-            "the same, beside a transaction for each job",
+            "the same, compared with one transaction per job",
             own,
             ("16 connections", median(one_by_one)),
             5.0,
         ),
-        ratio_row("jobs that 16 callers add", median(adding), ("`insert`", median(inserts)), 0.9),
+        ratio_row("enqueue rate of 16 callers", median(adding), ("`insert`", median(inserts)), 0.9),
     ];
     let samples = (jobs / 25).max(20);
     for (way, what, target) in [
         (Way::SameNode, "from `add` to the start of the handler", Some(5.0)),
-        (Way::OtherNode, "the same, when another node adds", Some(5.0)),
+        (Way::OtherNode, "the same, when another node enqueues", Some(5.0)),
         (Way::Transaction, "from `commit` to the start of the handler, with `within`", None),
     ] {
         rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?, target));
@@ -111,12 +111,13 @@ async fn main() -> Result<(), Failure> {
     ));
 
     println!(
-        "Postgres {}. Handlers do nothing. A run lasts from the start of the runner until the ends of \
-         {jobs} jobs are stored, or of {MAX_BATCHES} batches of apalis. Rates are the median of {turns} turns. River is not measured.\n",
+        "Postgres {}. Handlers do nothing. A run lasts from the start of the runner until the \
+         results of {jobs} jobs, or of {MAX_BATCHES} apalis batches, are stored. Rates are the \
+         median of {turns} rounds. River is not measured.\n",
         server.sql("postgres", "show server_version"),
     );
     println!(
-        "{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|",
+        "{}\n| apalis 1.0 setting | jobs/s |\n|---|---|",
         harness::targets::table(&rows)
     );
     for (setting, rate) in Setting::ALL.iter().zip(apalis) {

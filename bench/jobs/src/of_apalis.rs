@@ -19,7 +19,8 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// Batch sizes: the apalis default, the default job limit of a nebula runner, and a larger one.
+    /// Batch sizes: the apalis default, the default job limit of a nebula runner, and a larger
+    /// size.
     pub const ALL: [Self; 4] = [
         Self { batch: 10, lock_tasks: true },
         Self { batch: 256, lock_tasks: true },
@@ -58,7 +59,7 @@ async fn with_worker<T>(
         WorkerBuilder::new("worker").backend(backend).concurrency(setting.batch).build(send);
     let mut worker = tokio::spawn(worker.run());
     let measured = tokio::select! {
-        ended = &mut worker => Err(format!("the worker of apalis has ended: {ended:?}").into()),
+        ended = &mut worker => Err(format!("the apalis worker exited: {ended:?}").into()),
         measured = measure => measured,
     };
     worker.abort();

@@ -23,7 +23,7 @@ impl Mail for Probe {
 }
 
 fn builder(name: &str) -> NodeBuilder {
-    Node::builder(name).cookie("of the benchmark").local_discovery(false).seeds_from_env(false)
+    Node::builder(name).cookie("benchmark secret").local_discovery(false).seeds_from_env(false)
 }
 
 async fn add(node: &Node, queue: &Jobs, jobs: u64, callers: u64) -> Result<(), Failure> {

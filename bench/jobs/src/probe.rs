@@ -69,7 +69,7 @@ impl Probe {
                 return Ok(self.0.borrow().wanted as f64 / took.as_secs_f64());
             }
             if took > PATIENCE {
-                return Err("the ends of the jobs are not stored".into());
+                return Err("timed out waiting for the job results to be stored".into());
             }
             sleep(Duration::from_millis(2)).await;
         }

@@ -14,12 +14,12 @@ type Step = fn() -> Result<Vec<Row>, Failure>;
 
 const STEPS: &[(&str, Step)] = &[
     ("free locks", free::measure),
-    ("the next holder", next_holder::measure),
+    ("handover", next_holder::measure),
     ("64 callers", callers::measure),
     ("killed holders", holder_killed::measure),
     ("killed leaders", leader_killed::measure),
     ("idle nodes", idle::measure),
-    ("a voter in memory", alone::measure),
+    ("in-memory voter", alone::measure),
 ];
 
 /// Runs all steps and prints the table.
@@ -28,7 +28,7 @@ const STEPS: &[(&str, Step)] = &[
 /// Some steps failed. The table still shows the other steps.
 pub fn run() -> Result<(), Failure> {
     if servers::etcd::version().is_none() {
-        eprintln!("etcd is left out: there is no `etcd` on the path");
+        eprintln!("skipping etcd: `etcd` is not on the PATH");
     }
     let began = Instant::now();
     let (mut rows, mut loads, mut failed) = (Vec::new(), Vec::new(), Vec::new());
@@ -47,7 +47,7 @@ pub fn run() -> Result<(), Failure> {
     }
     let [p50, p99] = disk::sync_times()?;
     print!("{}", machine::text(&loads));
-    println!("A write with a sync takes {p50:.2} ms (p99 {p99:.2} ms) on its disk.\n");
+    println!("A write with fsync takes {p50:.2} ms (p99 {p99:.2} ms) on this disk.\n");
     print!("{}", table::text(&rows));
     if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}", failed.join(", ")).into()) }
 }

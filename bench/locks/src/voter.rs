@@ -46,8 +46,8 @@ pub async fn start_node(name: &str, seed: Option<String>) -> Result<Node, Failur
 /// The voter fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let runtime = Runtime::new()?;
-    let name = args.next().ok_or("the name of the voter is missing")?;
-    let directory = args.next().ok_or("the directory of the voter is missing")?;
+    let name = args.next().ok_or("missing the voter name")?;
+    let directory = args.next().ok_or("missing the voter directory")?;
     let node = runtime.block_on(start_node(&name, args.next()))?;
     let voter = runtime.block_on(Voter::new(directory).among(NAMES).start_on(&node))?;
     orders::ready(&node.local_addr().to_string(), &[])?;
@@ -57,7 +57,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
             Ok(Vec::new())
         }
         "leads" => Ok(vec![f64::from(u8::from(voter.leads()))]),
-        other => Err(format!("an unknown order: `{other}`").into()),
+        other => Err(format!("unknown command `{other}`").into()),
     })?;
     Ok(runtime.block_on(node.shutdown())?)
 }

@@ -100,12 +100,12 @@ pub fn measure(count: usize, time: Duration) -> Result<Turns, Failure> {
     let mut all = Turns::default();
     for number in 1..=count {
         for (candidate, turns) in CANDIDATES.iter().zip(&mut all) {
-            eprintln!("turn {number}: {}", candidate.name);
+            eprintln!("round {number}: {}", candidate.name);
             candidate.caller.put_before(CALLER)?;
             candidate.server.put_before(SERVER)?;
             match turn(candidate.product, time) {
                 Ok(turn) => turns.push(turn),
-                Err(error) => eprintln!("        it failed: {error}"),
+                Err(error) => eprintln!("        failed: {error}"),
             }
         }
     }
@@ -166,10 +166,10 @@ pub fn targets([udp, one_side, both_sides, iroh]: &Turns) -> Vec<TargetRow> {
 pub fn table(all: &Turns, count: usize, time: Duration) -> String {
     let row = |name: &str, cells: [String; 4]| format!("| {name} | {} |\n", cells.join(" | "));
     let mut text = format!(
-        "\n## Calls\n\nMedians of {count} turns, with {time:?} for each workload. All calls go through \
-         the relay; with TCP on one side, that is the side of the caller. The first reply counts from \
+        "\n## Calls\n\nMedians of {count} rounds, with {time:?} per workload. All calls go through \
+         the relay; with TCP on one side, the caller uses TCP. The first reply is timed from \
          the start of the caller's process. The quota of nebula's relay is raised from 10 MiB/s to {} \
-         GiB/s; that of iroh has none.\n\n",
+         GiB/s; iroh's relay has no quota.\n\n",
         BYTES_PER_SECOND >> 30,
     );
     text += &row("", CANDIDATES.map(|candidate| candidate.name.to_owned()));
@@ -177,7 +177,7 @@ pub fn table(all: &Turns, count: usize, time: Duration) -> String {
     for figure in [FIRST_REPLY, SMALL_P50, SMALL_P99, LARGE_P50, RATE] {
         text += &row(figure.name, all.each_ref().map(|turns| figure.text(turns)));
     }
-    text + &row("turns that failed", all.each_ref().map(|turns| (count - turns.len()).to_string()))
+    text + &row("failed rounds", all.each_ref().map(|turns| (count - turns.len()).to_string()))
 }
 
 #[cfg(test)]

@@ -48,12 +48,12 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let parts = args.option("--part").unwrap_or_else(|| "calls,idle".to_owned());
     let parts: Vec<_> = parts.split(',').collect();
     if let Some(unknown) = parts.iter().find(|part| !["calls", "idle"].contains(part)) {
-        return Err(format!("no part `{unknown}`, but calls, idle").into());
+        return Err(format!("unknown part `{unknown}`; use one of calls, idle").into());
     }
     let stages = args.option("--nodes").unwrap_or_else(|| plan.stages.to_owned());
     let stages = stages.split(',').map(str::parse).collect::<Result<Vec<usize>, _>>();
     let stages = stages.ok().filter(|stages| stages.is_sorted_by(|a, b| a < b));
-    let stages = stages.ok_or("--nodes takes growing numbers, such as 100,1000")?;
+    let stages = stages.ok_or("--nodes must be increasing numbers, such as 100,1000")?;
     let slow = args.option("--slow").map_or(Ok(plan.slow), |slow| slow.parse())?.max(1);
     args.end()?;
     let (mut loads, mut rows, mut tables) = (Vec::new(), Vec::new(), String::new());

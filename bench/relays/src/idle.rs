@@ -69,7 +69,7 @@ fn grow(
         let [connected] = idle.order("connected")?;
         if connected < nodes as f64 {
             let load = format!("which kept {busy_cores:.2} cores busy");
-            return Err(format!("{connected} of {nodes} nodes, {load}, were connected").into());
+            return Err(format!("only {connected} of {nodes} nodes, {load}, were connected").into());
         }
         stages.push(Stage { nodes, resident_mib, busy_cores });
     }
@@ -114,11 +114,12 @@ pub fn target(nebula: &Growth, iroh: &Growth) -> TargetRow {
 /// The table of all stages.
 pub fn table(nebula: &Growth, iroh: &Growth, rest: Duration, slow: u32) -> String {
     let mut text = format!(
-        "\n## Idle nodes\n\nOne run. All nodes are in one process and meet only through the relay, which is \
-         measured {rest:?} after the last start. Those of nebula are members of its mesh, which gossip and keep \
-         {KEPT_CONNECTIONS} connections in place of 128; those of iroh do not know of each other. The \
-         clocks of nebula's nodes and relay run at 1/{slow} of their speed, and its rest is measured by them.\n\n\
-         | | nodes | relay, MiB | for each further node, KiB | cores that the nodes keep busy |\n\
+        "\n## Idle nodes\n\nOne run. All nodes are in one process and reach each other only \
+         through the relay, which is measured {rest:?} after the last node starts. nebula's nodes \
+         are mesh members, which gossip and keep {KEPT_CONNECTIONS} connections instead of 128; \
+         iroh's nodes do not know of each other. The clocks of nebula's nodes and relay run at \
+         1/{slow} speed, and the idle time is measured on those clocks.\n\n\
+         | | nodes | relay, MiB | per additional node, KiB | cores that the nodes keep busy |\n\
          |---|---:|---:|---:|---:|\n"
     );
     let mut failures = String::new();

@@ -6,10 +6,10 @@ use relays::{compare, network, roles};
 
 const USAGE: &str = "\
 options:
-  --quick                    a short run, which shows that everything works
-  --part calls,idle          these parts
-  --nodes 100,1000           the numbers of idle nodes, one stage after another
-  --slow 16                  their clocks run so many times more slowly, so that a small machine can run them";
+  --quick                    a short run, as a smoke test
+  --part calls,idle          the parts to run
+  --nodes 100,1000           the number of idle nodes at each stage
+  --slow 16                  slow the idle nodes' clocks by this factor, so that a small machine can run them";
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::new(std::env::args().skip(1));

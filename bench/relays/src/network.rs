@@ -72,8 +72,8 @@ pub fn run_inside(args: Args) -> Result<(), Failure> {
     let trial = Command::new(SCRIPT).args(["easy", "easy", "true"]).output()?;
     if !trial.status.success() {
         let why = String::from_utf8_lossy(&trial.stderr);
-        let needs = "it needs root, network namespaces, iproute2 and nftables";
-        return Err(format!("nothing was measured: {needs} ({})", why.trim()).into());
+        let needs = "requires root, network namespaces, iproute2 and nftables";
+        return Err(format!("cannot create the test network: {needs} ({})", why.trim()).into());
     }
     let words: Vec<_> = args.collect();
     // Each idle node uses a file descriptor in the relay.
@@ -126,7 +126,7 @@ pub fn move_to(machine: &str, mut args: Args) -> Result<(), Failure> {
 /// would be measured.
 fn faketime_library() -> Result<String, Failure> {
     let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
-    let asked = asked.map_err(|error| format!("slow clocks need `faketime`: {error}"))?;
+    let asked = asked.map_err(|error| format!("cannot run `faketime` to slow the clocks: {error}"))?;
     if !asked.status.success() {
         return Err(String::from_utf8_lossy(&asked.stderr).into());
     }

@@ -33,7 +33,7 @@ pub fn run(role: &str, mut args: Args) -> Result<(), Failure> {
     match args.next().as_deref() {
         Some("nebula") => play::<Nebula>(role, args),
         Some("iroh") => play::<Iroh>(role, args),
-        other => Err(format!("no product {other:?}").into()),
+        other => Err(format!("unknown product {other:?}").into()),
     }
 }
 
@@ -45,7 +45,7 @@ fn play<P: Product>(role: &str, mut args: Args) -> Result<(), Failure> {
         "server" => keep(finish(&runtime, PATIENCE, P::server(&relay))?),
         "caller" => caller::<P>(&runtime, &relay, &server),
         "idle" => idle_nodes::<P>(&runtime, &relay),
-        _ => Err(format!("no role `{role}`").into()),
+        _ => Err(format!("unknown role `{role}`").into()),
     }
 }
 
@@ -56,7 +56,7 @@ fn finish<T>(
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let done = runtime.block_on(async { timeout(time, work).await });
-    done.map_err(|_| format!("not done within {time:?}"))?
+    done.map_err(|_| format!("timed out after {time:?}"))?
 }
 
 fn keep<T>((_running, contact): (T, String)) -> Result<(), Failure> {
@@ -65,7 +65,7 @@ fn keep<T>((_running, contact): (T, String)) -> Result<(), Failure> {
 }
 
 fn unknown(order: &str) -> Failure {
-    format!("an unknown order: `{order}`").into()
+    format!("unknown command `{order}`").into()
 }
 
 fn caller<P: Product>(runtime: &Runtime, relay: &str, server: &str) -> Result<(), Failure> {
@@ -107,7 +107,7 @@ async fn call_until<P: Product>(
         let reply = P::echo(&client, body.clone()).await?;
         micros.push(sent.elapsed().as_secs_f64() * 1e6);
         if reply != body {
-            return Err("the reply is not the request".into());
+            return Err("the reply differs from the request".into());
         }
     }
     Ok(micros)

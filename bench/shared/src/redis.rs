@@ -41,7 +41,7 @@ pub fn run() -> Result<(), Failure> {
             });
             round.collect()
         }
-        other => Err(format!("an unknown order: `{other}`").into()),
+        other => Err(format!("unknown command `{other}`").into()),
     })
 }
 
@@ -62,7 +62,7 @@ impl RedisServer {
             .stdout(Stdio::piped())
             .spawn()?;
         let mut server = Self { process, addr };
-        let log = server.process.stdout.take().ok_or("a server without a log")?;
+        let log = server.process.stdout.take().ok_or("cannot capture the server's stdout")?;
         let mut lines = BufReader::new(log).lines();
         while let Some(line) = lines.next().transpose()? {
             if line.contains(READY) {
@@ -71,7 +71,7 @@ impl RedisServer {
                 return Ok(server);
             }
         }
-        Err("the server ended before it listened".into())
+        Err("the server exited before it was listening".into())
     }
 }
 
@@ -105,7 +105,7 @@ impl Publisher {
         for _ in ["SADD", "PUBLISH"] {
             let answer = line(&mut self.answers)?;
             if answer != ":1" {
-                return Err(format!("an unexpected answer: `{answer}`").into());
+                return Err(format!("unexpected reply `{answer}`").into());
             }
         }
         Ok(())

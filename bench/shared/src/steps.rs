@@ -14,7 +14,7 @@ type Step = fn() -> Result<Vec<Row>, Failure>;
 
 const STEPS: &[(&str, Step)] = &[
     ("changes seen by four nodes", changes::four_watchers),
-    ("newcomers", newcomer::measure),
+    ("joining nodes", newcomer::measure),
     ("operations", operations::measure),
     ("idle nodes", idle::measure),
     ("memory", memory::measure),
@@ -27,7 +27,7 @@ const STEPS: &[(&str, Step)] = &[
 /// Some steps failed. The table still shows the other steps.
 pub fn run() -> Result<(), Failure> {
     if redis::version().is_none() {
-        eprintln!("Redis is left out: there is no `redis-server` on the path");
+        eprintln!("skipping Redis: `redis-server` is not on the PATH");
     }
     let began = Instant::now();
     let (mut rows, mut loads, mut failed) = (Vec::new(), Vec::new(), Vec::new());

@@ -27,7 +27,7 @@ async fn main() -> Result<(), Failure> {
     let node = node().await?;
     let here = CounterClient::new(&node);
 
-    println!("| what | takes | allocations | target |");
+    println!("| operation | time | allocations | target |");
     println!("|---|---:|---:|---|");
     selectors();
     let read = best(1_000_000, || {
@@ -51,7 +51,7 @@ async fn main() -> Result<(), Failure> {
     ] {
         let node = chained(before, wraps).await?;
         let here = CounterClient::new(&node);
-        row(&format!("served here, {what}"), async |n| here.next(n).await.unwrap_or(0)).await;
+        row(&format!("served locally, {what}"), async |n| here.next(n).await.unwrap_or(0)).await;
     }
     Ok(())
 }

@@ -30,12 +30,12 @@ pub fn run(plan: &Plan, results: &mut Results, core: Option<usize>) -> Result<()
             Ok(pair) => pairs.push(pair),
             Err(error) => {
                 results.absent.push((candidate.id, format!("{error}")));
-                eprintln!("        {} does not start: {error}", candidate.id);
+                eprintln!("        cannot start {}: {error}", candidate.id);
             }
         }
     }
     if pairs.is_empty() {
-        return Err("no candidate takes part".into());
+        return Err("no candidate has started".into());
     }
     for workload in WORKLOADS.iter().filter(|workload| workload.pinned == core.is_some()) {
         eprintln!("        {}", workload.title);
@@ -53,7 +53,7 @@ fn pair(candidate: &'static Candidate, core: Option<usize>) -> Result<Pair, Fail
 fn turns(plan: &Plan, results: &mut Results, pairs: &mut [Pair], workload: &Workload) {
     let mut able: Vec<_> = pairs.iter_mut().filter(|one| workload.suits(one.candidate)).collect();
     let failed = |pair: &Pair, error: Failure| {
-        eprintln!("        {} fails: {error}", pair.candidate.id);
+        eprintln!("        {} failed: {error}", pair.candidate.id);
         false
     };
     able.retain_mut(|pair| match pair.client.order(&workload.order(WARM_UP)) {

@@ -70,8 +70,8 @@ pub fn run(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
 /// # Errors
 /// A call fails.
 pub async fn order(addr: &str, servers: &[u32], mut words: Args) -> Result<String, Failure> {
-    let way = words.next().ok_or("which way?")?;
-    let lasts = Duration::from_millis(words.number("the time")?);
+    let way = words.next().ok_or("missing the fan-out mode")?;
+    let lasts = Duration::from_millis(words.number("the duration")?);
     let client = Nebula::connect(addr).await?;
     client.knows(SERVERS).await?;
     let load = Load { callers: CALLERS, bytes: 64, lasts };
@@ -115,7 +115,7 @@ pub struct One(Nebula, NodeId);
 impl One {
     fn of(client: &Nebula) -> Result<Self, Failure> {
         let servers = client.echoer.echo(Bytes::new()).available_nodes();
-        let first = servers.first().ok_or("no server is known")?;
+        let first = servers.first().ok_or("no server was discovered")?;
         Ok(Self(client.clone(), first.id))
     }
 }
@@ -150,9 +150,9 @@ impl Peer for All {
     async fn echo(&self, payload: Bytes) -> Result<Bytes, Failure> {
         let replies = self.0.echoer.echo(payload).all().await?;
         if replies.ok().count() != SERVERS {
-            return Err("not all have answered".into());
+            return Err("not all servers replied".into());
         }
-        replies.ok().next().cloned().ok_or_else(|| "nobody has answered".into())
+        replies.ok().next().cloned().ok_or_else(|| "no server replied".into())
     }
 }
 
@@ -171,7 +171,7 @@ impl Peer for Quorum {
 
     async fn echo(&self, payload: Bytes) -> Result<Bytes, Failure> {
         let votes = self.0.echoer.echo(payload).quorum(at_least(QUORUM)).await?;
-        let reply = votes.successes().first().ok_or("a quorum without replies")?;
+        let reply = votes.successes().first().ok_or("the quorum has no replies")?;
         Ok(reply.value.clone())
     }
 }

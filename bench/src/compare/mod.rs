@@ -94,7 +94,7 @@ impl Plan {
         };
         args.end()?;
         match plan.parts.iter().find(|part| !PARTS.contains(&part.as_str())) {
-            Some(part) => Err(format!("no part `{part}`, but {}", PARTS.join(", ")).into()),
+            Some(part) => Err(format!("unknown part `{part}`; use one of {}", PARTS.join(", ")).into()),
             None => Ok(plan),
         }
     }
@@ -115,7 +115,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
     let mut results = Results::default();
     if !nats::is_present() {
         plan.candidates.retain(|one| one.id != "nats");
-        results.absent.push(("nats", "no `nats-server` on the path or in NATS_SERVER".into()));
+        results.absent.push(("nats", "`nats-server` is not on the PATH or in NATS_SERVER".into()));
     }
     let (began, mut failed) = (Instant::now(), Vec::new());
     for part in PARTS.iter().filter(|part| plan.parts.iter().any(|wanted| wanted == *part)) {
@@ -131,7 +131,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
             _ => local(&mut results),
         };
         if let Err(error) = measured {
-            eprintln!("        {part} ended early: {error}");
+            eprintln!("        {part} failed: {error}");
             failed.push(*part);
         }
     }

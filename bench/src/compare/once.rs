@@ -24,7 +24,7 @@ pub fn connect(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     for candidate in plan.candidates.iter().filter(|one| one.many) {
         match pair(candidate.id) {
             Ok(pair) => pairs.push(pair),
-            Err(error) => eprintln!("        {} does not start: {error}", candidate.id),
+            Err(error) => eprintln!("        cannot start {}: {error}", candidate.id),
         }
     }
     let order = format!("connect {}", plan.slice.as_millis());
@@ -32,7 +32,7 @@ pub fn connect(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
         for (id, client, _server) in &mut pairs {
             match client.order(&order).and_then(|line| line.parse()) {
                 Ok(sample) => results.connect.entry(id).or_default().push(sample),
-                Err(error) => eprintln!("        {id} fails: {error}"),
+                Err(error) => eprintln!("        {id} failed: {error}"),
             }
         }
     }
@@ -46,12 +46,12 @@ pub fn connect(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
 pub fn idle(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     for candidate in plan.candidates.iter().filter(|one| one.many) {
         let peers = if candidate.nodes { plan.idle_nodes } else { plan.idle };
-        eprintln!("        {peers} of {}", candidate.id);
+        eprintln!("        {peers} idle peers: {}", candidate.id);
         match grown(candidate.id, peers) {
             Ok(kib) => {
                 results.idle.insert(candidate.id, (kib, peers));
             }
-            Err(error) => eprintln!("        {} fails: {error}", candidate.id),
+            Err(error) => eprintln!("        {} failed: {error}", candidate.id),
         }
     }
     Ok(())

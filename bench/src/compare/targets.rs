@@ -64,7 +64,7 @@ pub fn targets(results: &Results) -> Vec<TargetRow> {
         ),
         bulk(results),
         target(
-            "a small call beside a transfer: p99",
+            "a small call during a bulk transfer: p99",
             "≤ 3 × alone",
             beside.map(|(beside, alone)| {
                 let ratio = beside.p99 / alone.p99;
@@ -95,17 +95,17 @@ pub fn targets(results: &Results) -> Vec<TargetRow> {
             }),
         ),
         target(
-            "each call to one of 5 nodes, which nebula chooses, 16 callers: CPU per call",
+            "load-balanced over 5 nodes, 16 callers: CPU per call",
             "≤ 1.5 × calls to one node",
             spread.map(|(ratio, text)| (ratio <= 1.5, text)),
         ),
         target(
-            "each call to all of 5 nodes: CPU per call",
+            "fan-out to all 5 nodes: CPU per call",
             "≤ 5.5 × one call",
             fanout.map(|(ratio, text)| (ratio <= 5.5, text)),
         ),
         target(
-            "connection, mutual proof and first call",
+            "connection, mutual authentication and first call",
             "≤ 1.3 × raw quinn",
             connects.map(|(ours, theirs)| {
                 let text =
@@ -114,12 +114,12 @@ pub fn targets(results: &Results) -> Vec<TargetRow> {
             }),
         ),
         target(
-            "server memory for each idle connected node",
+            "server memory per idle connected node",
             "≤ 60 KiB",
-            idle.map(|(kib, peers)| (kib <= 60.0, format!("{kib:.1} KiB, with {peers} of them"))),
+            idle.map(|(kib, peers)| (kib <= 60.0, format!("{kib:.1} KiB, with {peers} nodes"))),
         ),
         target(
-            "start of a node to its first remote answer",
+            "node startup until the first remote reply",
             "≤ 50 ms",
             results.start.map(|micros| (micros <= 50_000.0, format!("{:.1} ms", micros / 1000.0))),
         ),

@@ -33,7 +33,7 @@ pub const WORKLOADS: [Workload; 9] = [
     calls("large", "16 MiB, one at a time", 1, LARGE),
     Workload {
         beside: Some(BULK),
-        ..calls("beside", "64 B, one at a time, beside a transfer", 1, 64)
+        ..calls("beside", "64 B, one at a time, during a bulk transfer", 1, 64)
     },
     Workload { pinned: true, ..calls("pinned-seq", "64 B, one at a time, one core", 1, 64) },
     Workload { pinned: true, ..calls("pinned-c64", "64 B, 64 callers, one core", 64, 64) },

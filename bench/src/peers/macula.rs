@@ -96,7 +96,7 @@ impl Macula {
                 return Ok(servers.iter().map(|provider| provider.node).collect());
             }
             if began.elapsed() > DISCOVERY_TIMEOUT {
-                return Err(format!("{count} servers did not turn up").into());
+                return Err(format!("timed out discovering {count} servers").into());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -114,14 +114,14 @@ impl Peer for Macula {
             }
             nodes.push(node.start().await?);
         }
-        let addr = nodes.first().ok_or("a server without nodes")?.addr();
+        let addr = nodes.first().ok_or("a server must have at least one node")?.addr();
         Ok(Served::at(addr, nodes))
     }
 
     async fn connect(addr: &str) -> Result<Self, Failure> {
         let mesh = mesh("client".into())?.seed(addr).start().await?;
         let servers = Self::servers(&mesh, 1).await?;
-        let server = *servers.first().ok_or("no server turned up")?;
+        let server = *servers.first().ok_or("no server was discovered")?;
         Ok(Self { mesh, server })
     }
 

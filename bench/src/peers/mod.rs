@@ -206,7 +206,7 @@ macro_rules! with_peer {
                 type $peer = $crate::peers::ractor::Ractor;
                 $body
             }
-            other => Err(format!("there is no candidate `{other}`").into()),
+            other => Err(format!("unknown candidate `{other}`").into()),
         }
     };
 }

@@ -154,7 +154,8 @@ struct Waiting {
 }
 
 impl Caller {
-    /// Spawns the tasks that read and write the stream. They exit when the stream closes.
+    /// Spawns the tasks that read and write the stream. The reader exits when the stream closes or
+    /// fails. The writer exits only when a write fails.
     pub fn new(sink: impl Sink, source: impl Source) -> Self {
         let shared = Arc::new(Shared::default());
         tokio::spawn(write(shared.clone(), sink));
@@ -165,7 +166,7 @@ impl Caller {
     /// Makes one call.
     ///
     /// # Errors
-    /// The stream has failed.
+    /// The stream closes or fails while the call is pending. A call that starts after that hangs.
     pub async fn call(&self, payload: Bytes) -> Result<Bytes, Failure> {
         let (reply, answer) = oneshot::channel();
         let id = {
@@ -234,7 +235,7 @@ mod tests {
                     seen.push(payload);
                 }
             }
-            assert_eq!(seen, payloads, "in pieces of {piece}");
+            assert_eq!(seen, payloads, "in chunks of {piece}");
         }
     }
 }

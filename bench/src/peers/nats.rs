@@ -38,7 +38,7 @@ async fn broker() -> Result<(Child, String), Failure> {
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut log = BufReader::new(child.stderr.take().ok_or("a broker without a log")?).lines();
+    let mut log = BufReader::new(child.stderr.take().ok_or("cannot capture the broker's stderr")?).lines();
     while let Some(line) = log.next_line().await? {
         if let Some((_, addr)) = line.split_once(LISTENING) {
             let addr = addr.to_owned();
@@ -47,7 +47,7 @@ async fn broker() -> Result<(Child, String), Failure> {
             return Ok((child, addr));
         }
     }
-    Err("the broker ended before it listened".into())
+    Err("the broker exited before it was listening".into())
 }
 
 impl Peer for Nats {

@@ -25,8 +25,8 @@ pub trait Echoer {
     async fn echo(&self, payload: Bytes) -> Bytes;
 }
 
-/// The contract of [`Echoer`] with another argument name, so that calls to an `Echoer` are encoded
-/// with names.
+/// The contract of [`Echoer`] with a different argument name, so that calls to an `Echoer` are
+/// encoded with field names.
 #[service(global, name = "Echoer")]
 pub trait RenamedEchoer {
     /// Returns its argument.
@@ -88,7 +88,7 @@ impl Nebula {
         let began = Instant::now();
         while self.echoer.echo(Bytes::new()).available_nodes().len() < servers {
             if began.elapsed() > DISCOVERY_TIMEOUT {
-                return Err(format!("{servers} servers did not turn up").into());
+                return Err(format!("timed out discovering {servers} servers").into());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -108,7 +108,7 @@ impl Nebula {
             let node = node.cookie(COOKIE).local_discovery(false).io(io).serve(Parrot);
             nodes.push(node.start().await?);
         }
-        let addr = nodes.first().ok_or("a server without nodes")?.local_addr();
+        let addr = nodes.first().ok_or("a server must have at least one node")?.local_addr();
         Ok(Served::at(addr, nodes))
     }
 

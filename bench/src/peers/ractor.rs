@@ -86,7 +86,7 @@ impl Peer for Ractor {
                 return Ok(Self(actor.into()));
             }
             if began.elapsed() > DISCOVERY_TIMEOUT {
-                return Err("the group did not turn up".into());
+                return Err("timed out discovering the process group".into());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -96,8 +96,8 @@ impl Peer for Ractor {
         let message_for = |reply| EchoMessage::Echo(payload.to_vec(), reply);
         match self.0.call(message_for, Some(TIMEOUT)).await? {
             CallResult::Success(reply) => Ok(reply.into()),
-            CallResult::Timeout => Err("no answer in time".into()),
-            CallResult::SenderError => Err("the actor has gone".into()),
+            CallResult::Timeout => Err("the call timed out".into()),
+            CallResult::SenderError => Err("the actor has stopped".into()),
         }
     }
 }

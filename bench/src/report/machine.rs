@@ -26,7 +26,7 @@ pub fn name() -> String {
 /// Describes the settings, and the load of other processes.
 pub fn describe(plan: &Plan, results: &Results) -> String {
     let mut text = format!(
-        "{} turns of {} ms each, medians of each figure.\n",
+        "Medians of {} rounds of {} ms each.\n",
         plan.rounds,
         plan.slice.as_millis(),
     );
@@ -37,16 +37,16 @@ pub fn describe(plan: &Plan, results: &Results) -> String {
     let usual = median(others);
     let _ = writeln!(
         text,
-        "Other programs kept {usual:.2} cores busy in the median turn and {worst:.2} in the worst.",
+        "Other programs kept {usual:.2} cores busy in the median round and {worst:.2} in the worst.",
     );
     if usual > BUSY {
         text.push_str(
-            "**The machine was busy: compare the ratios of CPU time with care, and nothing else.**\n",
+            "**The machine was busy: compare only the CPU time ratios, and with care.**\n",
         );
     }
     for (id, why) in &results.absent {
         let name = CANDIDATES.iter().find(|one| one.id == *id).map_or(*id, |one| one.name);
-        let _ = writeln!(text, "{name}: not present ({why}).");
+        let _ = writeln!(text, "{name}: not measured ({why}).");
     }
     text
 }

@@ -92,8 +92,8 @@ fn connections(text: &mut String, results: &Results) {
     let _ = writeln!(text, "### Connections\n");
     let _ = writeln!(
         text,
-        "| candidate | over | connect + first call, p50 µs | p99 µs | p50, × first row | \
-         KiB of the server for an idle peer |",
+        "| candidate | transport | connect + first call, p50 µs | p99 µs | p50, × first row | \
+         server KiB per idle peer |",
     );
     let _ = writeln!(text, "|---|---|---:|---:|---:|---:|");
     let first = CANDIDATES.iter().find_map(|one| results.connect.get(one.id));
@@ -113,7 +113,7 @@ fn connections(text: &mut String, results: &Results) {
             figure(sample.p50),
             figure(sample.p99),
             over(sample.p50, first.p50),
-            idle.map_or("–".to_owned(), |(kib, peers)| format!("{kib:.1} (of {peers})")),
+            idle.map_or("–".to_owned(), |(kib, peers)| format!("{kib:.1} ({peers} peers)")),
         );
     }
     text.push('\n');
@@ -126,7 +126,7 @@ fn nodes(text: &mut String, results: &Results) {
         let one = fanout.one.median();
         let ways = [
             ("one node", &fanout.one),
-            ("one of 5 nodes, as the policy says", &fanout.spread),
+            ("load-balanced over 5 nodes", &fanout.spread),
             ("`.all()` of 5", &fanout.all),
             ("a quorum of 3 of 5", &fanout.quorum),
         ];
@@ -156,7 +156,7 @@ fn nodes(text: &mut String, results: &Results) {
     }
     if let Some(start) = results.start {
         let text = format!("{:.1} ms", start / 1000.0);
-        rows.push(("start of a process to the first answer to its node".to_owned(), text));
+        rows.push(("process start until its node's first reply".to_owned(), text));
     }
     if let Some(local) = results.local {
         let mut row = |what: &str, text: String| rows.push((what.to_owned(), text));

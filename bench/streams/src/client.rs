@@ -32,7 +32,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// The connection fails, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().unwrap_or_default();
-    let addr = args.next().ok_or("the address of the server is missing")?;
+    let addr = args.next().ok_or("missing the server address")?;
     with_peer!(&*id, P => carry_out_orders::<P>(&addr))
 }
 
@@ -45,7 +45,7 @@ fn carry_out_orders<P: Peer>(addr: &str) -> Result<(), Failure> {
         // Spawned, because a runtime task wakes other tasks faster than this thread does.
         let work = async move { timeout(LIMIT, carry_out(peer, order, words)).await };
         let ended = runtime.block_on(runtime.spawn(work))?;
-        ended.unwrap_or_else(|_| Err("it takes too long".into()))
+        ended.unwrap_or_else(|_| Err("timed out".into()))
     })?;
     runtime.block_on(peer.close())
 }
@@ -54,7 +54,7 @@ async fn carry_out(peer: impl Peer, order: String, mut words: Args) -> Result<Ve
     let mut number = |what| words.number::<u64>(what);
     match &*order {
         "download" => {
-            let items = Items { size: number("the size")?, count: number("the number")? };
+            let items = Items { size: number("the size")?, count: number("the count")? };
             let began = Instant::now();
             let (mut reader, mut received) = (peer.download(items).await?, 0);
             loop {
@@ -66,7 +66,7 @@ async fn carry_out(peer: impl Peer, order: String, mut words: Args) -> Result<Ve
             complete(items, received, began)
         }
         "upload" => {
-            let items = Items { size: number("the size")?, count: number("the number")? };
+            let items = Items { size: number("the size")?, count: number("the count")? };
             let began = Instant::now();
             complete(items, peer.upload(items).await?, began)
         }
@@ -74,17 +74,17 @@ async fn carry_out(peer: impl Peer, order: String, mut words: Args) -> Result<Ve
             let size = number("the size")?;
             let began = Instant::now();
             let stream = BusyStream::open(&peer, size).await?;
-            tokio::time::sleep(Duration::from_millis(number("the time")?)).await;
+            tokio::time::sleep(Duration::from_millis(number("the duration")?)).await;
             let (bytes, lasted) = (stream.bytes()?, began.elapsed());
             Ok(vec![bytes as f64 / size as f64, lasted.as_secs_f64()])
         }
-        "first-items" => latency::first_items(&peer, number("the time")?).await,
-        "calls" => latency::calls(&peer, number("the time")?).await,
+        "first-items" => latency::first_items(&peer, number("the duration")?).await,
+        "calls" => latency::calls(&peer, number("the duration")?).await,
         "mixed" => {
             let (streams, size) = (number("the number of streams")?, number("the size")?);
-            latency::mixed(&peer, streams, size, number("the time")?).await
+            latency::mixed(&peer, streams, size, number("the duration")?).await
         }
-        other => Err(format!("an unknown order: `{other}`").into()),
+        other => Err(format!("unknown command `{other}`").into()),
     }
 }
 
@@ -93,6 +93,6 @@ fn complete(items: Items, received: u64, began: Instant) -> Result<Vec<f64>, Fai
     let expected = items.size * items.count;
     match received == expected {
         true => Ok(vec![began.elapsed().as_secs_f64()]),
-        false => Err(format!("{received} bytes have arrived, and not {expected}").into()),
+        false => Err(format!("received {received} bytes, expected {expected}").into()),
     }
 }

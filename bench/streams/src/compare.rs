@@ -43,7 +43,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     }
     let (Plan { turns, scale }, versions) = (plan, report::versions());
     print!("{}", machine::text(&loads));
-    println!("{turns} turns of {} MiB or {} ms, medians. {versions}.", scale.mib(), scale.time);
+    println!("Medians of {turns} rounds of {} MiB or {} ms. {versions}.", scale.mib(), scale.time);
     print!("\n{}{tables}", targets::table(&targets));
     Ok(())
 }
@@ -54,7 +54,7 @@ fn select(only: Option<String>, parts: Option<String>) -> Result<Vec<Workload>, 
     if let Some(parts) = parts {
         let ids: Vec<_> = workloads.iter().map(|workload| workload.id).collect();
         if let Some(unknown) = parts.split(',').find(|part| !ids.contains(part)) {
-            return Err(format!("no part `{unknown}`, but {}", ids.join(", ")).into());
+            return Err(format!("unknown part `{unknown}`; use one of {}", ids.join(", ")).into());
         }
         workloads.retain(|workload| parts.split(',').any(|part| part == workload.id));
     }
@@ -67,7 +67,7 @@ fn select(only: Option<String>, parts: Option<String>) -> Result<Vec<Workload>, 
         workloads.retain(|workload| !workload.columns.is_empty());
     }
     match workloads.is_empty() {
-        true => Err("these parts do not measure these candidates".into()),
+        true => Err("the selected parts measure none of the selected candidates".into()),
         false => Ok(workloads),
     }
 }
@@ -82,7 +82,7 @@ fn measure(plan: Plan, workload: &Workload) -> Vec<Vec<Vec<f64>>> {
             let pair = Pair::start(column.candidate);
             match pair.and_then(|mut pair| (column.measure)(&mut pair, plan.scale)) {
                 Ok(values) => turns.push(values),
-                Err(error) => eprintln!("        {}: a turn failed: {error}", column.name),
+                Err(error) => eprintln!("        {}: round failed: {error}", column.name),
             }
         }
     }

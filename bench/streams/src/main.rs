@@ -6,9 +6,9 @@ use streams::{client, compare, server};
 
 const USAGE: &str = "\
 options:
-  --quick                                   a short run, which shows that everything works
-  --only quinn,nebula,tonic,tonic-tls,irpc  these candidates
-  --part large,small,first,upload,unread    these workloads";
+  --quick                                   a short run, as a smoke test
+  --only quinn,nebula,tonic,tonic-tls,irpc  the candidates to run
+  --part large,small,first,upload,unread    the workloads to run";
 
 fn main() -> Result<(), Failure> {
     // Libraries that use the process-default TLS provider get the same provider as all others.

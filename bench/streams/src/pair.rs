@@ -21,7 +21,7 @@ impl Pair {
     pub fn start(candidate: &Candidate) -> Result<Self, Failure> {
         let mut server = Process::start(&["server", candidate.id])?;
         let line = server.line()?;
-        let addr = line.split_whitespace().next().ok_or("a server without an address")?;
+        let addr = line.split_whitespace().next().ok_or("the server did not report its address")?;
         let mut client = Process::start(&["client", candidate.id, addr])?;
         client.line()?;
         Ok(Self { client, server })

@@ -105,7 +105,7 @@ mod tests {
         let text = table(upload, &all);
         assert!(text.contains("| MB/s | 1,000 | 800 |"), "{text}");
         assert!(text.contains("for 1 GiB, s | 1.23 | 1.23 |"), "{text}");
-        let [rate] = &targets(upload, &all)[..] else { panic!("one target") };
+        let [rate] = &targets(upload, &all)[..] else { panic!("expected one target") };
         assert_eq!(rate.limit, "≥ 0.9 × raw quinn");
         assert_eq!(
             (rate.measured.as_str(), rate.met),
@@ -114,7 +114,7 @@ mod tests {
         let failed = [turns([1.0; 3]), Vec::new()];
         let text = table(upload, &failed);
         assert!(text.contains("| MB/s | 1.00 | failed |"), "{text}");
-        let [rate] = &targets(upload, &failed)[..] else { panic!("one target") };
+        let [rate] = &targets(upload, &failed)[..] else { panic!("expected one target") };
         assert_eq!((rate.measured.as_str(), rate.met), ("failed", None));
     }
 }

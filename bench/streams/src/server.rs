@@ -19,5 +19,5 @@ fn serve<P: Peer>() -> Result<(), Failure> {
     let runtime = Runtime::new()?;
     let server = runtime.block_on(P::serve())?;
     orders::ready(&server.addr, &[])?;
-    orders::carry_out(|order, _| Err(format!("an unknown order: `{order}`").into()))
+    orders::carry_out(|order, _| Err(format!("unknown command `{order}`").into()))
 }

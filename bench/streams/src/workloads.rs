@@ -152,7 +152,7 @@ pub fn all() -> Result<Vec<Workload>, Failure> {
         },
         Workload {
             id: "unread",
-            title: "1,000 calls/s and a busy stream, beside 63 streams that nobody reads",
+            title: "1,000 calls/s and a busy stream, with 63 unread streams",
             columns: vec![
                 column(nebula, alone, |pair, scale| mixed(pair, scale, 0)),
                 column(nebula, beside, |pair, scale| mixed(pair, scale, 63)),

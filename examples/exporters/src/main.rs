@@ -44,9 +44,9 @@ async fn main() -> nebula::Result<()> {
     println!("metrics: http://{}/metrics", args.metrics);
     match &endpoint {
         Some(endpoint) => println!("spans:   {endpoint}"),
-        None => println!("spans:   nowhere, as OTEL_EXPORTER_OTLP_ENDPOINT is not set"),
+        None => println!("spans:   not exported, because OTEL_EXPORTER_OTLP_ENDPOINT is not set"),
     }
-    println!("others:  --join {}; Ctrl-C ends it", market.front().local_addr());
+    println!("join:    --join {}; press Ctrl-C to stop", market.front().local_addr());
 
     tokio::select! {
         ended = market.front().run_until_signal() => ended?,
@@ -59,7 +59,7 @@ async fn main() -> nebula::Result<()> {
     Ok(())
 }
 
-/// Requests each article in turn. The first is sold out, and the last ones do not exist.
+/// Requests each article in turn. The first is sold out, and the last few do not exist.
 async fn visitors(market: &Market) -> std::convert::Infallible {
     let mut tick = tokio::time::interval(Duration::from_millis(250));
     let mut article = 0;

@@ -1,4 +1,4 @@
-//! An example with two nodes, where each call to the first one causes a call to the second.
+//! An example with two nodes, where each call to the first node causes a call to the second.
 
 use nebula::intercept::ClientMetrics;
 use nebula::plugins::{Metrics, Tracing};
@@ -9,23 +9,23 @@ use tracing::Instrument as _;
 
 use crate::ids;
 
-/// There is no such article.
+/// The article does not exist.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
-#[error("there is no article {0}")]
+#[error("unknown article {0}")]
 pub struct Unknown(pub u32);
 
-/// Stores the number of articles.
+/// Tracks how many of each article are in stock.
 #[service(global)]
 pub trait Stock {
-    /// The number of articles that are left.
+    /// Returns the stock count of an article.
     #[api(idempotent)]
     async fn left(&self, article: u32) -> Result<u32, Unknown>;
 }
 
-/// Sells the articles of the stock.
+/// Sells the articles that are in stock.
 #[service(global)]
 pub trait Shop {
-    /// Whether an article can be bought now.
+    /// Returns whether an article can be bought now.
     #[api(idempotent)]
     async fn can_buy(&self, article: u32) -> bool;
 }
@@ -75,7 +75,7 @@ impl Market {
                 asked = asked.header("traceparent", &traceparent);
             }
             asked.await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "the shop gives no answer");
+                tracing::warn!(%error, "cannot call the shop");
                 false
             })
         };

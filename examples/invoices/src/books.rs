@@ -45,11 +45,11 @@ pub struct Draft {
 
 #[derive(Debug, thiserror::Error)]
 pub enum BooksError {
-    #[error("another node has taken over the invoices")]
+    #[error("stale fencing token: another node has taken over the invoices")]
     OldToken,
-    #[error("the database has failed: {0}")]
+    #[error("database error: {0}")]
     Database(#[from] rusqlite::Error),
-    #[error("a step has not ended: {0}")]
+    #[error("blocking task failed: {0}")]
     Step(#[from] tokio::task::JoinError),
 }
 

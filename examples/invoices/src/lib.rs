@@ -24,7 +24,7 @@ pub async fn bill(path: PathBuf, node: String, token: FencingToken) -> Result<()
         })
         .await?;
         let Some(number) = number else { return Ok(()) };
-        tracing::info!(number, "an invoice is written");
+        tracing::info!(number, "invoice written");
     }
 }
 

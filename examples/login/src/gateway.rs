@@ -23,8 +23,8 @@ fn identify(key: &Key, request: &Parts) -> Result<Headers, Status> {
     let value = request.headers.get("authorization").and_then(|value| value.to_str().ok());
     let token = value.and_then(|value| value.strip_prefix("Bearer "));
     let user = token.and_then(|token| key.verify(token, SystemTime::now()));
-    let user = user.ok_or_else(|| Status::unauthorized("Log in first"))?;
+    let user = user.ok_or_else(|| Status::unauthorized("log in first"))?;
     let mut headers = Headers::new();
-    headers.insert(USER_HEADER, user).map_err(|_| Status::bad_request("The name is too long"))?;
+    headers.insert(USER_HEADER, user).map_err(|_| Status::bad_request("the user name is too long"))?;
     Ok(headers)
 }

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 const USAGE: &str =
-    "write `login gateway ADDRESS KEY_FILE`, `login serve GATEWAY_ID…` or `login token USER`";
+    "usage: `login gateway ADDRESS KEY_FILE`, `login serve GATEWAY_ID…` or `login token USER`";
 
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
@@ -57,6 +57,6 @@ async fn serve(gateways: &[&str]) -> nebula::Result<()> {
     let gateways = gateways.map_err(|error| Error::msg(error.to_string()))?;
     let notes = Service::new(Notebook).plugin(RequireUser { gateways });
     let node = node("server").serve(notes).start().await?;
-    println!("serving; Ctrl-C ends it");
+    println!("serving; press Ctrl-C to stop");
     node.run_until_signal().await
 }

@@ -25,10 +25,10 @@ impl Plugin for RequireUser {
         // Any cluster member can send any header and claim any name, but its node id is
         // authenticated.
         if !call.caller().is_some_and(|caller| self.gateways.contains(&caller.id)) {
-            return Err(Refusal::denied("Only a gateway may name a user"));
+            return Err(Refusal::denied("only a gateway may set the user"));
         }
         let Some(name) = call.header(USER_HEADER).map(str::to_owned) else {
-            return Err(Refusal::Denied(Status::unauthorized("Log in first")));
+            return Err(Refusal::Denied(Status::unauthorized("log in first")));
         };
         call.leave(User(name));
         Ok(())

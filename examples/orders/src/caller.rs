@@ -10,7 +10,8 @@ pub enum Outcome {
     Placed(i64),
     /// The order was rejected. A retry gets the same response.
     Refused(OrderError),
-    /// This call had no effect and never will. An earlier call with the same id may have had one.
+    /// This call had no effect and never will. An earlier call with the same id may have placed the
+    /// order.
     NotRun(CallError<OrderError>),
     /// The order may exist. Only a retry with the same id can tell.
     Unknown(CallError<OrderError>),

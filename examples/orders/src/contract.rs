@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 
 #[service(global)]
 pub trait Orders {
-    /// Takes the items from the stock, and returns the number of the order. An order with the id
-    /// of an earlier one gets the answer of that one, and changes nothing.
+    /// Removes the items from the stock, and returns the order number. A duplicate request id gets
+    /// the response to the first request, and changes nothing.
     #[api(idempotent)]
     async fn place(&self, order: Order) -> Result<i64, OrderError>;
 
-    /// How many of an item are in stock.
+    /// Returns the stock count of an item.
     #[api(idempotent)]
     async fn stock(&self, item: String) -> Result<u32, OrderError>;
 }
@@ -25,10 +25,10 @@ pub struct Order {
 
 #[derive(Debug, Deserialize, PartialEq, Serialize, thiserror::Error)]
 pub enum OrderError {
-    #[error("there are too few in stock")]
+    #[error("insufficient stock")]
     SoldOut,
-    #[error("another order has this request id")]
+    #[error("the request id is already used by another order")]
     IdTaken,
-    #[error("the database has failed: {0}")]
+    #[error("database error: {0}")]
     Database(String),
 }

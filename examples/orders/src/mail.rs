@@ -4,7 +4,7 @@ use nebula::prelude::*;
 
 #[service(global)]
 pub trait Mail {
-    /// A second confirmation does no harm, so it may run twice.
+    /// Sends a confirmation. A duplicate is harmless, so the method is idempotent.
     #[api(idempotent)]
     async fn confirm(&self, number: i64, item: String, count: u32);
 }

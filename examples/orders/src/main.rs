@@ -11,7 +11,7 @@ use orders::postgres::PostgresStore;
 use orders::store::Store;
 use tracing_subscriber::EnvFilter;
 
-const USAGE: &str = "write `orders serve FILE`, `orders serve postgres://…` or `orders place REQUEST_ID ITEM COUNT`";
+const USAGE: &str = "usage: `orders serve FILE`, `orders serve postgres://…` or `orders place REQUEST_ID ITEM COUNT`";
 
 #[tokio::main]
 async fn main() -> nebula::Result<ExitCode> {
@@ -38,7 +38,7 @@ fn node(role: &str) -> NodeBuilder {
 async fn serve(path: &str) -> nebula::Result<()> {
     let store = Store::open(path).map_err(|error| Error::msg(format!("{path}: {error}")))?;
     let node = node("server").serve(store).start().await?;
-    println!("serving; Ctrl-C ends it");
+    println!("serving; press Ctrl-C to stop");
     node.run_until_signal().await
 }
 
@@ -48,7 +48,7 @@ async fn serve_with_mails(url: &str) -> nebula::Result<()> {
     jobs.run().await?;
     let store = PostgresStore::open(&node, url, jobs).await;
     node.serve(store.map_err(|error| Error::msg(format!("{error:?}")))?).await?;
-    println!("serving; Ctrl-C ends it");
+    println!("serving; press Ctrl-C to stop");
     node.run_until_signal().await
 }
 
@@ -56,9 +56,9 @@ async fn place(order: Order) -> nebula::Result<ExitCode> {
     let node = node("caller").start().await?;
     let (status, text) = match caller::place(&OrdersClient::new(&node), &order).await {
         Outcome::Placed(number) => (0, format!("placed as order {number}")),
-        Outcome::Refused(why) => (2, format!("refused: {why}")),
-        Outcome::NotRun(error) => (3, format!("this attempt has ordered nothing: {error}")),
-        Outcome::Unknown(error) => (4, format!("not known, so repeat it with its id: {error}")),
+        Outcome::Refused(why) => (2, format!("rejected: {why}")),
+        Outcome::NotRun(error) => (3, format!("this attempt did not place the order: {error}")),
+        Outcome::Unknown(error) => (4, format!("outcome unknown: {error}; retry with the same id")),
     };
     println!("{text}");
     node.shutdown().await?;

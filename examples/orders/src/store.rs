@@ -76,6 +76,6 @@ impl Store {
     ) -> Result<T, OrderError> {
         let mut db = Arc::clone(&self.db).lock_owned().await;
         let result = tokio::task::spawn_blocking(move || query(&mut db)).await;
-        result.expect("a query has panicked").map_err(|e| OrderError::Database(e.to_string()))
+        result.expect("the query panicked").map_err(|e| OrderError::Database(e.to_string()))
     }
 }

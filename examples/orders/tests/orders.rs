@@ -29,7 +29,7 @@ async fn order_is_placed_once_when_its_reply_is_lost_and_it_is_repeated() {
     cluster.cut(&server, &web);
     let lost = place(&orders, &tea("a", 3)).await;
     assert!(matches!(lost, Outcome::Unknown(_)), "{lost:?}");
-    assert_eq!(store.stock("tea".into()).await, Ok(7), "it has run");
+    assert_eq!(store.stock("tea".into()).await, Ok(7), "the call should have run");
 
     cluster.repair();
     cluster.settle().await;
@@ -78,7 +78,7 @@ fn program_gives_the_same_answer_when_the_server_was_killed_in_between() {
     drop(server);
     let mut server = serve();
     assert_eq!(place("a", "6"), (0, "placed as order 1\n".into()));
-    assert_eq!(place("a", "1"), (2, "refused: another order has this request id\n".into()));
+    assert_eq!(place("a", "1"), (2, "rejected: the request id is already used by another order\n".into()));
     assert_eq!(place("b", "4"), (0, "placed as order 2\n".into()));
     server.stop();
 }

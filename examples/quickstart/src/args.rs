@@ -5,16 +5,16 @@ use std::path::PathBuf;
 
 /// The help text. It does not list the roles, which are internal.
 pub const HELP: &str = "\
-Starts three servers and a client as processes of this machine, asks the servers about time zones,
-kills two of them, and says what each step promised and did.
+Starts three servers and a client as local processes, queries the servers for time zones,
+kills two of the servers, and prints the result of each step.
 
 Usage: quickstart [--data FILE]
 
-  --data FILE   serve this table of the form of zone1970.tab instead of the bundled one
-  --help        print this
+  --data FILE   serve this table, in zone1970.tab format, instead of the bundled table
+  --help        print this help
 
-Exit status: 0 if every step was as promised, 1 if one was not, 2 if the arguments or the data
-file were refused.";
+Exit status: 0 if all steps passed, 1 if a step failed, 2 if the arguments or the data file
+are invalid.";
 
 /// The mode of this process.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -54,16 +54,16 @@ pub struct Role {
 #[non_exhaustive]
 pub enum ArgsError {
     /// An unknown option.
-    #[error("unknown argument `{0}`: try --help")]
+    #[error("unknown argument `{0}`; try --help")]
     Unknown(String),
     /// The last option has no value.
-    #[error("{0} needs a value: try --help")]
+    #[error("{0} requires a value; try --help")]
     NoValue(&'static str),
     /// An option is repeated.
-    #[error("{0} is given twice: try --help")]
+    #[error("{0} must be given only once; try --help")]
     Twice(&'static str),
     /// A role was given without its options, or with an invalid name.
-    #[error("--role is for the program itself: try --help")]
+    #[error("--role is for internal use; try --help")]
     BadRole,
 }
 

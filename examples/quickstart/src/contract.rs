@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::zones::{CorrectionError, Zone};
 
-/// Queries about the time zones of the world, and corrections of the data.
+/// Queries and corrects a table of the world's time zones.
 #[service(global)]
 pub trait TimeZones {
-    /// The zones that overlap a country, given by its code of two letters in either case.
+    /// Returns the zones that overlap a country, given by its case-insensitive two-letter code.
     #[api(idempotent)]
     async fn zones_of(&self, country: String) -> Vec<Zone>;
 
-    /// The zone whose named place is nearest to these degrees of latitude and longitude.
+    /// Returns the zone whose named place is nearest to these coordinates, in degrees.
     #[api(idempotent)]
     async fn nearest(&self, lat: f64, lon: f64) -> Result<Zone, ZoneError>;
 
@@ -20,8 +20,8 @@ pub trait TimeZones {
     #[api]
     async fn reload(&self) -> Result<u64, ZoneError>;
 
-    /// Sets the comment of a zone. Returns the revision of the table, which does not change if the
-    /// zone has this comment already; the method is therefore idempotent.
+    /// Sets the comment of a zone, and returns the revision of the table. Setting the same comment
+    /// again does not change the revision, so the method is idempotent.
     #[api(idempotent, timeout = "2s")]
     async fn correct(&self, zone: String, comment: String) -> Result<u64, ZoneError>;
 }
@@ -29,8 +29,8 @@ pub trait TimeZones {
 /// An error of the service. The table is unchanged.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize, thiserror::Error)]
 pub enum ZoneError {
-    /// The coordinates do not exist.
-    #[error("there is no place at latitude {lat}, longitude {lon}")]
+    /// The coordinates are out of range.
+    #[error("invalid coordinates: latitude {lat}, longitude {lon}")]
     NoPlace {
         /// The requested latitude in degrees.
         lat: f64,
@@ -38,10 +38,10 @@ pub enum ZoneError {
         lon: f64,
     },
     /// The correction was rejected.
-    #[error("the correction was refused: {0}")]
+    #[error("cannot apply the correction: {0}")]
     Correction(String),
     /// The data file cannot be loaded; the old table stays in use.
-    #[error("the table stays as it was: {0}")]
+    #[error("cannot reload the table: {0}; the previous table stays in use")]
     Data(String),
 }
 

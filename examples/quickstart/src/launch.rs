@@ -31,10 +31,10 @@ pub enum LaunchError {
         error: io::Error,
     },
     /// The program was interrupted.
-    #[error("stopped before the end")]
+    #[error("interrupted")]
     Interrupted,
     /// The client failed, and has already printed the reason.
-    #[error("not every step was as promised")]
+    #[error("a step failed")]
     Broken,
 }
 
@@ -54,7 +54,7 @@ impl LaunchError {
 /// # Errors
 /// See [`LaunchError`]. All processes and files of the run are removed in this case too.
 pub async fn run(data: Option<&Path>) -> Result<(), LaunchError> {
-    let stage = Stage::set(&checked(data)?).map_err(system("make a temporary directory"))?;
+    let stage = Stage::set(&checked(data)?).map_err(system("create a temporary directory"))?;
     let mut client = client(&stage).map_err(system("start the client"))?;
     // Taken out of the child, since waiting for a child closes its standard input.
     let lifeline = client.stdin.take();

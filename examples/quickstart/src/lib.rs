@@ -7,7 +7,7 @@
 //! Protocol: the program re-executes itself in roles that its help does not list:
 //!
 //! ```text
-//! launcher ── checks the data; owns the directory, realm and cookie of this run
+//! launcher ── checks the data; owns the directory, realm and cluster secret of this run
 //!   └─ client ── a node that runs the steps
 //!        └─ server s1, s2, s3 ── nodes that serve the table
 //! ```
@@ -68,7 +68,7 @@ async fn client(role: Role) -> Result<(), Mishap> {
     let mut story = Story::new(stdout());
     tokio::select! {
         played = scenes::play(&mut story, &mut servers, &role) => played?,
-        () = lifeline.closed() => return Err(Mishap::new("the launcher is gone")),
+        () = lifeline.closed() => return Err(Mishap::new("the launcher has exited")),
     }
     story.end();
     Ok(())

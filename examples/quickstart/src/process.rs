@@ -35,7 +35,7 @@ pub struct ServerProcess {
 #[non_exhaustive]
 pub enum ProcessError {
     /// The process could not be started, killed or waited for.
-    #[error("{name}: the process could not be {what}: {error}")]
+    #[error("cannot {what} server {name}: {error}")]
     System {
         /// The name of the server.
         name: String,
@@ -46,7 +46,7 @@ pub enum ProcessError {
         error: io::Error,
     },
     /// The process exited before it was ready.
-    #[error("{name} ended before it was ready ({status}); its log: {log}")]
+    #[error("server {name} exited before it was ready ({status}); its log: {log}")]
     Ended {
         /// The name of the server.
         name: String,
@@ -56,7 +56,7 @@ pub enum ProcessError {
         log: String,
     },
     /// The process was not ready in time, and was killed.
-    #[error("{name} was not ready after {} s; its log: {log}", READY_WITHIN.as_secs())]
+    #[error("server {name} was not ready within {} s; its log: {log}", READY_WITHIN.as_secs())]
     Late {
         /// The name of the server.
         name: String,
@@ -64,7 +64,7 @@ pub enum ProcessError {
         log: String,
     },
     /// The process printed a first line other than `ready <address>`, and was killed.
-    #[error("{name} should say `ready <address>` and said {line:?}")]
+    #[error("unexpected output from server {name}: expected `ready <address>`, got {line:?}")]
     Unclear {
         /// The name of the server.
         name: String,
@@ -72,7 +72,7 @@ pub enum ProcessError {
         line: String,
     },
     /// There is no running server with this name.
-    #[error("no server named {0} is running")]
+    #[error("server {0} is not running")]
     NotRunning(String),
 }
 
@@ -88,11 +88,11 @@ impl ServerProcess {
         log: PathBuf,
     ) -> Result<Self, ProcessError> {
         let deadline = Instant::now() + READY_WITHIN;
-        let system = |error| system(name, "started", error);
+        let system = |error| system(name, "start", error);
         let errors = File::options().create(true).append(true).open(&log).map_err(system)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors).kill_on_drop(true);
         let mut child = command.spawn().map_err(system)?;
-        let gone = || system(io::Error::other("its pipes or its id are missing"));
+        let gone = || system(io::Error::other("the child has no pipes or no process id"));
         let lifeline = child.stdin.take().ok_or_else(gone)?;
         let stdout = child.stdout.take().ok_or_else(gone)?;
         let pid = child.id().ok_or_else(gone)?;
@@ -128,7 +128,7 @@ impl ServerProcess {
     /// # Errors
     /// An OS error, which is not expected for a child process.
     pub async fn kill(mut self) -> Result<ExitStatus, ProcessError> {
-        self.child.start_kill().map_err(|error| system(&self.name, "killed", error))?;
+        self.child.start_kill().map_err(|error| system(&self.name, "kill", error))?;
         self.wait().await
     }
 
@@ -140,14 +140,14 @@ impl ServerProcess {
         let Self { name, mut child, lifeline, .. } = self;
         drop(lifeline);
         if let Ok(status) = timeout(2 * GRACE, child.wait()).await {
-            return status.map_err(|error| system(&name, "waited for", error));
+            return status.map_err(|error| system(&name, "wait for", error));
         }
-        child.start_kill().map_err(|error| system(&name, "killed", error))?;
-        child.wait().await.map_err(|error| system(&name, "waited for", error))
+        child.start_kill().map_err(|error| system(&name, "kill", error))?;
+        child.wait().await.map_err(|error| system(&name, "wait for", error))
     }
 
     async fn wait(&mut self) -> Result<ExitStatus, ProcessError> {
-        self.child.wait().await.map_err(|error| system(&self.name, "waited for", error))
+        self.child.wait().await.map_err(|error| system(&self.name, "wait for", error))
     }
 }
 

@@ -35,9 +35,9 @@ const MIN_SUCCESSES: u64 = 200;
 const MAX_REFUSAL_TIME: Duration = Duration::from_millis(100);
 
 #[cfg(unix)]
-const KILL_TITLE: &str = "No call fails while a server is killed with SIGKILL";
+const KILL_TITLE: &str = "Failover: no call fails when a server is killed with SIGKILL";
 #[cfg(windows)]
-const KILL_TITLE: &str = "No call fails while a server is killed with TerminateProcess";
+const KILL_TITLE: &str = "Failover: no call fails when a server is killed with TerminateProcess";
 
 /// Runs all steps with `servers` that are not started yet.
 ///
@@ -48,26 +48,26 @@ pub async fn play<W: Write>(
     servers: &mut Servers,
     role: &Role,
 ) -> Result<(), Broken> {
-    story.step("Three servers start as processes of their own", start(servers)).await?;
-    let stage = story.step("Client and servers find each other by themselves", join(role)).await?;
-    story.step("Typed calls are answered from the table", stage.ask()).await?;
-    story.step("A closure over live figures places a call", stage.place()).await?;
-    story.step("All servers read a longer table again", stage.reload(role)).await?;
-    story.step("A majority of the servers takes a correction", stage.correct("first")).await?;
+    story.step("Startup: three servers start as separate processes", start(servers)).await?;
+    let stage = story.step("Discovery: the client finds the servers by itself", join(role)).await?;
+    story.step("RPC: typed calls query a table of time zones", stage.ask()).await?;
+    story.step("Routing: a closure picks the least loaded server", stage.place()).await?;
+    story.step("Fan-out: one call reloads the table on all servers", stage.reload(role)).await?;
+    story.step("Quorum: a write succeeds on a majority", stage.correct("first")).await?;
     let losing = stage.lose(servers, NAMES[0]);
     story.step(KILL_TITLE, losing).await?;
-    story.step("Two of three servers still are a majority", stage.correct("second")).await?;
+    story.step("Quorum: a write succeeds with one server down", stage.correct("second")).await?;
     let refused = stage.refuse(servers, NAMES[1]);
-    story.step("With one of three, a majority is refused before any call", refused).await?;
+    story.step("No quorum: with two servers down, a write fails fast", refused).await?;
     let healed = stage.heal(servers, &NAMES[..2]);
-    story.step("Both servers come back and the cluster is whole", healed).await?;
-    story.step("All leave in order", stage.leave(servers)).await
+    story.step("Recovery: both servers restart and rejoin the cluster", healed).await?;
+    story.step("Shutdown: all nodes leave the cluster gracefully", stage.leave(servers)).await
 }
 
 async fn start(servers: &mut Servers) -> Result<Told, Mishap> {
     servers.start_all().await?;
     let line = |(name, server): (&str, &ServerProcess)| {
-        format!("{name} listens on {}, process {}", server.addr(), server.pid())
+        format!("{name} is listening on {} (pid {})", server.addr(), server.pid())
     };
     Ok(Told::lines(servers.running().map(line)))
 }
@@ -85,7 +85,7 @@ async fn join(role: &Role) -> Result<Told<Stage>, Mishap> {
     let subject = subject.ok_or_else(|| Mishap::new("the table is empty"))?;
     let stage = Stage { zones: TimeZonesClient::new(&node), node, table, subject };
     let nodes = stage.until_live(&NAMES).await?;
-    let line = |node: NodeInfo| format!("{} joined as {}", node.name(), node.id());
+    let line = |node: NodeInfo| format!("found {}, node id {}", node.name(), node.id());
     Ok(Told::with(nodes.with_tag(TAG).map(line).collect::<Vec<_>>(), stage))
 }
 
@@ -103,25 +103,25 @@ impl Stage {
         let country = self.country();
         let zones = self.zones.zones_of(country.clone()).await?;
         let expected = self.table.zones_of(&country);
-        Mishap::unless(zones == expected, format!("{zones:?} instead of {expected:?}"))?;
+        Mishap::unless(zones == expected, format!("expected {expected:?}, got {zones:?}"))?;
         let nearest = self.zones.nearest(*lat, *lon).await?;
         let expected = self.table.nearest(*lat, *lon);
-        Mishap::unless(Some(&nearest) == expected.as_ref(), format!("{nearest:?} near {name}"))?;
+        Mishap::unless(Some(&nearest) == expected.as_ref(), format!("got {nearest:?} for {name}"))?;
         let nowhere = self.zones.nearest(91.0, 0.0).await;
         let Err(CallError::App(error)) = nowhere else {
-            return Err(Mishap::new(format!("latitude 91 gave {nowhere:?}")));
+            return Err(Mishap::new(format!("expected an error for latitude 91, got {nowhere:?}")));
         };
         let names: Vec<_> = zones.iter().map(|zone| zone.name.as_str()).collect();
         Ok(Told::lines([
-            format!("zones_of({country}) is {}", names.join(", ")),
-            format!("nearest({lat:.2}, {lon:.2}) is {}", nearest.name),
-            format!("nearest(91, 0) is refused by the service: {error}"),
+            format!("zones_of({country}) -> {}", names.join(", ")),
+            format!("nearest({lat:.2}, {lon:.2}) -> {}", nearest.name),
+            format!("nearest(91, 0) -> typed error: {error}"),
         ]))
     }
 
     async fn place(&self) -> Result<Told, Mishap> {
         let measured = |nodes: &Nodes| live(nodes).all(|node| node.runtime().is_some());
-        self.until("figures of every server", measured).await?;
+        self.until("load metrics from every server", measured).await?;
         let mut lines = Vec::new();
         let mut chosen = None;
         let (lat, lon) = (self.subject.lat, self.subject.lon);
@@ -132,10 +132,10 @@ impl Stage {
             chosen.clone()
         };
         let reply = self.zones.nearest(lat, lon).pick(least_loaded).first().await?;
-        let chosen = chosen.ok_or_else(|| Mishap::new("no server to choose from"))?;
+        let chosen = chosen.ok_or_else(|| Mishap::new("no server is eligible"))?;
         let kept = reply.node.id == chosen.id();
-        Mishap::unless(kept, format!("{} answered instead of {}", reply.node, chosen.name()))?;
-        lines.push(format!("{} was chosen and answered", reply.node));
+        Mishap::unless(kept, format!("{} replied instead of {}", reply.node, chosen.name()))?;
+        lines.push(format!("{} was picked and handled the call", reply.node));
         Ok(Told::lines(lines))
     }
 
@@ -144,13 +144,13 @@ impl Stage {
         file.write_all(added(&self.table).as_bytes())?;
         let expected = self.table.len() as u64 + 1;
         let replies = self.zones.reload().on(tag(TAG)).all().await?;
-        Mishap::unless(replies.len() == NAMES.len(), format!("{} replies", replies.len()))?;
-        let mut lines = vec![format!("one line was added to {} zones", self.table.len())];
+        Mishap::unless(replies.len() == NAMES.len(), format!("got {} replies", replies.len()))?;
+        let mut lines = vec![format!("added 1 zone to the {} in the data file", self.table.len())];
         for entry in replies {
             let zones = entry.result?;
             let kept = zones == expected;
-            Mishap::unless(kept, format!("{} has {zones} zones, not {expected}", entry.node))?;
-            lines.push(format!("{} has {zones} zones", entry.node));
+            Mishap::unless(kept, format!("{} has {zones} zones, expected {expected}", entry.node))?;
+            lines.push(format!("{} now has {zones} zones", entry.node));
         }
         Ok(Told::lines(lines))
     }
@@ -161,13 +161,13 @@ impl Stage {
         let votes = call.on(tag(TAG)).quorum(majority()).await?;
         let (required, successes) = (votes.required(), votes.successes().len());
         let kept = required == 2 && successes >= required;
-        Mishap::unless(kept, format!("{successes} servers took it, {required} were required"))?;
+        Mishap::unless(kept, format!("{successes} servers acknowledged, {required} required"))?;
         let holders = self.holders(&comment).await?;
         let kept = holders.len() >= required;
-        Mishap::unless(kept, format!("only {holders:?} say so afterwards"))?;
+        Mishap::unless(kept, format!("only {holders:?} have the new value"))?;
         Ok(Told::lines([
-            format!("{required} of {} are required, {successes} took it", NAMES.len()),
-            format!("asked again, {} have it", holders.join(", ")),
+            format!("{successes} of {} servers acknowledged, {required} required", NAMES.len()),
+            format!("read back: {} have the new value", holders.join(", ")),
         ]))
     }
 
@@ -190,9 +190,9 @@ impl Stage {
         let told = format!("{} calls failed: {:?}", tally.failed, tally.failures);
         Mishap::unless(tally.failed == 0, told)?;
         Ok(Told::lines([
-            format!("{name} ended by {status}; declared dead after {noticed:.1?}"),
-            format!("{} calls by {CALLERS} callers, 0 failed", tally.succeeded),
-            format!("longest time without an answer: {:.0?}", tally.longest_gap),
+            format!("killed {name} ({status}); failure detected after {noticed:.1?}"),
+            format!("{} calls from {CALLERS} concurrent callers, 0 failed", tally.succeeded),
+            format!("longest gap between replies: {:.0?}", tally.longest_gap),
             format!("slowest call: {:.0?}", tally.slowest),
         ]))
     }
@@ -200,24 +200,24 @@ impl Stage {
     async fn refuse(&self, servers: &mut Servers, name: &str) -> Result<Told, Mishap> {
         servers.kill(name).await?;
         let nodes = self.until_live(&NAMES[2..]).await?;
-        let comment = "refused correction";
+        let comment = "rejected correction";
         let from = Instant::now();
         let call = self.zones.correct(self.subject.name.clone(), comment.to_owned());
         let outcome = call.on(tag(TAG)).quorum(majority()).await;
         let took = from.elapsed();
         let Err(QuorumError::Unreachable { workers, required }) = outcome else {
-            return Err(Mishap::new(format!("with one server left: {outcome:?}")));
+            return Err(Mishap::new(format!("expected an unreachable quorum, got {outcome:?}")));
         };
         let kept = (workers, required) == (1, 2);
-        Mishap::unless(kept, format!("{required} were required and {workers} live"))?;
-        Mishap::unless(took < MAX_REFUSAL_TIME, format!("the refusal took {took:.0?}"))?;
+        Mishap::unless(kept, format!("{workers} servers available, {required} required"))?;
+        Mishap::unless(took < MAX_REFUSAL_TIME, format!("the rejection took {took:.0?}"))?;
         let holders = self.holders(comment).await?;
-        Mishap::unless(holders.is_empty(), format!("{holders:?} ran it nevertheless"))?;
+        Mishap::unless(holders.is_empty(), format!("{holders:?} applied the rejected write"))?;
         let left: Vec<_> = live(&nodes).map(|node| node.name().to_owned()).collect();
         Ok(Told::lines([
-            format!("{name} was killed too, {} is left", left.join(", ")),
-            format!("{required} are needed and {workers} lives: refused in {took:.0?}"),
-            format!("asked again, {} has not seen the correction", left.join(", ")),
+            format!("killed {name}; only {} is left", left.join(", ")),
+            format!("{workers} server up, {required} required: rejected in {took:.0?}, never sent"),
+            format!("read back: {} did not apply the write", left.join(", ")),
         ]))
     }
 
@@ -225,7 +225,7 @@ impl Stage {
         let mut lines = Vec::new();
         for name in names {
             let server = servers.start(name).await?;
-            lines.push(format!("{name} is back on {}, process {}", server.addr(), server.pid()));
+            lines.push(format!("{name} restarted on {} (pid {})", server.addr(), server.pid()));
         }
         self.until_live(&NAMES).await?;
         let comment = "last correction";
@@ -236,25 +236,25 @@ impl Stage {
         }
         let holders = self.holders(comment).await?;
         let kept = holders.len() == NAMES.len();
-        Mishap::unless(kept, format!("only {holders:?} have the last correction"))?;
-        lines.push(format!("a correction sent to all: {} have it", holders.join(", ")));
+        Mishap::unless(kept, format!("only {holders:?} have the new value"))?;
+        lines.push(format!("wrote to all servers: {} have the new value", holders.join(", ")));
         Ok(Told::lines(lines))
     }
 
     async fn leave(&self, servers: &mut Servers) -> Result<Told, Mishap> {
         let ended = servers.stop_all().await?;
         for (name, status) in &ended {
-            Mishap::unless(status.success(), format!("{name} ended with {status}"))?;
+            Mishap::unless(status.success(), format!("{name} did not exit cleanly ({status})"))?;
         }
         self.node.shutdown().await?;
-        Ok(Told::lines([format!("{} servers and the client left", ended.len())]))
+        Ok(Told::lines([format!("{} servers and the client shut down", ended.len())]))
     }
 
     fn country(&self) -> String {
         self.subject.countries.first().cloned().unwrap_or_default()
     }
 
-    /// The servers on which the zone has this comment. All live ones must respond.
+    /// The servers on which the zone has this comment. All live servers must respond.
     async fn holders(&self, comment: &str) -> Result<Vec<String>, Mishap> {
         let mut holders = Vec::new();
         for entry in self.zones.zones_of(self.country()).on(tag(TAG)).all().await? {
@@ -275,7 +275,7 @@ impl Stage {
             seen.sort();
             seen == names
         };
-        self.until(&format!("{} alone being live", names.join(", ")), same).await
+        self.until(&format!("exactly {} to be live", names.join(", ")), same).await
     }
 
     async fn until(&self, what: &str, met: impl Fn(&Nodes) -> bool) -> Result<Nodes, Mishap> {
@@ -287,7 +287,7 @@ impl Stage {
             }
             if Instant::now() >= deadline {
                 let within = DETECTION_TIMEOUT.as_secs();
-                return Err(Mishap::new(format!("{what} not seen within {within} s: {nodes:?}")));
+                return Err(Mishap::new(format!("timed out after {within} s waiting for {what}: {nodes:?}")));
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -298,7 +298,7 @@ impl Stage {
         while traffic.tally().succeeded < succeeded {
             let tally = traffic.tally();
             let on = tally.failed == 0 && Instant::now() < deadline;
-            Mishap::unless(on, format!("the stream of calls broke off: {tally:?}"))?;
+            Mishap::unless(on, format!("calls failed or stalled: {tally:?}"))?;
             sleep(Duration::from_millis(5)).await;
         }
         Ok(())
@@ -315,7 +315,7 @@ fn figures(node: &NodeInfo) -> String {
     let share = |permille: u32| f64::from(permille) / 10.0;
     let (cpu, memory) = (share(node.cpu_permille()), share(node.memory_permille()));
     let load = node.load().unwrap_or_default();
-    format!("{}: CPU {cpu:.1} %, memory {memory:.1} %, {load} calls", node.name())
+    format!("{}: CPU {cpu:.1} %, memory {memory:.1} %, {load} calls in flight", node.name())
 }
 
 /// A row for a zone that `table` does not contain.

@@ -34,7 +34,7 @@ pub struct Mishap(String);
 
 /// A step failed. The reason has already been printed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("step {step} was not as promised: {mishap}")]
+#[error("step {step} failed: {mishap}")]
 pub struct Broken {
     /// The number of the step, from 1.
     pub step: u32,
@@ -48,8 +48,8 @@ impl<W: Write> Story<W> {
         Self { out, begun: Instant::now(), steps: 0 }
     }
 
-    /// Runs `scene` as the next step and prints its result. `promise` is one sentence without a
-    /// full stop.
+    /// Runs `scene` as the next step and prints its result. `promise` describes the expected
+    /// behavior, without a full stop.
     ///
     /// # Errors
     /// The step failed or took longer than [`STEP_LIMIT`].
@@ -60,10 +60,10 @@ impl<W: Write> Story<W> {
     ) -> Result<T, Broken> {
         self.steps += 1;
         let step = self.steps;
-        self.say(&format!("{step:2}. {promise}."));
+        self.say(&format!("{step:2}. {promise}"));
         let from = Instant::now();
         let outcome = timeout(STEP_LIMIT, scene).await.unwrap_or_else(|_| {
-            Err(Mishap::new(format!("no end after {} s", STEP_LIMIT.as_secs())))
+            Err(Mishap::new(format!("timed out after {} s", STEP_LIMIT.as_secs())))
         });
         let took = from.elapsed().as_millis();
         match outcome {
@@ -71,13 +71,13 @@ impl<W: Write> Story<W> {
                 for line in lines {
                     self.say(&format!("    {line}"));
                 }
-                self.say(&format!("    As promised, in {took} ms.\n"));
+                self.say(&format!("    ok ({took} ms)\n"));
                 Ok(value)
             }
             Err(Mishap(mishap)) => {
-                self.say(&format!("    BROKEN after {took} ms."));
-                self.say(&format!("    promised: {promise}"));
-                self.say(&format!("    happened: {}\n", mishap.replace('\n', "\n              ")));
+                self.say(&format!("    FAILED ({took} ms)"));
+                self.say(&format!("    expected: {promise}"));
+                self.say(&format!("    actual:   {}\n", mishap.replace('\n', "\n              ")));
                 Err(Broken { step, mishap })
             }
         }
@@ -86,7 +86,7 @@ impl<W: Write> Story<W> {
     /// Prints the summary.
     pub fn end(mut self) {
         let took = self.begun.elapsed().as_secs_f64();
-        self.say(&format!("All {} steps were as promised, in {took:.1} s.", self.steps));
+        self.say(&format!("All {} steps passed in {took:.1} s.", self.steps));
     }
 
     fn say(&mut self, line: &str) {
@@ -159,9 +159,9 @@ mod tests {
         story.end();
         assert_eq!(
             text(&out),
-            " 1. Three is found.\n    it is 3\n    As promised, in 0 ms.\n\n \
-             2. Time passes.\n    one\n    two\n    As promised, in 1500 ms.\n\n\
-             All 2 steps were as promised, in 1.5 s.\n"
+            " 1. Three is found\n    it is 3\n    ok (0 ms)\n\n \
+             2. Time passes\n    one\n    two\n    ok (1500 ms)\n\n\
+             All 2 steps passed in 1.5 s.\n"
         );
     }
 
@@ -171,21 +171,21 @@ mod tests {
         let mut story = Story::new(&mut out);
         let scene = async {
             Mishap::unless(1 + 1 == 3, "1 + 1 gave 2")?;
-            Ok(Told::lines(["never told"]))
+            Ok(Told::lines(["never printed"]))
         };
         let broken = story.step("1 + 1 is 3", scene).await.unwrap_err();
         assert_eq!((broken.step, broken.mishap.as_str()), (1, "1 + 1 gave 2"));
         assert_eq!(
             text(&out),
-            " 1. 1 + 1 is 3.\n    BROKEN after 0 ms.\n    promised: 1 + 1 is 3\n    \
-             happened: 1 + 1 gave 2\n\n"
+            " 1. 1 + 1 is 3\n    FAILED (0 ms)\n    expected: 1 + 1 is 3\n    \
+             actual:   1 + 1 gave 2\n\n"
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_step_without_end_is_broken() {
         let scene = std::future::pending::<Result<Told, Mishap>>();
-        let broken = Story::new(Vec::new()).step("It ends", scene).await.unwrap_err();
-        assert_eq!(broken.mishap, "no end after 45 s");
+        let broken = Story::new(Vec::new()).step("The step finishes", scene).await.unwrap_err();
+        assert_eq!(broken.mishap, "timed out after 45 s");
     }
 }

@@ -37,7 +37,7 @@ fn wait_until(what: &str, mut met: impl FnMut() -> bool) {
 
 /// The process ids in a line of the output.
 fn pids(line: &str) -> Vec<u32> {
-    line.split("process ").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).collect()
+    line.split("(pid ").skip(1).filter_map(|rest| rest.split(')').next()?.parse().ok()).collect()
 }
 
 #[test]
@@ -45,9 +45,9 @@ fn quickstart_confirms_every_step_and_leaves_no_process() {
     let output = run(&[]);
     let story = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{story}\n{}", text(&output.stderr));
-    let promised = story.matches("As promised").count();
+    let promised = story.matches("\n    ok (").count();
     assert!(promised >= 3, "{story}");
-    assert!(story.contains(&format!("All {promised} steps were as promised")), "{story}");
+    assert!(story.contains(&format!("All {promised} steps passed")), "{story}");
     let named: Vec<_> = story.lines().flat_map(pids).collect();
     assert!(named.len() >= 3, "{story}");
     assert!(named.iter().all(|&pid| !is_running(pid)), "{story}");
@@ -65,7 +65,7 @@ fn help_lists_the_data_option_but_not_the_role_option() {
 fn unknown_argument_is_refused_with_a_hint_to_the_help() {
     let output = run(&["--date", "x"]);
     assert_eq!(output.status.code(), Some(2));
-    assert_eq!(text(&output.stderr), "quickstart: unknown argument `--date`: try --help\n");
+    assert_eq!(text(&output.stderr), "quickstart: unknown argument `--date`; try --help\n");
 }
 
 #[test]
@@ -106,14 +106,14 @@ fn assert_servers_exit(end: impl FnOnce(&mut Child)) {
     let mut story = BufReader::new(launcher.stdout.take().unwrap()).lines().map(Result::unwrap);
     let mut servers = Vec::new();
     while servers.len() < 3 {
-        servers.extend(pids(&story.next().expect("the story names three processes")));
+        servers.extend(pids(&story.next().expect("the output should list three processes")));
     }
     end(&mut launcher);
     // The pipe only closes when the client has exited too, since it holds the other end.
     servers.extend(story.flat_map(|line| pids(&line)));
     launcher.wait().unwrap();
     for pid in servers {
-        wait_until(&format!("process {pid} survives"), || !is_running(pid));
+        wait_until(&format!("process {pid} is still running"), || !is_running(pid));
     }
 }
 

@@ -34,7 +34,7 @@ impl fmt::Display for Number {
 }
 
 #[derive(Debug, Deserialize, Serialize, thiserror::Error)]
-#[error("this calculator does not know how")]
+#[error("unsupported operation")]
 struct Unknown;
 
 #[service]
@@ -99,7 +99,7 @@ impl Plugin for Guard {
         let Some((left, right)) = call.args::<(Number, Number)>() else { return Ok(()) };
         println!("  {method}({left}, {right})");
         if method == "divide" && right.real() == 0.0 {
-            return Err(Status::bad_request("nobody divides by zero").into());
+            return Err(Status::bad_request("cannot divide by zero").into());
         }
         Ok(())
     }
@@ -137,7 +137,7 @@ impl Plugin for Round {
     fn config(&self) -> Option<Schema> {
         Some(Schema::checked(Rounding { decimals: 2 }, |config| match config.decimals {
             0..=9 => Ok(()),
-            _ => Err(Invalid::new("decimals", "there are at most 9")),
+            _ => Err(Invalid::new("decimals", "must be at most 9")),
         }))
     }
 
@@ -165,7 +165,7 @@ async fn main() -> nebula::Result<()> {
                 .plugin(Knows("multiply", |a, b| a * b, |a, b| a * b)),
         )
         .await?;
-    println!("plugins, the first one on top: {}", service.plugins().join(", "));
+    println!("plugins, outermost first: {}", service.plugins().join(", "));
     let (six, seven) = (Number::Whole(6), Number::Whole(7));
     let calculator = CalculatorClient::new(&node);
     println!("6 + 7 = {}", calculator.add(six, seven).await?);
@@ -174,14 +174,14 @@ async fn main() -> nebula::Result<()> {
     service.remove_plugin("Float").await?;
     println!("without Float: 6 + 7 = {}", calculator.add(six, seven).await?);
     service.add_plugin(Float).await?;
-    println!("with it again: 6 + 7 = {}", calculator.add(six, seven).await?);
+    println!("with Float again: 6 + 7 = {}", calculator.add(six, seven).await?);
 
     println!("6 / 7 = {}", calculator.divide(six, seven).await?);
     service.reconfigure("plugins.round.decimals = 4").await?;
     println!("with four decimals: 6 / 7 = {}", calculator.divide(six, seven).await?);
     let refused = service.reconfigure("plugins.round.decimals = 12").await.unwrap_err();
-    println!("refused: {refused}");
-    println!("still: 6 / 7 = {}", calculator.divide(six, seven).await?);
+    println!("rejected: {refused}");
+    println!("unchanged: 6 / 7 = {}", calculator.divide(six, seven).await?);
 
     let zero = calculator.divide(six, Number::Whole(0)).await.unwrap_err();
     println!("6 / 0: {}", zero.denial().map_or_else(|| zero.to_string(), Status::to_string));

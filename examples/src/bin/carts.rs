@@ -40,7 +40,7 @@ impl ShoppingCart {
 impl Cart for ShoppingCart {
     async fn add(&mut self, item: String) -> Result<usize, Status> {
         if item.contains('\n') {
-            return Err(Status::bad_request("an item has one line"));
+            return Err(Status::bad_request("an item must not contain a line break"));
         }
         let (file, version, line) = (CartFile::of(&self.user), self.items.len(), item.clone());
         let saved = spawn_blocking(move || file.append(version, &line)).await;
@@ -58,7 +58,7 @@ impl Cart for ShoppingCart {
     }
 
     async fn on_leave(&mut self, reason: LeaveReason) {
-        println!("the cart of {} leaves: {reason:?}", Safe(self.user.as_str()));
+        println!("deactivating the cart of {}: {reason:?}", Safe(self.user.as_str()));
     }
 }
 
@@ -83,7 +83,7 @@ impl CartFile {
     fn append(&self, version: usize, item: &str) -> io::Result<()> {
         let (mut file, items) = self.open()?;
         if items.len() != version {
-            return Err(io::Error::other("the cart has changed on another node: try again"));
+            return Err(io::Error::other("the cart was modified on another node; try again"));
         }
         file.write_all(format!("{item}\n").as_bytes())?;
         file.sync_data()
@@ -111,6 +111,6 @@ async fn main() -> nebula::Result<()> {
     fs::create_dir_all(CartFile::folder())?;
     let carts = Service::keyed(ShoppingCart::load);
     let node = Node::builder(&name).realm("carts").serve(carts).start().await?;
-    println!("{name} runs; Ctrl-C or `kill -9 {}` ends it", std::process::id());
+    println!("{name} is running; stop it with Ctrl-C or `kill -9 {}`", std::process::id());
     node.run_until_signal().await
 }

@@ -10,7 +10,7 @@ use nebula::pubsub::{Received, Subscription};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-/// What is published. Its type is the topic, and the room is the key: subscribers choose by it.
+/// The event. Its type is the topic, and the room is the key by which subscribers filter.
 #[event(key = room)]
 #[derive(Deserialize, Serialize)]
 struct Message {
@@ -22,7 +22,7 @@ struct Message {
 async fn main() -> nebula::Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [name, room] = args.as_slice() else {
-        eprintln!("write your name and a room: cargo run -p examples --bin chat -- ada lobby");
+        eprintln!("usage: chat NAME ROOM\nexample: cargo run -p examples --bin chat -- ada lobby");
         std::process::exit(2);
     };
     // Nodes of the same realm on this machine discover each other.

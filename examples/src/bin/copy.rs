@@ -22,12 +22,12 @@ use tempfile::TempPath;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
-/// The files of a folder. The errors are sentences for people.
+/// Serves the files of a folder. Errors are human-readable messages.
 #[service(global)]
 trait Files {
     #[api(idempotent)]
     async fn size(&self, name: String) -> Result<u64, String>;
-    /// Sends the content from this byte on. The caller waits up to 30 s for a node that can.
+    /// Streams the content from this offset. The caller waits up to 30 s for a provider.
     #[api(idempotent, wait_for_provider, timeout = "30s")]
     async fn read(
         &self,
@@ -45,7 +45,7 @@ impl Folder {
     fn path(&self, name: &str) -> Result<PathBuf, String> {
         // The two differ if the name contains a directory or is `..`.
         if Path::new(name).file_name() != Some(name.as_ref()) {
-            return Err(format!("`{name}` is not the name of a file: write it without a folder"));
+            return Err(format!("invalid file name `{name}`; omit the folder"));
         }
         Ok(self.0.join(name))
     }
@@ -55,7 +55,7 @@ impl Files for Folder {
     async fn size(&self, name: String) -> Result<u64, String> {
         match tokio::fs::metadata(self.path(&name)?).await {
             Ok(file) if file.is_file() => Ok(file.len()),
-            _ => Err(format!("there is no file `{name}`")),
+            _ => Err(format!("file `{name}` not found")),
         }
     }
 
@@ -114,7 +114,7 @@ async fn get(files: &FilesClient, name: &str, to: &Path) -> nebula::Result<Strin
     }
     let checksum = hasher.finalize().to_string();
     if files.checksum(name.into()).await? != checksum {
-        return Err(Error::msg("the copy has another checksum than the file: copy it again"));
+        return Err(Error::msg("checksum mismatch; copy the file again"));
     }
     file.flush().await?;
     file.sync_all().await?;
@@ -128,7 +128,7 @@ async fn run(args: &[&str]) -> nebula::Result<()> {
     match args {
         ["serve", folder] if Path::new(folder).is_dir() => {
             let node = node.serve(Folder(folder.into())).start().await?;
-            println!("serving {folder}; Ctrl-C or `kill -9 {}` ends it", std::process::id());
+            println!("serving {folder}; stop with Ctrl-C or `kill -9 {}`", std::process::id());
             node.run_until_signal().await
         }
         ["get", name, to] => {
@@ -145,11 +145,11 @@ async fn run(args: &[&str]) -> nebula::Result<()> {
             if stderr().is_terminal() {
                 eprintln!();
             }
-            println!("{} is complete, with the checksum of the server: {}", to.display(), copied?);
+            println!("{} is complete; checksum matches the server's: {}", to.display(), copied?);
             Ok(())
         }
         _ => Err(Error::msg(
-            "write `copy serve <folder>` with a folder that exists, or `copy get <name> <to>`",
+            "usage: `copy serve <existing folder>` or `copy get <name> <to>`",
         )),
     }
 }

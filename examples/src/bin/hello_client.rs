@@ -21,7 +21,7 @@ async fn main() -> nebula::Result<ExitCode> {
         Ok(greeting) => println!("{greeting}"),
         Err(error @ CallError::NoProvider(_)) => {
             eprintln!(
-                "{error}\nIs a server up? `cargo run -p examples --bin hello_server` starts one."
+                "{error}\nIs a server running? Start one with `cargo run -p examples --bin hello_server`."
             );
             return Ok(ExitCode::FAILURE);
         }

@@ -21,14 +21,14 @@ async fn main() -> nebula::Result<()> {
     let mut server = Node::builder("server").realm(REALM).serve(English);
     if let Some(address) = std::env::args().nth(1) {
         let Ok(address) = address.parse() else {
-            eprintln!("`{address}` is no address to listen on: write it like 0.0.0.0:9443");
+            eprintln!("invalid listen address `{address}`; use IP:PORT, such as 0.0.0.0:9443");
             std::process::exit(2);
         };
         server = server.listen(address);
     }
     let server = server.start().await?;
-    println!("serving at {}; Ctrl-C ends it", server.local_addr());
+    println!("serving at {}; press Ctrl-C to stop", server.local_addr());
     server.run_until_signal().await?;
-    println!("ended in good order");
+    println!("shut down gracefully");
     Ok(())
 }

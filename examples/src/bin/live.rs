@@ -15,7 +15,7 @@ use nebula_gateway::serve;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
-/// What is published. Its type is the topic.
+/// The event. Its type is the topic.
 #[event]
 #[derive(Deserialize, Serialize)]
 struct Note {
@@ -26,14 +26,14 @@ struct Note {
 async fn main() -> nebula::Result<()> {
     let port = std::env::args().nth(1).unwrap_or_else(|| "8080".into());
     let Ok(port) = port.parse::<u16>() else {
-        eprintln!("{port:?} is no port: write a number, such as 8081");
+        eprintln!("invalid port {port:?}; use a number such as 8081");
         std::process::exit(2);
     };
     let listener = match TcpListener::bind(("127.0.0.1", port)).await {
         Ok(listener) => listener,
         Err(error) => {
             eprintln!("cannot listen on port {port}: {error}");
-            eprintln!("choose another one: cargo run -p examples --bin live -- 8081");
+            eprintln!("choose another port: cargo run -p examples --bin live -- 8081");
             std::process::exit(1);
         }
     };
@@ -45,7 +45,7 @@ async fn main() -> nebula::Result<()> {
         .route("/", get(Html(include_str!("live.html"))))
         .route("/events", get(events).post(publish))
         .with_state(node.clone());
-    println!("open http://{address}; Ctrl-C ends it");
+    println!("open http://{address}; press Ctrl-C to stop");
     // In-flight requests need the node, so the node shuts down after the requests drain.
     serve(listener, app, node.until_signal()).await?;
     node.shutdown().await

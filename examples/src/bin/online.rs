@@ -30,8 +30,8 @@ async fn main() -> nebula::Result<()> {
         [name] => (name, 8080..=8099),
         [name, port] if let Ok(port) = port.parse::<u16>() => (name, port..=port),
         _ => {
-            eprintln!("write your name, and a port if you like:");
-            eprintln!("cargo run -p examples --bin online -- ada 8081");
+            eprintln!("usage: online NAME [PORT]");
+            eprintln!("example: cargo run -p examples --bin online -- ada 8081");
             std::process::exit(2);
         }
     };
@@ -52,7 +52,7 @@ async fn main() -> nebula::Result<()> {
     let online = node.shared(ONLINE);
     // The user is online until this guard is dropped or the process exits.
     let _here = online.track(name, format!("terminal on {}", node.name()))?;
-    println!("open http://{address}; Ctrl-C or `kill -9 {}` ends it", std::process::id());
+    println!("open http://{address}; stop with Ctrl-C or `kill -9 {}`", std::process::id());
     tokio::spawn(print_changes(online));
 
     let app = Router::new()
@@ -71,7 +71,7 @@ async fn print_changes(online: Presence<String, String>) {
         // `Safe` escapes control characters, which could manipulate the terminal.
         match change {
             Change::Put(name, places) => {
-                println!("{} is here: {}", Safe(&name), Safe(&places.join(", ")));
+                println!("{} is online: {}", Safe(&name), Safe(&places.join(", ")));
             }
             Change::Gone(name) => println!("{} has left", Safe(&name)),
         }

@@ -17,7 +17,7 @@ async fn main() -> nebula::Result<()> {
     tracing_subscriber::fmt().with_env_filter("info").init();
     let address = std::env::args().nth(1).and_then(|text| text.parse::<SocketAddr>().ok());
     let Some(address) = address else {
-        eprintln!("write the public IP address of this machine and a port: relay 203.0.113.7:9443");
+        eprintln!("usage: relay PUBLIC_IP:PORT\nexample: relay 203.0.113.7:9443");
         std::process::exit(2);
     };
     let listen = match address {
@@ -36,8 +36,8 @@ async fn main() -> nebula::Result<()> {
         .start()
         .await?;
     println!(
-        "relaying; start the other nodes with MACULA_SEEDS={address} and the cookie of this one"
+        "relaying; start the other nodes with MACULA_SEEDS={address} and the same cluster secret"
     );
-    println!("nodes without UDP reach it at the TCP port {}", tcp.port());
+    println!("nodes without UDP connect to TCP port {}", tcp.port());
     relay.run_until_signal().await
 }

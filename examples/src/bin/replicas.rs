@@ -26,8 +26,8 @@ struct Entry {
 /// The service between replicas.
 #[service(global)]
 trait Replica {
-    /// Stores entries that are newer than the existing ones. It is independent of order and
-    /// repetition.
+    /// Stores the entries that are newer than the existing entries. Merging is commutative and
+    /// idempotent.
     #[api(idempotent)]
     async fn merge(&self, entries: Vec<Entry>);
     #[api(idempotent)]
@@ -132,16 +132,16 @@ async fn main() -> nebula::Result<()> {
     });
     let (first, _) = replicas.remove(0);
     first.shutdown().await?;
-    println!("r1 has left, and writes go on");
+    println!("r1 has shut down; writes continue");
     replicas.push(replica("r1").await?);
-    println!("r1 is back");
-    writes.await.expect("no write panics")?;
+    println!("r1 has restarted");
+    writes.await.expect("the write task panicked")?;
 
     loop {
         let tables: Vec<_> =
             replicas.iter().map(|(_, table)| table.0.lock().unwrap().clone()).collect();
         if tables.windows(2).all(|pair| pair[0] == pair[1]) {
-            println!("all three have the same {} items", tables[0].len());
+            println!("all three replicas have the same {} items", tables[0].len());
             break;
         }
         sleep(Duration::from_millis(100)).await;

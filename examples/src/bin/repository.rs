@@ -90,7 +90,7 @@ async fn main() -> anyhow::Result<()> {
         None => run(memory).await,
         Some("store") => {
             let node = Node::builder("store").realm(REALM).serve(memory).start().await?;
-            println!("serving at {}; Ctrl-C stops it", node.local_addr());
+            println!("serving at {}; press Ctrl-C to stop", node.local_addr());
             node.run_until_signal().await?;
         }
         Some("app") => {
@@ -100,7 +100,7 @@ async fn main() -> anyhow::Result<()> {
             node.shutdown().await?;
             result?;
         }
-        Some(other) => bail!("invalid argument `{other}`: write `store`, `app` or nothing"),
+        Some(other) => bail!("invalid argument `{other}`; pass `store`, `app` or no argument"),
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ async fn main() -> nebula::Result<()> {
         let shelf = ShelfClient::new(asking);
         match shelf.title(1).on(cluster::sel!(&db)).await {
             Ok(title) => println!("title 1: {}", title.as_deref().unwrap_or("none")),
-            Err(error) => println!("no title: {error:#}"),
+            Err(error) => println!("cannot get the title: {error:#}"),
         }
         println!("title 0: {:?}", shelf.title(0).on(!cluster::tags::WEB).await.ok().flatten());
     }

@@ -34,23 +34,23 @@ async fn main() -> nebula::Result<()> {
     web.wait_for_nodes(4, Duration::from_secs(10)).await?;
     let who = WhoClient::new(&web);
 
-    println!("a tag:       {}", who.are_you().on(tag("cache")).await?);
-    println!("and not:     {}", who.are_you().on(tag("db") & !tag("backup")).await?);
-    println!("a name:      {}", who.are_you().on(node("db-2")).await?);
-    println!("short form:  {}", who.are_you().on(sel!(&db !@db-2)).await?);
-    println!("exactly:     {}", who.are_you().to(nodes[2].id()).await?);
+    println!("by tag:      {}", who.are_you().on(tag("cache")).await?);
+    println!("negation:    {}", who.are_you().on(tag("db") & !tag("backup")).await?);
+    println!("by name:     {}", who.are_you().on(node("db-2")).await?);
+    println!("sel! macro:  {}", who.are_you().on(sel!(&db !@db-2)).await?);
+    println!("by node id:  {}", who.are_you().to(nodes[2].id()).await?);
     let emptiest = who.are_you().pick(|nodes| {
         // The closure receives all nodes that serve the method.
         nodes.with_tag("db").min_by_key(|node| (node.memory_permille(), node.name().to_owned()))
     });
     println!("by closure:  {}", emptiest.await?);
     let either = who.are_you().on(sel!(&backup | &cache)).all().await?;
-    println!("all of them: {}", either.ok().cloned().collect::<Vec<_>>().join(", "));
+    println!("all matches: {}", either.ok().cloned().collect::<Vec<_>>().join(", "));
 
     // A selector that matches no node is an error, which explains why each node was excluded.
     match who.are_you().on(tag("db") & tag("gpu")).await {
         Ok(name) => panic!("{name} has no tag `gpu`"),
-        Err(error) => println!("nobody:      {error:#}"),
+        Err(error) => println!("no match:    {error:#}"),
     }
     web.shutdown().await?;
     for node in nodes {

@@ -29,7 +29,7 @@ use tracing_subscriber::EnvFilter;
 /// Greets people.
 #[service(global)]
 trait Greeter {
-    /// Returns a greeting for `name`, with the node that creates it.
+    /// Returns a greeting for `name` that identifies the serving node.
     #[api(idempotent)]
     async fn hello(&self, name: String) -> String;
 }

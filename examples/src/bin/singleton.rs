@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 const NODES: [&str; 3] = ["singleton-1", "singleton-2", "singleton-3"];
 
-/// Gives out tickets. If two nodes did that, customers could get the same one.
+/// Issues tickets. If two nodes ran this service, two customers could get the same ticket.
 #[service(global, singleton)]
 trait Tickets {
     #[api]
@@ -42,7 +42,7 @@ async fn main() -> nebula::Result<()> {
     tracing_subscriber::fmt().with_env_filter("warn").init();
     let number = std::env::args().nth(1).and_then(|number| number.parse::<usize>().ok());
     let Some(name) = number.and_then(|number| NODES.get(number.checked_sub(1)?)) else {
-        eprintln!("write 1, 2 or 3: cargo run -p examples --bin singleton -- 1");
+        eprintln!("usage: singleton 1|2|3\nexample: cargo run -p examples --bin singleton -- 1");
         std::process::exit(2);
     };
     let tickets = Counter { node: name, last: Default::default() };
@@ -52,7 +52,7 @@ async fn main() -> nebula::Result<()> {
     // on disk.
     let votes = std::env::temp_dir().join("nebula-example").join(name);
     let voter = Voter::new(votes).among(NODES).start_on(&node).await?;
-    println!("{name} runs; Ctrl-C or `kill -9 {}` ends it", std::process::id());
+    println!("{name} is running; stop it with Ctrl-C or `kill -9 {}`", std::process::id());
     if let Err(missing) = voter.ready(Duration::from_secs(2)).await {
         println!("{missing}");
     }

@@ -90,21 +90,21 @@ async fn main() -> nebula::Result<()> {
     let storage = StorageClient::new(&web);
 
     let taken = storage.put("capital".into(), "Bern".into()).all().await?;
-    println!("{} nodes have it", taken.ok().count());
-    println!("one of them says: {:?}", storage.get("capital".into()).await?);
+    println!("written on {} nodes", taken.ok().count());
+    println!("read from one node: {:?}", storage.get("capital".into()).await?);
 
-    services[0].pause("a look at the disk").await?;
+    services[0].pause("disk check").await?;
     println!("s1 is {}", services[0].status());
     for _ in 0..100 {
         storage.get("capital".into()).await?;
     }
-    println!("100 reads, none of them failed");
-    services[0].activate("the disk is fine").await?;
+    println!("100 reads, 0 failed");
+    services[0].activate("disk check passed").await?;
     println!("s1 is {}", services[0].status());
 
     // Deactivated and activated again, with the same values.
-    services[1].deactivate("new memory").await?;
-    services[1].activate("it is in").await?;
+    services[1].deactivate("memory upgrade").await?;
+    services[1].activate("memory upgrade done").await?;
     // Called from the node that hosts the service, which knows immediately that it is active again.
     let kept = StorageClient::new(&nodes[1]).get("capital".into()).to(nodes[1].id()).await?;
     println!("s2 still has {kept:?}");
@@ -112,7 +112,7 @@ async fn main() -> nebula::Result<()> {
     // A new version replaces the service, whose values are dropped.
     services[2].stop().await?;
     services[2] = serve(&nodes[2], "2.0.0").await?;
-    println!("s3 runs again, and is {}", services[2].status());
+    println!("s3 was upgraded and is {}", services[2].status());
     let again = storage.put("capital".into(), "Bern".into()).all().await?;
     println!("written again on {} nodes", again.ok().count());
     println!("deleted: {}", storage.delete("capital".into()).first().await.is_ok());

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 /// A timeout that only a failure reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
-const COOKIE: &str = "of this test alone";
+const COOKIE: &str = "test cluster secret";
 
 /// A command that only connects to nodes of its own test.
 fn program(path: &str, home: &Path) -> Command {
@@ -53,7 +53,7 @@ async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_
         let first = std::fs::read_to_string(format!("/proc/{outer}/task/{outer}/children"));
         signal(first.unwrap().trim().parse().unwrap(), stop);
         let ended = timeout(PATIENCE, container.wait_with_output()).await;
-        let ended = ended.expect("the signal is lost").unwrap();
+        let ended = ended.expect("the process ignored the signal").unwrap();
         assert_eq!(ended.status.code(), Some(0), "{path}: {ended:?}");
     };
     tokio::join!(

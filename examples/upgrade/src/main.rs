@@ -32,7 +32,7 @@ async fn main() -> nebula::Result<()> {
             let parcel = v2::Parcel { grams: 500, express: false };
             keep_calling(&node, async || shipping.quote(parcel.clone()).reply().await).await
         }
-        _ => Err(Error::msg("write `upgrade serve 1|2 NAME` or `upgrade call 1|2 NAME`")),
+        _ => Err(Error::msg("usage: `upgrade serve 1|2 NAME` or `upgrade call 1|2 NAME`")),
     }
 }
 
@@ -55,7 +55,7 @@ async fn keep_calling<T: Debug>(
         }
         match call().await {
             Ok(reply) if seen.insert(reply.node.id) => {
-                println!("{} answers {:?}", reply.node.name, reply.value);
+                println!("{} replied {:?}", reply.node.name, reply.value);
             }
             Ok(_) => {}
             Err(error) => {
@@ -64,7 +64,7 @@ async fn keep_calling<T: Debug>(
             }
         }
     }
-    println!("{failed} of {calls} calls have failed");
+    println!("{failed} of {calls} calls failed");
     node.shutdown().await?;
-    if failed == 0 { Ok(()) } else { Err(Error::msg("calls have failed")) }
+    if failed == 0 { Ok(()) } else { Err(Error::msg("some calls failed")) }
 }

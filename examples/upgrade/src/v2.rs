@@ -8,7 +8,7 @@ pub trait Shipping {
     #[api(idempotent)]
     async fn quote(&self, parcel: Parcel) -> Quote;
 
-    /// New. Its calls go only to nodes that have it.
+    /// New. Calls are routed only to nodes that serve this method.
     #[api(idempotent)]
     async fn max_grams(&self) -> u32;
 }

@@ -24,7 +24,7 @@ async fn call_reaches_only_new_servers_when_it_requires_the_new_version() {
 
     let quotes = any.quote(express.clone()).all().await.unwrap();
     let cents = |name| quotes.get(name).unwrap().result.as_ref().unwrap().cents;
-    assert_eq!((cents("old"), cents("new")), (400, 900), "the old one ignores `express`");
+    assert_eq!((cents("old"), cents("new")), (400, 900), "the old server ignores `express`");
     for _ in 0..4 {
         assert_eq!(recent.quote(express.clone()).await.unwrap().cents, 900);
         assert_eq!(any.max_grams().await, Ok(30_000));
@@ -41,7 +41,7 @@ fn no_call_of_either_version_fails_when_servers_are_upgraded_one_by_one() {
     let mut servers = vec![("s1", start(["serve", "1", "s1"]))];
     let (mut old, mut new) = (start(["call", "1", "old"]), start(["call", "2", "new"]));
     let answers = |name: &str, days: &str| {
-        let begin = format!("{name} answers ");
+        let begin = format!("{name} replied ");
         assert_eq!(old.wait_for(&begin), "Quote { cents: 450 }");
         assert_eq!(new.wait_for(&begin), format!("Quote {{ cents: 450, days: {days} }}"));
     };

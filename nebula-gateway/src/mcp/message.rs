@@ -79,17 +79,17 @@ pub(super) struct Message<'j> {
 impl<'j> Message<'j> {
     pub(super) fn parse(body: &'j [u8]) -> Result<Self, RpcError> {
         let json = serde_json::from_slice(body).map_err(|error| {
-            RpcError::new(400, PARSE_ERROR, format!("The body is no valid JSON: {error}"))
+            RpcError::new(400, PARSE_ERROR, format!("invalid JSON body: {error}"))
         })?;
         let invalid = |text: &str| RpcError::new(400, INVALID_REQUEST, text);
-        let fields = Fields::of(json).ok_or_else(|| invalid("Send one object, and no batch"))?;
+        let fields = Fields::of(json).ok_or_else(|| invalid("the body must be one object, not a batch"))?;
         if fields.text("jsonrpc").as_deref() != Some("2.0") {
             return Err(invalid("`jsonrpc` must be \"2.0\""));
         }
-        let method = fields.text("method").ok_or_else(|| invalid("`method` must be a text"))?;
+        let method = fields.text("method").ok_or_else(|| invalid("`method` must be a string"))?;
         let id = fields.0.get("id").copied();
         if id.is_some_and(|id| !id.get().starts_with('"') && id.get().parse::<i128>().is_err()) {
-            return Err(invalid("`id` must be a text or an integer"));
+            return Err(invalid("`id` must be a string or an integer"));
         }
         let params =
             fields.object("params").ok_or_else(|| invalid("`params` must be an object"))?;
@@ -113,12 +113,12 @@ impl<'j> Message<'j> {
             return Ok(Era::Handshake);
         }
         if version != VERSION {
-            let text = "The gateway does not speak this version of the protocol";
+            let text = "unsupported protocol version";
             let data = Some(json!({ "supported": versions(), "requested": version }));
             return Err(RpcError { data, ..RpcError::new(400, UNSUPPORTED_VERSION, text) });
         }
         if stated.is_none() || self.meta.get(META_CAPABILITIES).and_then(Fields::of).is_none() {
-            let text = format!("`_meta` must have `{META_VERSION}` and `{META_CAPABILITIES}`");
+            let text = format!("`_meta` must contain `{META_VERSION}` and `{META_CAPABILITIES}`");
             return Err(RpcError::new(400, INVALID_PARAMS, text));
         }
         check_header(headers, "mcp-method", Some(&self.method))?;
@@ -145,7 +145,7 @@ fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Resul
     match values.eq(in_body.map(str::as_bytes)) {
         true => Ok(()),
         false => {
-            let text = format!("The header `{name}` is missing, or differs from the body");
+            let text = format!("the header `{name}` is missing or does not match the body");
             Err(RpcError::new(400, HEADER_MISMATCH, text))
         }
     }
@@ -174,7 +174,7 @@ impl RpcError {
     pub(super) fn unknown_method(era: Era) -> Self {
         // After a handshake, 404 would mean that the session has ended.
         let http = if era == Era::Stateless { 404 } else { 200 };
-        Self::new(http, METHOD_NOT_FOUND, "The gateway has no such method: it offers only tools")
+        Self::new(http, METHOD_NOT_FOUND, "method not found; this gateway supports only tools")
     }
 
     /// The error response for request `id`, which is `None` if it could not be parsed.

@@ -92,7 +92,7 @@ impl McpServer {
             |origin: &HeaderValue| origin.to_str().is_ok_and(|it| self.origins.contains(it));
         match headers.get_all(ORIGIN).iter().all(is_listed) || cfg!(mutant = "any_page_has_tools") {
             true => Ok(()),
-            false => Err(Status::forbidden("Pages of this origin may not use the tools")),
+            false => Err(Status::forbidden("this origin is not allowed to use the tools")),
         }
     }
 
@@ -138,9 +138,9 @@ impl McpServer {
         request: &AdmittedRequest,
     ) -> Result<Value, RpcError> {
         if message.params.get("cursor").is_some() {
-            return Err(RpcError::invalid_params("The list of tools has one page, and no cursor"));
+            return Err(RpcError::invalid_params("invalid cursor: the tool list is not paginated"));
         }
-        // Query all services concurrently, since each one that is not running adds a delay.
+        // Query all services concurrently, since each service that is not running adds a delay.
         let services: BTreeMap<_, _> =
             self.tools.values().map(|tool| (&*tool.service, &tool.descriptions)).collect();
         let asked = services.into_iter().map(|(service, descriptions)| async move {
@@ -167,7 +167,7 @@ impl McpServer {
     ) -> Result<RpcResult, RpcError> {
         let tool = message.params.text("name").and_then(|name| self.tools.get(&name));
         let tool = tool.ok_or_else(|| {
-            RpcError::invalid_params("There is no tool of this name: `tools/list` has them all")
+            RpcError::invalid_params("unknown tool; call `tools/list` for the available tools")
         })?;
         let arguments = message.arguments()?;
         if let Some(parent) = message.meta.text(TRACE) {

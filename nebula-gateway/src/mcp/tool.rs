@@ -46,7 +46,7 @@ pub(super) fn definition(
         return json!({
             "name": name,
             "title": title,
-            "description": "No node has described this method yet, so its arguments are not known.",
+            "description": "No node has described this method yet, so its arguments are unknown.",
             "inputSchema": { "type": "object" },
         });
     };
@@ -88,7 +88,7 @@ pub(super) async fn call(
     let result = match tool.call(arguments, request).await? {
         Returned::Value(value) => Box::<str>::from(value).into(),
         Returned::Items(items, time) => {
-            let late = Status::new("timeout", 504, "The stream did not end in time");
+            let late = Status::new("timeout", 504, "timed out waiting for the stream to finish");
             let left = time.saturating_sub(began.elapsed());
             let list = timeout(left, collect(items, max_bytes)).await;
             list.map_err(|_| CallFailure::Failed(late, Executed::Yes))??
@@ -107,7 +107,7 @@ async fn collect(
     while let Some(item) = items.next().await {
         let (separator, item) = (if list.is_empty() { "" } else { "," }, item?);
         if list.len() + separator.len() + item.get().len() > max_bytes {
-            let text = format!("The items of the stream have more than {max_bytes} bytes");
+            let text = format!("the stream's items exceed the limit of {max_bytes} bytes");
             let status = Status::too_large(text).with("limit", max_bytes);
             return Err(CallFailure::Failed(status, Executed::Yes));
         }

@@ -41,7 +41,7 @@ pub(crate) async fn handle(
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
     let (services, events) = join(services, events).await;
     let written = tokio::task::spawn_blocking(move || {
-        // The router may be nested in another one.
+        // The router may be nested in another router.
         let base = uri.path().strip_suffix("/openapi.json").filter(|base| !base.is_empty());
         document.write(base.unwrap_or("/"), &services, events).to_string()
     });

@@ -44,12 +44,12 @@ fn result(method: &MethodDescription) -> Value {
 
 /// The operation for a method. Without a description, it accepts and returns any value.
 pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>) -> Value {
-    let unknown = || json!({ "description": "Not described: no node has this method" });
+    let unknown = || json!({ "description": "Not described: no node serves this method" });
     let returns = method.map_or_else(unknown, result);
     let mut responses = failures(method);
     let result = match method {
         Some(method) if method.returns_stream => response(
-            "A line for each item. The schema is that of one line",
+            "One line per stream item. The schema describes one line",
             "application/x-ndjson",
             returns,
         ),
@@ -91,7 +91,7 @@ fn failures(method: Option<&MethodDescription>) -> Map<String, Value> {
         }
         Some((Some(error), None)) => drop(all.insert("422".to_owned(), own_error(error))),
         None => {
-            let unknown = json!({ "description": "Not described: the error of the method" });
+            let unknown = json!({ "description": "Not described: the method's error type" });
             all.insert("422".to_owned(), own_error(&unknown));
         }
     }
@@ -109,18 +109,18 @@ fn own_error(error: &Value) -> Value {
         },
         "required": ["code", "http", "message", "error"],
     });
-    response("The method returned an error of its own", "application/json", schema)
+    response("The method returned an application error", "application/json", schema)
 }
 
 /// The operation for the event stream `name`, with the event schema if known.
 pub(super) fn events(name: &str, schema: Option<Value>) -> Value {
-    let unknown = "Not described: no node has published such an event or subscribed to it";
+    let unknown = "Not described: no node has published or subscribed to this event";
     let schema = schema.unwrap_or_else(|| json!({ "description": unknown }));
-    let text = "Server-sent events. The schema is that of the JSON in the data of one event";
+    let text = "Server-sent events. The schema describes the JSON data of one event";
     json!({
         "operationId": format!("events.{name}"),
         "tags": ["events"],
-        "summary": format!("Follows the events `{name}`"),
+        "summary": format!("Subscribes to `{name}` events"),
         "parameters": [{
             "name": "key",
             "in": "query",
@@ -129,7 +129,7 @@ pub(super) fn events(name: &str, schema: Option<Value>) -> Value {
         }],
         "responses": {
             "200": response(text, "text/event-stream", schema),
-            "default": status("The request was refused"),
+            "default": status("The request was rejected"),
         },
     })
 }
@@ -154,7 +154,7 @@ pub(super) fn status_schema() -> Value {
             "reference": { "type": "string" },
             // If untyped, this field would hide the type of an application error from generated
             // clients.
-            "error": { "type": "null", "description": "A status has none" },
+            "error": { "type": "null", "description": "A status carries no application error" },
         },
         "required": ["code", "http", "message"],
     });

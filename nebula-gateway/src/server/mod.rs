@@ -91,7 +91,7 @@ pub fn serve<'a, T>(
 }
 
 /// A server that starts when awaited. Created by [`serve`].
-#[must_use = "it serves nothing until it is awaited"]
+#[must_use = "the server does not start until it is awaited"]
 pub struct Serve<'a, T> {
     listener: TcpListener,
     app: Router,
@@ -162,7 +162,7 @@ impl<T> Serve<'_, T> {
             tracing::warn!(
                 target: "nebula_gateway::server",
                 count,
-                "HTTP requests were still running after {grace:?}, and are cut off"
+                "HTTP requests still in flight after the grace period of {grace:?}; aborting them"
             );
             connections.shutdown().await;
         }
@@ -216,7 +216,7 @@ impl ServerState {
     /// Applies the server's guarantees to a response of the app.
     fn complete(self, method: &Method, mut response: Response) -> Response {
         if response.status() == StatusCode::NOT_FOUND && is_bare(&response) {
-            let status = Status::not_found("Nothing is offered at this path").into_response();
+            let status = Status::not_found("no route matches this path").into_response();
             let (status, body) = status.into_parts();
             response.headers_mut().remove(CONTENT_LENGTH);
             response.headers_mut().extend(status.headers);
@@ -252,7 +252,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
                 tracing::warn!(
                     target: "nebula_gateway::server",
                     %error,
-                    "no HTTP connection can be taken"
+                    "cannot accept an HTTP connection; retrying"
                 );
                 sleep(PAUSE).await;
             }

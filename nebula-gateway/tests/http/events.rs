@@ -109,7 +109,7 @@ async fn late_browser_gets_the_last_event_of_each_key() {
     cluster.settle().await;
     let app = Gateway::new(&gateway).expose_events("State").router();
     let mut first = Browser::open(&app, "/events/State", "").await;
-    // The first client may get an older state from one node before the last one from another.
+    // The first client may get an older state from one node before the newest state from another.
     let mut seen = std::collections::BTreeMap::new();
     let last = [("lathe", true), ("press", false), ("saw", true)];
     while !seen.iter().map(|(machine, on): (&String, _)| (&**machine, *on)).eq(last) {

@@ -22,7 +22,7 @@ const MAX_BODY: usize = 50_000;
 trait Texts {
     #[api]
     async fn echo(&self, text: String) -> String;
-    /// Sends the text, and then nothing.
+    /// Sends the string, and then stalls.
     #[api]
     async fn once(&self, text: String) -> impl Stream<Item = String>;
 }

@@ -27,7 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[service(global)]
 trait Player {
-    /// Sends digits, waits 20 s at `p`, and ends with an error of its own at `e` and with a panic at `x`.
+    /// Sends the digits of the script. `p` waits 20 s, `e` returns an application error and `x`
+    /// panics.
     #[api(timeout = "60s")]
     async fn play(&self, script: String) -> impl Stream<Item = Result<u32, String>>;
 }
@@ -41,7 +42,7 @@ impl Player for Recorder {
             let item = loop {
                 match steps.next()? {
                     'p' => tokio::time::sleep(Duration::from_secs(20)).await,
-                    'x' => panic!("as it should"),
+                    'x' => panic!("deliberate panic"),
                     'e' => break Err("the tape has torn".to_owned()),
                     digit => break Ok(digit.to_digit(10).unwrap()),
                 }
@@ -79,6 +80,6 @@ async fn read_all(connection: &mut (impl AsyncRead + Unpin)) -> (String, bool) {
             }
         }
     };
-    let ended = tokio::time::timeout(PATIENCE, read).await.expect("the connection stays open");
+    let ended = tokio::time::timeout(PATIENCE, read).await.expect("the connection was not closed");
     (String::from_utf8(bytes).unwrap(), ended)
 }

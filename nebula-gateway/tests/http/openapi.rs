@@ -38,7 +38,7 @@ enum FindError {
     #[error("the key is wrong")]
     #[status(code = 500, name = "wrong_key")]
     Key {
-        /// A gap, which the document must not name.
+        /// A schema gap, which the document must not mention.
         #[serde(rename(serialize = "out", deserialize = "in"))]
         key: u8,
     },
@@ -108,7 +108,7 @@ mod stock {
     /// How many times a `Counted` was deserialized.
     pub(super) static READ: AtomicUsize = AtomicUsize::new(0);
 
-    /// Another type with the name of one of the orders.
+    /// A different type with the same name as the `Item` of `Orders`.
     #[event]
     #[derive(Clone, Debug, Deserialize, Serialize)]
     pub(super) struct Item {
@@ -167,10 +167,10 @@ async fn document_has_the_types_of_arguments_results_errors_and_items() {
     let document = document(&Gateway::new(&gateway).expose("Orders", methods).router()).await;
     let schemas = &document["components"]["schemas"];
     let names = ["Item", "OrdersFollowError", "PlaceError", "PlaceErrorResponse"];
-    assert_eq!(keys(schemas)[..4], names, "nothing of `secret`, and no error that is a status");
+    assert_eq!(keys(schemas)[..4], names, "types of `secret` and status errors must be omitted");
     assert_eq!(keys(schemas)[4..], ["PlaceErrorSoldOut", "PlaceErrorSoldOutVariant", "Status"]);
     assert_eq!(schemas["Item"]["required"], json!(["sku", "count"]));
-    assert!(document["paths"].get("/Orders/import").is_none(), "it takes a stream");
+    assert!(document["paths"].get("/Orders/import").is_none(), "the method takes a stream");
 
     let operation = |method: &str| &document["paths"][format!("/Orders/{method}")]["post"];
     let response = |method, code: &str, kind: &str| {
@@ -190,7 +190,7 @@ async fn document_has_the_types_of_arguments_results_errors_and_items() {
     assert_eq!(keys(&operation("find")["responses"]), ["200", "404", "500", "default"]);
     assert_eq!(keys(&operation("track")["responses"]), ["200", "404", "500", "default"]);
     assert_eq!(operation("find")["responses"]["404"]["description"], "`not_found`");
-    assert!(!document.to_string().contains("disk_full"), "it is not public");
+    assert!(!document.to_string().contains("disk_full"), "the error is not public");
     assert_eq!(keys(&operation("cancel")["responses"]), ["200", "default"]);
     assert_eq!(keys(&operation("ratio")["responses"]), ["200", "default"]);
     assert_eq!(response("follow", "200", "x-ndjson"), component("Item"));

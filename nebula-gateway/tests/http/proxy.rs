@@ -30,7 +30,7 @@ struct Said {
     room: String,
 }
 
-/// A gateway with its own node, as a process would run it.
+/// A gateway with a dedicated node, as a process would run it.
 struct RunningGateway {
     node: Node,
     stop: oneshot::Sender<()>,
@@ -132,7 +132,7 @@ async fn read_until(connection: &mut UnixStream, expected: &str) {
             text.push_str(std::str::from_utf8(&bytes[..count]).unwrap());
         }
     };
-    timeout(PATIENCE, read).await.expect("nothing arrives");
+    timeout(PATIENCE, read).await.expect("timed out waiting for data");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Requests to a gateway whose node serves the methods itself, and one whose node does not.
+//! Requests to a gateway, for local and for remote services.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -152,7 +152,7 @@ fn post(path: &str, body: impl Into<Body>) -> Request<Body> {
 
 async fn json_of(response: Response<Body>) -> Value {
     let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
-    serde_json::from_slice(&body).unwrap_or_else(|_| panic!("no JSON: {body:?}"))
+    serde_json::from_slice(&body).unwrap_or_else(|_| panic!("invalid JSON: {body:?}"))
 }
 
 #[tokio::test]

@@ -60,7 +60,7 @@ async fn answer(connection: TcpStream) -> String {
 async fn connections_that_wait_when_the_server_stops_are_served() {
     let server = start(Router::new().route("/", get(async || "done"))).await;
     let mut waiting: Vec<_> = (0..100).map(|_| TcpStream::connect(server.at).unwrap()).collect();
-    // Half of them have sent their request.
+    // Half of the connections have sent their request.
     waiting[..50].iter_mut().for_each(|connection| send(connection, "/"));
     let ended = tokio::spawn(server.stop());
     tokio::task::yield_now().await;

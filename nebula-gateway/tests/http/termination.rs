@@ -161,7 +161,7 @@ async fn check(
     let app = Gateway::new(&gateway).expose("Stage", METHODS).router();
     let client = tokio::spawn(ask(app, case.request()));
     let reached = timeout(Duration::from_secs(1), actor.until(|record| record.has_reached_phase));
-    reached.await.map_err(|_| "the call does not reach its phase")?;
+    reached.await.map_err(|_| "the call did not reach its phase")?;
     if !matches!(case.end, End::Method(_) | End::Timeout | End::ClientTimeout | End::Idle) {
         // The items arrive, and the status is sent.
         sleep(Duration::from_secs(2)).await;
@@ -182,12 +182,12 @@ async fn check(
             End::Method(_) | End::Timeout | End::ClientTimeout | End::Idle => {}
         }
     };
-    timeout_at(deadline, cause).await.map_err(|_| "the shutdown does not end")?;
-    let seen = timeout_at(deadline, client).await.map_err(|_| "the response does not end")?;
+    timeout_at(deadline, cause).await.map_err(|_| "the shutdown timed out")?;
+    let seen = timeout_at(deadline, client).await.map_err(|_| "the response timed out")?;
     let handler = timeout_at(deadline, actor.until(|record| !record.is_running));
-    handler.await.map_err(|_| "the handler does not end")?;
+    handler.await.map_err(|_| "the handler is still running")?;
     if actor.record().runs != 1 {
-        return Err(format!("the method has run {} times", actor.record().runs));
+        return Err(format!("the method ran {} times", actor.record().runs));
     }
     let (items, told) = match seen {
         Err(left) if left.is_cancelled() => return Ok(()),
@@ -205,7 +205,7 @@ async fn check(
     let sent = if case.phase == Phase::Sending { ITEMS as usize } else { 0 };
     match is_true && items == sent {
         true => Ok(()),
-        false => Err(format!("the client has {items} items, and is told {told:?}")),
+        false => Err(format!("the client received {items} items, followed by {told:?}")),
     }
 }
 

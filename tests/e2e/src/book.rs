@@ -30,7 +30,7 @@ impl Book {
     fn executed(&self, method: &str, call: u64) -> u64 {
         // A single write, so the line is either complete or missing, whenever the process is
         // killed.
-        (&*self.log).write_all(format!("{method} {call}\n").as_bytes()).expect("a writable log");
+        (&*self.log).write_all(format!("{method} {call}\n").as_bytes()).expect("cannot write the log");
         call * 2
     }
 }
@@ -69,7 +69,7 @@ impl Ledger for Book {
 
     async fn break_down(&self, call: u64) -> u64 {
         self.executed("break_down", call);
-        panic!("call {call} broke down on purpose");
+        panic!("call {call} panicked deliberately");
     }
 
     async fn whoami(&self, cx: &Context) -> Who {

@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 /// reveals a reply to another call.
 #[service(global)]
 pub trait Ledger {
-    /// May run twice.
+    /// Idempotent.
     #[api(idempotent)]
     async fn find(&self, call: u64) -> u64;
 
-    /// May run twice, and takes its time.
+    /// Idempotent, and takes `wait` to finish.
     #[api(idempotent)]
     async fn find_slowly(&self, call: u64, wait: Duration) -> u64;
 
-    /// Must not run twice.
+    /// Not idempotent.
     #[api]
     async fn add(&self, call: u64) -> u64;
 
-    /// Must not run twice, and takes its time.
+    /// Not idempotent, and takes `wait` to finish.
     #[api]
     async fn add_slowly(&self, call: u64, wait: Duration) -> u64;
 
-    /// Must not run twice, takes its time, and runs eight times at once, with sixteen that wait.
+    /// Like `add_slowly`, with at most eight running and sixteen queued calls.
     #[api(max_concurrent = 8, queue = 16)]
     async fn add_narrowly(&self, call: u64, wait: Duration) -> u64;
 
@@ -48,7 +48,7 @@ pub trait Ledger {
 
 /// The method's application error.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
-#[error("{amount} is more than there is")]
+#[error("insufficient funds for {amount}")]
 pub struct Overdrawn {
     /// The requested amount.
     pub amount: u64,

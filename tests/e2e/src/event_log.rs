@@ -48,7 +48,7 @@ impl EventLog {
     }
 
     fn write(&self, line: &str) {
-        (&*self.0).write_all(format!("{line}\n").as_bytes()).expect("a disk with room");
+        (&*self.0).write_all(format!("{line}\n").as_bytes()).expect("cannot write the log");
     }
 
     /// Publishes an order to the workers of a group, and logs the reported outcome.
@@ -70,8 +70,8 @@ impl EventLog {
         let Tick { started, number } = tick;
         let published = node.publish(tick).acknowledged().timeout(timeout).await;
         self.write(&match published {
-            Ok(published) => format!("told {started} {number} {}", published.nodes),
-            Err(error) => format!("untold {started} {number} {error}"),
+            Ok(published) => format!("acked {started} {number} {}", published.nodes),
+            Err(error) => format!("unacked {started} {number} {error}"),
         });
     }
 
@@ -140,7 +140,7 @@ pub fn check_event_logs(dir: &Path) -> EventCounts {
     let mut counts = EventCounts::default();
     let (mut orders, mut worked) = (BTreeMap::new(), BTreeMap::<_, u32>::new());
     let (mut told, mut received) = (BTreeMap::new(), BTreeMap::<_, u64>::new());
-    for entry in fs::read_dir(dir.join("events")).expect("a directory") {
+    for entry in fs::read_dir(dir.join("events")).expect("cannot list the event logs") {
         let path = entry.expect("a file").path();
         let name = path.display();
         let text = fs::read_to_string(&path).expect("text");
@@ -165,8 +165,8 @@ pub fn check_event_logs(dir: &Path) -> EventCounts {
                     counts.missed += number(2);
                     last.entry(words[1]).or_default().missed += number(2);
                 }
-                "told" => drop(told.insert((number(1), number(2)), number(3))),
-                "untold" => counts.untold += 1,
+                "acked" => drop(told.insert((number(1), number(2)), number(3))),
+                "unacked" => counts.untold += 1,
                 "worked" => *worked.entry((number(1), number(2))).or_default() += 1,
                 "done" | "unpublished" | "unknown" => {
                     orders.insert((number(1), number(2)), words[0].to_owned());
@@ -177,7 +177,7 @@ pub fn check_event_logs(dir: &Path) -> EventCounts {
     }
     for (tick, nodes) in &told {
         let received = received.get(tick).copied().unwrap_or_default();
-        assert!(received >= *nodes, "{tick:?}: {received} of {nodes} have received it");
+        assert!(received >= *nodes, "{tick:?}: only {received} of {nodes} subscribers received it");
     }
     assert!(worked.values().all(|times| *times == 1), "an order was handled twice");
     counts.worked = worked.len() as u64;

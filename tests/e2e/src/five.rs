@@ -35,7 +35,7 @@ impl Five {
         for name in Self::NAMES.into_iter().chain([Self::CLIENT]) {
             let home = home();
             let told = match &mut relay {
-                Some(relay) => Some(relay.door(name, home).await.expect("a door")),
+                Some(relay) => Some(relay.door(name, home).await.expect("cannot bind a proxy socket")),
                 None => None,
             };
             homes.insert(name, (home, told));
@@ -47,13 +47,13 @@ impl Five {
             tokio::spawn(async move { site.serve_among(&Self::NAMES, name, home, told).await })
         });
         for (name, start) in Self::NAMES.into_iter().zip(starts) {
-            servers.insert(name, start.await.expect("a server"));
+            servers.insert(name, start.await.expect("cannot start a server"));
         }
         let mut client = site.node(Self::CLIENT).topology(topology(Self::NAMES)).listen(home);
         if let Some(told) = told {
             client = client.advertise(told);
         }
-        let client = client.start().await.expect("a client");
+        let client = client.start().await.expect("cannot start the client");
         let five = Self { site, relay, homes, servers, client };
         five.converges().await;
         five
@@ -74,7 +74,7 @@ impl Five {
     /// # Panics
     /// If the cluster has no relay.
     pub fn relay(&self) -> &Relay {
-        self.relay.as_ref().expect("a relay")
+        self.relay.as_ref().expect("the cluster has no relay")
     }
 
     /// Returns the site of the cluster.
@@ -99,7 +99,7 @@ impl Five {
 
     /// Kills a server with SIGKILL.
     pub async fn kill(&mut self, name: &str) {
-        self.servers.remove(name).expect("a server that runs").kill().await;
+        self.servers.remove(name).expect("the server is not running").kill().await;
     }
 
     /// Restarts a killed server at its old address.
@@ -128,7 +128,7 @@ impl Five {
     /// them.
     pub async fn converges(&self) {
         self.sees(&Self::NAMES).await;
-        until("everyone sees everyone", async || {
+        until("all nodes have discovered each other", async || {
             let Ok(all) = self.replica().sees().timeout(crate::PATIENCE).all().await else {
                 return false;
             };
@@ -150,5 +150,5 @@ impl Five {
 /// If two names are equal.
 pub fn topology<'a>(names: impl IntoIterator<Item = &'a str>) -> Topology {
     let topology = names.into_iter().try_fold(Topology::new(), |t, name| t.node(name, ["ledger"]));
-    topology.expect("names of their own")
+    topology.expect("node names must be unique")
 }

@@ -12,8 +12,8 @@ static HOMES: AtomicU8 = AtomicU8::new(0);
 pub fn home() -> SocketAddr {
     let [.., high, low] = std::process::id().to_be_bytes();
     let number = HOMES.fetch_add(1, Ordering::Relaxed);
-    assert!(number < 250, "no addresses are left");
+    assert!(number < 250, "loopback addresses are exhausted");
     let ip = Ipv4Addr::new(127, high.saturating_add(1), low, number + 1);
     let free = UdpSocket::bind((ip, 0)).and_then(|socket| socket.local_addr());
-    free.expect("an address of this machine")
+    free.expect("cannot bind a local address")
 }

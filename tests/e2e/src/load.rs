@@ -38,7 +38,7 @@ impl Load {
                     made += 1;
                 }
                 while let Some(ended) = calls.try_join_next() {
-                    outcomes.push(ended.expect("a call that does not panic"));
+                    outcomes.push(ended.expect("a call panicked"));
                 }
             }
             outcomes.extend(calls.join_all().await);
@@ -53,6 +53,6 @@ impl Load {
     /// If a call panicked.
     pub async fn stop(self) -> Vec<Outcome> {
         self.stop.store(true, Ordering::Relaxed);
-        self.caller.await.expect("callers that do not panic")
+        self.caller.await.expect("the load generator panicked")
     }
 }

@@ -79,8 +79,8 @@ impl fmt::Display for Grant {
         let Self { client, lock, token, asked, granted, held_until, .. } = self;
         write!(
             f,
-            "{client} asked for `{lock}` at {asked} µs, got it with the token {token} before {granted} µs, and still \
-             held it at {held_until} µs"
+            "{client} requested `{lock}` at {asked} µs, acquired it with token {token} before \
+             {granted} µs, and still held it at {held_until} µs"
         )
     }
 }
@@ -105,10 +105,10 @@ impl LockHistory {
     /// If there is no log, or a log contains an invalid line.
     pub fn read(dir: &Path) -> Self {
         let mut history = Self::default();
-        for file in fs::read_dir(dir.join(DIRECTORY)).expect("a directory with logs") {
+        for file in fs::read_dir(dir.join(DIRECTORY)).expect("cannot list the lock logs") {
             let path = file.expect("a file").path();
             let client = path.file_name().expect("a name").to_string_lossy();
-            history.add(&client, &fs::read_to_string(&path).expect("a log"));
+            history.add(&client, &fs::read_to_string(&path).expect("cannot read a lock log"));
         }
         history
     }
@@ -117,8 +117,8 @@ impl LockHistory {
     pub(crate) fn add(&mut self, client: &str, log: &str) {
         let (mut asked, mut lock) = (0, "");
         for line in log.lines() {
-            let (time, what) = line.split_once(' ').expect("a time and a word");
-            let time = time.parse().expect("a time");
+            let (time, what) = line.split_once(' ').expect("invalid log line");
+            let time = time.parse().expect("invalid timestamp");
             let (what, value) = what.split_once(' ').unwrap_or((what, ""));
             let last = self.grants.last_mut();
             match what {
@@ -126,14 +126,14 @@ impl LockHistory {
                 "granted" => self.grants.push(Grant {
                     client: client.to_owned(),
                     lock: lock.to_owned(),
-                    token: value.parse().expect("a token"),
+                    token: value.parse().expect("invalid fencing token"),
                     asked,
                     granted: time,
                     held_until: asked,
                     refused: None,
                 }),
-                "holds" => last.expect("a lock that is held").held_until = time,
-                "refused" => drop(last.expect("a token").refused.get_or_insert(time)),
+                "holds" => last.expect("`holds` must follow a grant").held_until = time,
+                "refused" => drop(last.expect("`refused` must follow a grant").refused.get_or_insert(time)),
                 "released" | "failed" => {}
                 "lost" => self.lost += 1,
                 _ => panic!("{client}: {line}"),

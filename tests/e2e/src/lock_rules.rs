@@ -21,16 +21,16 @@ use crate::lock_log::Grant;
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum LockFault<'a> {
     /// Two grants have the same token.
-    #[error("a token was used twice: {0}; {1}")]
+    #[error("a fencing token was used twice: {0}; {1}")]
     RepeatedToken(&'a Grant, &'a Grant),
     /// The second grant began after the first had ended, but has a lower token.
-    #[error("a later token is smaller: {0}; {1}")]
+    #[error("a later fencing token is smaller: {0}; {1}")]
     SmallerToken(&'a Grant, &'a Grant),
     /// Two clients held a lock at the same time.
-    #[error("two clients held a lock at once: {0}; {1}")]
+    #[error("two clients held a lock concurrently: {0}; {1}")]
     HeldTwice(&'a Grant, &'a Grant),
     /// A register had seen a higher token while a client still held the lock.
-    #[error("a token was refused although its client held the lock: {0}")]
+    #[error("a fencing token was rejected although its client held the lock: {0}")]
     RefusedHolder(&'a Grant),
 }
 
@@ -111,7 +111,7 @@ mod tests {
         }
         for token in [4, 6] {
             let both = fault(one, &format!("15 asks a\n35 granted {token}\n36 holds\n"));
-            assert!(both.contains("at once"), "{token}: {both}");
+            assert!(both.contains("concurrently"), "{token}: {both}");
         }
 
         let late = "10 asks a\n20 granted 5\n30 holds\n40 refused\n";

@@ -43,7 +43,7 @@ impl Members {
                     // A deliberately invalid line, so that readers do not count an incomplete list.
                     Ok(_) | Err(RecvError::Lagged(_)) => "missed\n".to_owned(),
                 };
-                (&log).write_all(line.as_bytes()).expect("a writable log");
+                (&log).write_all(line.as_bytes()).expect("cannot write the log");
             }
         });
         Ok(())
@@ -57,7 +57,7 @@ impl Members {
         // A node without events may not have created its file yet.
         let text = fs::read_to_string(dir.join(format!("{name}.log"))).unwrap_or_default();
         let seen = text.lines().map(|line| {
-            let (what, id) = line.split_once(' ').unwrap_or_else(|| panic!("{name} said {line:?}"));
+            let (what, id) = line.split_once(' ').unwrap_or_else(|| panic!("{name} logged {line:?}"));
             Seen { up: what == "up", id: id.to_owned() }
         });
         seen.collect()
@@ -81,9 +81,9 @@ mod tests {
         let id = other.id().to_string();
         let seen = |up| Seen { up, id: id.clone() };
         let read = || Members::read(&site.members(), "one");
-        until("it comes", async || read() == [itself.clone(), seen(true)]).await;
+        until("the node joins", async || read() == [itself.clone(), seen(true)]).await;
         other.shutdown().await.unwrap();
-        until("it goes", async || read() == [itself.clone(), seen(true), seen(false)]).await;
+        until("the node leaves", async || read() == [itself.clone(), seen(true), seen(false)]).await;
         fs::write(site.members().join("gap.log"), "missed\n").unwrap();
         let members = site.members();
         assert!(std::panic::catch_unwind(|| Members::read(&members, "gap")).is_err());

@@ -12,8 +12,7 @@ use tokio::sync::watch;
 
 use crate::patience::PATIENCE;
 
-/// Manages the ledger of the node that receives the call. Errors are the texts of the ledger's
-/// errors.
+/// Manages the ledger of the node that receives the call. Errors are the ledger's error messages.
 #[service(global)]
 pub trait Ops {
     /// Pauses the ledger.
@@ -24,11 +23,11 @@ pub trait Ops {
     #[api]
     async fn activate(&self) -> Result<(), String>;
 
-    /// Drains the ledger: it takes no more calls, and the running ones end.
+    /// Drains the ledger: it accepts no new calls, and in-flight calls finish.
     #[api]
     async fn drain(&self) -> Result<(), String>;
 
-    /// Adds a plugin that counts calls, each as `step`.
+    /// Adds a plugin that counts calls, and adds `step` to a sum for each.
     #[api]
     async fn add_tally(&self, step: u64) -> Result<bool, String>;
 
@@ -36,7 +35,7 @@ pub trait Ops {
     #[api]
     async fn remove_tally(&self) -> Result<(), String>;
 
-    /// Overrides values of its configuration.
+    /// Overrides values of the ledger's configuration.
     #[api]
     async fn reconfigure(&self, toml: String) -> Result<(), String>;
 
@@ -44,7 +43,7 @@ pub trait Ops {
     #[api(idempotent)]
     async fn tally(&self) -> (u64, u64);
 
-    /// Returns its state and the names of its plugins.
+    /// Returns the ledger's state and the names of its plugins.
     #[api(idempotent)]
     async fn state(&self) -> Result<(String, Vec<String>), String>;
 }
@@ -76,7 +75,7 @@ impl Desk {
     async fn ledger(&self) -> Result<ServiceHandle, String> {
         let mut watch = self.ledger.subscribe();
         let there = watch.wait_for(Option::is_some).await;
-        there.ok().and_then(|ledger| ledger.clone()).ok_or_else(|| "there is no ledger".to_owned())
+        there.ok().and_then(|ledger| ledger.clone()).ok_or_else(|| "the ledger is not set".to_owned())
     }
 }
 

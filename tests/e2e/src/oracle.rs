@@ -25,10 +25,10 @@ pub struct Outcome {
 /// If a book cannot be read, or has an invalid line.
 pub fn executions(dir: &Path) -> BTreeMap<u64, usize> {
     let mut ran = BTreeMap::new();
-    for file in fs::read_dir(dir).expect("the directory of the books") {
-        let text = fs::read_to_string(file.expect("a book").path()).expect("a readable book");
+    for file in fs::read_dir(dir).expect("cannot list the execution logs") {
+        let text = fs::read_to_string(file.expect("a log file").path()).expect("cannot read a log");
         for line in text.lines() {
-            let (_, call) = line.split_once(' ').expect("a whole line");
+            let (_, call) = line.split_once(' ').expect("invalid log line");
             *ran.entry(call.parse().expect("a number")).or_default() += 1;
         }
     }
@@ -46,15 +46,15 @@ pub fn judge(dir: &Path, outcomes: &[Outcome]) {
         let times = ran.get(&outcome.call).copied().unwrap_or_default();
         let executed = match &outcome.result {
             Ok(answer) => {
-                assert_eq!(*answer, outcome.call * 2, "the reply to another call: {outcome:?}");
+                assert_eq!(*answer, outcome.call * 2, "got the reply to another call: {outcome:?}");
                 Executed::Yes
             }
             Err(error) => error.executed(),
         };
         assert!(outcome.idempotent || times <= 1, "ran {times} times: {outcome:?}");
         match executed {
-            Executed::No => assert_eq!(times, 0, "told that it did not run: {outcome:?}"),
-            Executed::Yes => assert!(times > 0, "told that it ran: {outcome:?}"),
+            Executed::No => assert_eq!(times, 0, "reported as not executed, but ran: {outcome:?}"),
+            Executed::Yes => assert!(times > 0, "reported as executed, but never ran: {outcome:?}"),
             Executed::Unknown => {}
         }
     }

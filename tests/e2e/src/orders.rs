@@ -98,7 +98,7 @@ impl Orders {
                     let (net, gross) = (id + 1, id + 2);
                     let state = if id % 2 == 0 { old::State::Open } else { old::State::Paid };
                     let order = old::Order { id, net, gross, state };
-                    let (server, read, back) = client.place(order.clone()).await.expect("a reply");
+                    let (server, read, back) = client.place(order.clone()).await.expect("the call failed");
                     assert_eq!(back, order, "from the {server} release");
                     (server, read)
                 }
@@ -111,7 +111,7 @@ impl Orders {
                     let state = if id % 2 == 0 { new::State::Open } else { new::State::Paid };
                     let order = new::Order { gross, id, note: None, state, net };
                     let reply = client.place(order.clone(), None).await;
-                    let (server, read, back) = reply.expect("a reply");
+                    let (server, read, back) = reply.expect("the call failed");
                     assert_eq!(back, order, "from the {server} release");
                     (server, read)
                 }

@@ -12,7 +12,7 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !holds().await {
-        assert!(start.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+        assert!(start.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting for: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }

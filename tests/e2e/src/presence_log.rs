@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `17 sees one.42 1000` | the process now sees this many users of `one.42` |
 //! | `17 synced one.42 1000` | the process had this many users of `one.42` when `synced` returned |
-//! | `17 stood-still 4000` | the process stalled for this many milliseconds |
+//! | `17 stalled 4000` | the process stalled for this many milliseconds |
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -78,7 +78,7 @@ struct ParsedLog {
 impl ParsedLog {
     fn read(dir: &Path, process: &str) -> Self {
         let mut log = Self::default();
-        let text = fs::read_to_string(dir.join("presence").join(process)).expect("a log");
+        let text = fs::read_to_string(dir.join("presence").join(process)).expect("cannot read the log");
         // A last line without a newline is a torn write.
         for line in text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {
             let words: Vec<_> = line.split(' ').collect();
@@ -93,7 +93,7 @@ impl ParsedLog {
                     let (_, counts) = log.synced.get_or_insert((time, BTreeMap::new()));
                     counts.insert(words[2].to_owned(), count as usize);
                 }
-                "stood-still" => log.standstills.push((time - count, time)),
+                "stalled" => log.standstills.push((time - count, time)),
                 other => panic!("{process}: {other}"),
             }
         }
@@ -112,7 +112,7 @@ impl ParsedLog {
 /// If the clock is before 1970.
 pub fn now() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    now.expect("a clock that is set").as_millis() as u64
+    now.expect("the wall clock is before 1970").as_millis() as u64
 }
 
 /// Whether each of these processes has seen all users of all of them.
@@ -139,7 +139,7 @@ pub fn check_presence_logs(dir: &Path, lives: &[ProcessRun]) -> PresenceCounts {
         |time: u64| standstills.iter().all(|(from, until)| *from > time || until + limit < time);
     let mut gone = vec![Duration::ZERO; lives.len()];
     for (observer, log) in lives.iter().zip(&logs) {
-        let (synced, had) = log.synced.as_ref().expect("a process that was ready");
+        let (synced, had) = log.synced.as_ref().expect("a ready process must have synced");
         for (other, gone) in lives.iter().zip(&mut gone) {
             let what =
                 format!("{} of {}, killed at {}", observer.process, other.process, other.killed);
@@ -215,8 +215,8 @@ mod tests {
         assert!(is(seen(missed), "users are missing"));
 
         // Only a recent stall excuses the missing users.
-        assert_eq!(seen(&format!("{missed}41000 stood-still 4000\n")), after(7000));
-        assert!(is(seen(&format!("{missed}24000 stood-still 4000\n")), "users are missing"));
-        assert!(is(seen(&format!("{missed}45000 stood-still 4000\n")), "users are missing"));
+        assert_eq!(seen(&format!("{missed}41000 stalled 4000\n")), after(7000));
+        assert!(is(seen(&format!("{missed}24000 stalled 4000\n")), "users are missing"));
+        assert!(is(seen(&format!("{missed}45000 stalled 4000\n")), "users are missing"));
     }
 }

@@ -30,18 +30,18 @@ impl Process {
     /// If the line does not arrive within [`PATIENCE`].
     pub async fn start(name: &str, mut command: Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().expect("a process");
+        let mut child = command.spawn().expect("cannot spawn the process");
         let lifeline = child.stdin.take();
         let stdout = child.stdout.take().expect("a pipe");
-        let pid = child.id().expect("a process that was not waited for");
+        let pid = child.id().expect("the process was already reaped");
         let mut lines = BufReader::new(stdout).lines();
         let line = timeout(PATIENCE, lines.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("{name} is not ready after {PATIENCE:?}"));
         let line =
-            line.expect("text").unwrap_or_else(|| panic!("{name} ended before it was ready"));
+            line.expect("cannot read stdout").unwrap_or_else(|| panic!("{name} exited before it was ready"));
         let parts: Vec<_> = line.split(' ').collect();
-        let [_, addr, id] = parts[..] else { panic!("{name} said {line:?}") };
-        let addr = addr.parse().expect("an address");
+        let [_, addr, id] = parts[..] else { panic!("unexpected output from {name}: {line:?}") };
+        let addr = addr.parse().expect("invalid address");
         let (name, id) = (name.to_owned(), id.to_owned());
         Self { name, addr, id, pid, child, lifeline, _lines: lines }
     }
@@ -68,7 +68,7 @@ impl Process {
 
     /// Kills the process with SIGKILL and waits for it to exit.
     pub async fn kill(mut self) {
-        self.child.kill().await.expect("a child of ours");
+        self.child.kill().await.expect("cannot kill the child");
     }
 
     /// Starts a graceful shutdown, and returns immediately.
@@ -83,7 +83,7 @@ impl Process {
     pub async fn leave(mut self) -> ExitStatus {
         self.dismiss();
         let left = timeout(PATIENCE, self.child.wait()).await;
-        left.unwrap_or_else(|_| panic!("{} does not leave", self.name)).expect("a child of ours")
+        left.unwrap_or_else(|_| panic!("{} did not exit", self.name)).expect("cannot wait for the child")
     }
 
     /// Sends SIGTERM, as a supervisor does, and waits for the process to exit.
@@ -94,7 +94,7 @@ impl Process {
     pub async fn terminate(mut self) -> ExitStatus {
         test_support::process::signal(self.pid, test_support::process::Signal::TERM);
         let ended = timeout(PATIENCE, self.child.wait()).await;
-        ended.unwrap_or_else(|_| panic!("{} does not end", self.name)).expect("a child of ours")
+        ended.unwrap_or_else(|_| panic!("{} did not exit", self.name)).expect("cannot wait for the child")
     }
 
     /// Suspends the process with SIGSTOP, at an arbitrary point, until it is thawed.
@@ -107,7 +107,7 @@ impl Process {
         const HOLD: &str = "kill -STOP $1; read -r line; kill -CONT $1";
         let mut command = Command::new("sh");
         command.args(["-c", HOLD, "sh", &self.pid.to_string()]).stdin(Stdio::piped());
-        let mut shell = command.spawn().expect("a shell");
+        let mut shell = command.spawn().expect("cannot spawn a shell");
         let grip = shell.stdin.take().expect("a pipe");
         let frozen = Frozen { shell, grip };
         until("the process stops", async || self.threads().iter().all(|state| *state == 'T')).await;
@@ -116,7 +116,7 @@ impl Process {
 
     /// Returns the states of the process's threads, as the OS reports them.
     fn threads(&self) -> Vec<char> {
-        let tasks = fs::read_dir(format!("/proc/{}/task", self.pid)).expect("a living process");
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.pid)).expect("the process has exited");
         // A thread may exit while the list is read.
         let stats = tasks.flatten().filter_map(|t| fs::read_to_string(t.path().join("stat")).ok());
         stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect()
@@ -125,7 +125,7 @@ impl Process {
 
 /// A suspended process. Dropping this value resumes the process.
 #[derive(Debug)]
-#[must_use = "the process goes on when this is dropped"]
+#[must_use = "the process resumes when this is dropped"]
 pub struct Frozen {
     shell: Child,
     grip: ChildStdin,
@@ -137,6 +137,6 @@ impl Frozen {
         // An error means that the shell has exited, and has sent SIGCONT.
         let _ = self.grip.write_all(b"\n").await;
         let thawed = timeout(Duration::from_secs(10), self.shell.wait()).await;
-        thawed.expect("a shell that ends").expect("a child of ours");
+        thawed.expect("the shell did not exit").expect("cannot wait for the shell");
     }
 }

@@ -166,7 +166,7 @@ impl Door {
                         continue;
                     };
                     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await;
-                    let socket = Arc::new(socket.expect("a socket"));
+                    let socket = Arc::new(socket.expect("cannot bind a socket"));
                     answers.spawn(self.answer(name.clone(), from, socket.clone()));
                     new.insert((name, socket))
                 }
@@ -236,14 +236,14 @@ mod tests {
         let (said, back) = heard(&b).await;
         assert_eq!(said, 1);
         say(2, &b, back).await;
-        assert_eq!(heard(&a).await, (2, to_b), "from whom it was said to");
+        assert_eq!(heard(&a).await, (2, to_b), "the reply must come from the proxy address");
 
         // Datagrams that were sent during the partition do not arrive later.
         relay.cut(&["a"], &["b"]);
         say(3, &a, to_b).await;
-        until("one is stopped", async || relay.stopped() == 1).await;
+        until("one datagram is dropped", async || relay.stopped() == 1).await;
         say(4, &b, back).await;
-        assert_eq!(heard(&a).await, (4, to_b), "the other way is open");
+        assert_eq!(heard(&a).await, (4, to_b), "the other direction is open");
         relay.heal();
         say(5, &a, to_b).await;
         assert_eq!(heard(&b).await, (5, back));
@@ -251,13 +251,13 @@ mod tests {
         relay.part(&["b"], &["a"]);
         say(6, &a, to_b).await;
         say(7, &b, back).await;
-        until("both are stopped", async || relay.stopped() == 3).await;
+        until("both directions are dropped", async || relay.stopped() == 3).await;
         assert_eq!((relay.passed(), relay.strangers()), (4, 0));
 
         // A datagram from an unknown address is dropped.
         relay.heal();
         c.send_to(&[8, 8], to_b).await.unwrap();
-        until("a stranger is seen", async || relay.strangers() == 1).await;
+        until("the unknown sender is counted", async || relay.strangers() == 1).await;
         say(9, &a, to_b).await;
         assert_eq!(heard(&b).await, (9, back));
     }
@@ -280,7 +280,7 @@ mod tests {
         let to_b = relay.door("b", b_home).await.unwrap();
         relay.lose(1000, 1);
         a.send_to(&[1], to_b).await.unwrap();
-        until("one is lost", async || relay.lost() == 1).await;
+        until("one datagram is lost", async || relay.lost() == 1).await;
         relay.lose(0, 1);
         a.send_to(&[2], to_b).await.unwrap();
         assert_eq!(heard(&b).await.0, 2);

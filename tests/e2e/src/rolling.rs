@@ -19,7 +19,7 @@ pub const VISITS: Key<Counter> = Key::new("visits");
 pub const JOBS: [(&str, Duration); 2] =
     [("yearly", Duration::from_secs(365 * 24 * 3600)), ("often", Duration::from_secs(1))];
 
-/// Writes to shared state. Each node serves it.
+/// Writes to shared state. Every node serves this service.
 #[service(global)]
 pub trait Notes {
     /// Writes this number.
@@ -30,7 +30,7 @@ pub trait Notes {
 /// Runs on one of the nodes.
 #[service(global, singleton)]
 pub trait Billing {
-    /// Returns the token of its lock.
+    /// Returns the fencing token of the singleton's lock.
     #[api(idempotent)]
     async fn token(&self, cx: &Context) -> Option<FencingToken>;
 }
@@ -63,6 +63,6 @@ impl JobLog {
     pub fn read(dir: &Path, job: &str) -> Vec<u64> {
         // The job may not have run yet.
         let text = fs::read_to_string(dir.join(format!("{job}.job"))).unwrap_or_default();
-        text.lines().map(|line| line.parse().expect("a time")).collect()
+        text.lines().map(|line| line.parse().expect("invalid timestamp")).collect()
     }
 }

@@ -88,7 +88,7 @@ impl Site {
 
     fn command(&self, name: &str, addr: SocketAddr) -> Command {
         let errors = self.dir.join(format!("{name}.err"));
-        let errors = fs::File::options().create(true).append(true).open(errors).expect("a file");
+        let errors = fs::File::options().create(true).append(true).open(errors).expect("cannot open the log");
         let mut command = Command::new(&self.program);
         command.args([name, &addr.to_string()]).arg(&self.dir).stderr(errors);
         command.env("MACULA_COOKIE", &self.secret);
@@ -103,7 +103,7 @@ impl Site {
         };
         let mut servers = Vec::new();
         for server in names.map(start) {
-            servers.push(server.await.expect("a server"));
+            servers.push(server.await.expect("cannot start a server"));
         }
         servers.try_into().expect("as many servers as names")
     }
@@ -123,7 +123,7 @@ impl Site {
     /// node.
     pub async fn reaches(&self, node: &Node, server: &Process) {
         let ledger = LedgerClient::new(node);
-        until(&format!("{} answers {}", server.name(), node.name()), async || {
+        until(&format!("{} replies to {}", server.name(), node.name()), async || {
             let Some(info) = node.nodes().by_name(server.name()) else { return false };
             let who = ledger.whoami().to(info.id()).timeout(Duration::from_secs(1)).await;
             who.is_ok_and(|who| who.pid == server.pid())

@@ -25,14 +25,14 @@ impl Stalls {
     /// # Panics
     /// If the file cannot be created.
     pub fn watch(dir: &Path) -> Self {
-        let mut file = File::create(dir.join("stalls")).expect("a file");
+        let mut file = File::create(dir.join("stalls")).expect("cannot create the file");
         let longest = Arc::<AtomicU64>::default();
         let measured = Arc::downgrade(&longest);
         thread::spawn(move || {
             while let Some(longest) = measured.upgrade() {
                 let began = Instant::now();
                 thread::sleep(PAUSE);
-                file.write_all(b"1").and_then(|()| file.sync_data()).expect("a disk with room");
+                file.write_all(b"1").and_then(|()| file.sync_data()).expect("cannot write the file");
                 longest.fetch_max(began.elapsed().as_millis() as u64, Ordering::Relaxed);
             }
         });

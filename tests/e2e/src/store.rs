@@ -10,19 +10,19 @@ use nebula::prelude::*;
 /// The interval at which a waiting handler polls its gate.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Values that are kept on several nodes. Each `put` waits until its [`Gate`] is opened, and then
-/// returns twice the number of the call.
+/// A store that is replicated on several nodes. Each `put` waits until its [`Gate`] is opened, and
+/// then returns twice the call number.
 #[service(global)]
 pub trait Replica {
     /// Stops when its call is cancelled.
     #[api(stragglers = "cancel")]
     async fn put(&self, call: u64) -> u64;
 
-    /// Continues when the result was decided without it.
+    /// Runs to completion as a straggler.
     #[api(stragglers = "finish")]
     async fn put_through(&self, call: u64) -> u64;
 
-    /// The names of the nodes that this one knows to be serving, including itself, in order.
+    /// Returns the sorted names of the providers that this node knows, including itself.
     #[api(idempotent)]
     async fn sees(&self) -> Vec<String>;
 }
@@ -88,7 +88,7 @@ impl Store {
         // A single write, so the line is either complete or missing, whenever the process is
         // killed.
         let line = format!("{} {call}\n", mark.word());
-        (&*self.log).write_all(line.as_bytes()).expect("a writable log");
+        (&*self.log).write_all(line.as_bytes()).expect("cannot write the log");
     }
 
     async fn write(&self, call: u64) -> u64 {
@@ -152,9 +152,9 @@ impl Gate {
 
     /// Lets a call continue on the nodes with these names.
     pub fn open(&self, names: &[&str], call: u64) {
-        fs::create_dir_all(&self.0).expect("a directory");
+        fs::create_dir_all(&self.0).expect("cannot create the gate directory");
         for name in names {
-            fs::write(self.file(name, call), []).expect("a file");
+            fs::write(self.file(name, call), []).expect("cannot create the gate file");
         }
     }
 

@@ -76,7 +76,7 @@ impl Traffic {
     pub async fn more(&self, calls: u64) {
         let goal = self.done.load(Ordering::Relaxed) + calls;
         let done = async || self.done.load(Ordering::Relaxed) >= goal;
-        until(&format!("{calls} more calls end"), done).await;
+        until(&format!("{calls} more calls finish"), done).await;
     }
 
     /// Stops the callers after their current calls. Returns the results of each caller.

@@ -125,7 +125,7 @@ macro_rules! with_connection {
                 type $connection = $crate::candidates::zenoh::Zenoh;
                 $body
             }
-            other => Err(format!("there is no candidate `{other}`").into()),
+            other => Err(format!("unknown candidate `{other}`").into()),
         }
     };
 }

@@ -52,7 +52,7 @@ impl Broker {
             .stderr(Stdio::piped())
             .spawn()?;
         let mut broker = Self(child);
-        let log = broker.0.stderr.take().ok_or("a broker without a log")?;
+        let log = broker.0.stderr.take().ok_or("cannot capture the broker's stderr")?;
         let mut lines = BufReader::new(log).lines();
         while let Some(line) = lines.next().transpose()? {
             if let Some((_, addr)) = line.split_once(LISTENING) {
@@ -61,7 +61,7 @@ impl Broker {
                 return Ok((broker, addr.to_owned()));
             }
         }
-        Err("the broker ended before it listened".into())
+        Err("the broker exited before it was listening".into())
     }
 }
 

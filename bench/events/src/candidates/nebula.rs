@@ -35,7 +35,7 @@ pub struct Answer {
     payload: Bytes,
 }
 
-/// The service of the subscribers.
+/// The service that each subscriber serves.
 #[service(global)]
 pub trait Echo {
     /// Returns its argument.

@@ -42,7 +42,7 @@ impl EtcdClient {
     /// The members do not respond.
     pub async fn connect(urls: &[String]) -> Result<Self, Failure> {
         let members = connect(urls)?;
-        let leader = leader(&members).await.ok_or("no member of etcd leads")?;
+        let leader = leader(&members).await.ok_or("etcd has no leader")?;
         let mut client = Self { members: members.into(), asked: Arc::new(leader.into()), lease: 0 };
         let request = LeaseGrantRequest { ttl: LEASE, id: 0 };
         let granted = client.call("/etcdserverpb.Lease/LeaseGrant", request).await?;

@@ -55,7 +55,7 @@ impl LockClient {
         match (self, lock) {
             (Self::Etcd(client), HeldLock::Etcd(key)) => client.release(key).await?,
             (_, HeldLock::Nebula(lock)) => lock.release().await,
-            (Self::Nebula(_), HeldLock::Etcd(_)) => return Err("a lock of etcd".into()),
+            (Self::Nebula(_), HeldLock::Etcd(_)) => return Err("a node cannot release an etcd lock".into()),
         }
         Ok(())
     }

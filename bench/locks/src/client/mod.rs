@@ -51,7 +51,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     orders::ready("", &[])?;
     orders::carry_out(|order, words| {
         let work = async { timeout(LIMIT, process.carry_out(order, words)).await };
-        runtime.block_on(work).unwrap_or_else(|_| Err("it takes too long".into()))
+        runtime.block_on(work).unwrap_or_else(|_| Err("timed out".into()))
     })?;
     process.kept.clear();
     runtime.block_on(process.stop())
@@ -66,7 +66,7 @@ impl ClientProcess {
             self.clients.push(LockClient::Nebula(node));
             return Ok(());
         }
-        let servers = args.next().ok_or("the address of the servers is missing")?;
+        let servers = args.next().ok_or("missing the server addresses")?;
         for number in 0..args.number("the number of clients")? {
             self.clients.push(match &*kind {
                 "nebula" => {
@@ -77,15 +77,15 @@ impl ClientProcess {
                     let urls: Vec<_> = servers.split(',').map(str::to_owned).collect();
                     LockClient::Etcd(etcd::EtcdClient::connect(&urls).await?)
                 }
-                other => return Err(format!("an unknown client: `{other}`").into()),
+                other => return Err(format!("unknown client kind `{other}`").into()),
             });
         }
         Ok(())
     }
 
     async fn carry_out(&mut self, order: &str, mut words: Args) -> Result<Vec<f64>, Failure> {
-        let client = self.clients.first().ok_or("there are no clients")?;
-        let mut name = || words.next().ok_or("the name of the lock is missing");
+        let client = self.clients.first().ok_or("no client is running")?;
+        let mut name = || words.next().ok_or("missing the lock name");
         // Spawned, because a runtime task wakes other tasks faster than this thread does.
         match order {
             "free" => tokio::spawn(rounds::free(client.clone())).await?,
@@ -110,7 +110,7 @@ impl ClientProcess {
                 let taken = timeout(MAX_TAKE, client.take(&name()?)).await;
                 Ok(vec![f64::from(u8::from(matches!(taken, Ok(Ok(_)))))])
             }
-            other => Err(format!("an unknown order: `{other}`").into()),
+            other => Err(format!("unknown command `{other}`").into()),
         }
     }
 

@@ -20,6 +20,6 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         times.extend(client.order::<ROUND>("free")?);
     }
     let figure =
-        "a free lock with `Voter::in_memory()`, the only voter, on the same node: p50, p99";
+        "acquiring a free lock from a single local `Voter::in_memory()`: p50, p99";
     Ok(vec![Row::new(figure, "ms", p50_p99(times))])
 }

@@ -33,6 +33,6 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         let [median, _] = median_and_worst(rates);
         [median]
     });
-    let figure = format!("locks taken and given back by {CALLERS} callers");
+    let figure = format!("locks acquired and released by {CALLERS} callers");
     Ok(rows(&all, &figure, "/s", medians, |row| row.at_least([TARGET])))
 }

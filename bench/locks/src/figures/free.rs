@@ -29,6 +29,6 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         }
     }
     let times = clients.into_iter().map(|(_, times)| p50_p99(times));
-    let figure = "a free lock, taken with an open session: p50, p99";
+    let figure = "acquiring a free lock with an open session: p50, p99";
     Ok(rows(&all, figure, "ms", times, |row| row.at_most(TARGETS)))
 }

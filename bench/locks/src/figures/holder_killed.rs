@@ -30,14 +30,14 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
             let pair = |number| scope.spawn(move || kill_holder(&**servers, number));
             let pairs: Vec<_> = (0..ROUNDS).map(pair).collect();
             let ended = |pair: thread::ScopedJoinHandle<'_, Result<f64, Failure>>| {
-                pair.join().unwrap_or_else(|_| Err("a thread has failed".into()))
+                pair.join().unwrap_or_else(|_| Err("a thread panicked".into()))
             };
             pairs.into_iter().map(ended).collect()
         });
         delays.push(median_and_worst(measured?));
     }
     let figure = format!(
-        "death of the process that holds a lock until the next client has it: median, worst of {ROUNDS}"
+        "holder crash until the next client acquires the lock: median, worst of {ROUNDS}"
     );
     Ok(rows(&all, &figure, "s", delays, |row| row.at_most([TARGET; 2])))
 }
@@ -52,7 +52,7 @@ fn kill_holder(servers: &dyn LockServers, number: usize) -> Result<f64, Failure>
         thread::sleep(WAITS + STEP * u32::try_from(number)?);
         let killed = now()? as f64;
         kill_process(holder.id())?;
-        let [taken] = waits.join().unwrap_or_else(|_| Err("a thread has failed".into()))?;
+        let [taken] = waits.join().unwrap_or_else(|_| Err("a thread panicked".into()))?;
         Ok((taken - killed) / 1e9)
     })
 }

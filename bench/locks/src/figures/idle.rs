@@ -34,8 +34,8 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
     let figure = |what| format!("{CLIENTS} idle clients with a lock each: {what}");
     let mut table =
         rows(&all, &figure("CPU of the busiest server"), "%", values(0), |row| row.at_most([CPU]));
-    table.extend(rows(&all, &figure("memory of the largest"), "MiB", values(1), |row| row));
-    table.extend(rows(&all, &figure("disk writes of the busiest"), "B/s", values(2), |row| row));
+    table.extend(rows(&all, &figure("memory of the largest server"), "MiB", values(1), |row| row));
+    table.extend(rows(&all, &figure("disk writes of the busiest server"), "B/s", values(2), |row| row));
     Ok(table)
 }
 
@@ -71,5 +71,5 @@ fn use_of_idle(servers: &dyn LockServers) -> Result<[f64; 3], Failure> {
 fn written(process: u32) -> Result<f64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{process}/io"))?;
     let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    Ok(bytes.ok_or("an unreadable io file")?.parse()?)
+    Ok(bytes.ok_or("invalid /proc/PID/io")?.parse()?)
 }

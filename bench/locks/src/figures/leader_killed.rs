@@ -30,7 +30,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         delays.push(median_and_worst(kill_leaders(&mut **servers)?));
     }
     let figure = format!(
-        "death of the server that leads until a new lock can be taken, while held ones stay: median, \
+        "leader crash until a new lock is acquired, with no held lock lost: median, \
          worst of {ROUNDS}"
     );
     Ok(rows(&all, &figure, "s", delays, |row| row.at_most([TARGET; 2])))
@@ -44,7 +44,7 @@ fn kill_leaders(servers: &mut dyn LockServers) -> Result<Vec<f64>, Failure> {
     let mut delays = Vec::new();
     for number in 0..ROUNDS {
         let leader = wait_for_leader(servers)?;
-        let process = *servers.processes().get(leader).ok_or("there is no such server")?;
+        let process = *servers.processes().get(leader).ok_or("invalid server index")?;
         let killed = now()? as f64;
         kill_process(process)?;
         let [taken] = other.order(&format!("take-free new-{number}"))?;

@@ -33,7 +33,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         }
     }
     let delays = clients.into_iter().map(|(_, delays)| p50_p99(delays));
-    let figure = "release of a lock until the next client has it: p50, p99";
+    let figure = "lock handover to a waiting client: p50, p99";
     Ok(rows(&all, figure, "ms", delays, |row| row.at_most([TARGET; 2])))
 }
 
@@ -42,7 +42,7 @@ fn contend(clients: &mut [Process; 2]) -> Result<Vec<f64>, Failure> {
     let take = |client: &mut Process| client.order::<{ 2 * ROUND }>("contend");
     let times = thread::scope(|scope| {
         let threads = clients.each_mut().map(|client| scope.spawn(move || take(client)));
-        threads.map(|thread| thread.join().unwrap_or_else(|_| Err("a thread has failed".into())))
+        threads.map(|thread| thread.join().unwrap_or_else(|_| Err("a thread panicked".into())))
     });
     let mut holds = Vec::new();
     for (client, times) in times.into_iter().enumerate() {

@@ -51,7 +51,7 @@ impl EtcdMembers {
     }
 
     fn start_member(&self, number: usize) -> Result<Child, Failure> {
-        let [peer, client] = self.urls.get(number).ok_or("there is no such member")?;
+        let [peer, client] = self.urls.get(number).ok_or("invalid member index")?;
         let cluster =
             self.urls.iter().zip(0..).map(|([peer, _], number)| format!("{number}={peer}"));
         let member = Command::new(PROGRAM)
@@ -91,7 +91,7 @@ impl LockServers for EtcdMembers {
 
     fn restart(&mut self, number: usize) -> Result<(), Failure> {
         let started = self.start_member(number)?;
-        let member = self.members.get_mut(number).ok_or("there is no such member")?;
+        let member = self.members.get_mut(number).ok_or("invalid member index")?;
         std::mem::replace(member, started).wait()?;
         Ok(())
     }

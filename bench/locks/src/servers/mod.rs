@@ -73,7 +73,7 @@ pub fn wait_for_leader(servers: &mut dyn LockServers) -> Result<usize, Failure> 
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    Err("none of the servers leads".into())
+    Err("timed out waiting for a leader".into())
 }
 
 /// Kills a child process.

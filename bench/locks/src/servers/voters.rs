@@ -29,9 +29,9 @@ impl Voters {
 
     /// Starts a voter. Returns its process and its address.
     fn start_voter(&self, number: usize, seed: Option<&str>) -> Result<(Process, String), Failure> {
-        let name = NAMES.get(number).ok_or("there is no such voter")?;
+        let name = NAMES.get(number).ok_or("invalid voter index")?;
         let directory = self.directory.path().join(name);
-        let directory = directory.to_str().ok_or("the temporary directory has no plain name")?;
+        let directory = directory.to_str().ok_or("the temporary directory's path must be UTF-8")?;
         let mut words = vec!["voter", name, directory];
         words.extend(seed);
         let mut process = Process::start(&words)?;
@@ -42,7 +42,7 @@ impl Voters {
 
 impl LockServers for Voters {
     fn start_clients(&self, count: usize) -> Result<Process, Failure> {
-        let (_, seed) = self.voters.first().ok_or("there are no voters")?;
+        let (_, seed) = self.voters.first().ok_or("no voter is running")?;
         let mut process = Process::start(&["client", "nebula", seed, &count.to_string()])?;
         process.line()?;
         Ok(process)
@@ -64,7 +64,7 @@ impl LockServers for Voters {
     fn restart(&mut self, number: usize) -> Result<(), Failure> {
         let (_, seed) = self.voters.get((number + 1) % NAMES.len()).ok_or("a voter is missing")?;
         let started = self.start_voter(number, Some(seed))?;
-        let voter = self.voters.get_mut(number).ok_or("there is no such voter")?;
+        let voter = self.voters.get_mut(number).ok_or("invalid voter index")?;
         *voter = started;
         let [] = voter.0.order("ready")?;
         Ok(())

@@ -59,7 +59,7 @@ pub fn four_watchers() -> Result<Vec<Row>, Failure> {
         delays.extend(watched.round()?);
     }
     let figure =
-        "`Presence::track` until `watch()` on the last of four other nodes has it: p50, p99";
+        "`Presence::track` until the last of four other nodes sees it in `watch()`: p50, p99";
     Ok(vec![Row::new(figure, "ms", p50_p99(delays)).at_most([P50, P99])])
 }
 
@@ -81,11 +81,11 @@ pub fn one_watcher() -> Result<Vec<Row>, Failure> {
             redis.extend(server.order::<ROUND>("change")?);
         }
     }
-    let figure = "`Presence::track` until `watch()` on one other node has it: p50, p99";
+    let figure = "`Presence::track` until one other node sees it in `watch()`: p50, p99";
     let row = Row::new(figure, "ms", p50_p99(nebula));
     Ok(vec![match version {
         Some(version) => row.compared_with(
-            format!("Redis {version}, `SADD` and `PUBLISH` until a subscriber has it"),
+            format!("Redis {version}, `SADD` and `PUBLISH` until a subscriber receives it"),
             p50_p99(redis),
         ),
         None => row,

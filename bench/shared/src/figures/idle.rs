@@ -38,8 +38,8 @@ const HITS: Key<Counter> = Key::new("hits");
 pub fn measure() -> Result<Vec<Row>, Failure> {
     let (with, without) = (sent(true)?, sent(false)?);
     let figure = format!(
-        "idle traffic of each of {NODES} nodes with shared objects, beyond the {without:.0} B/s of nodes \
-         without (all datagrams, on a network in memory)"
+        "idle traffic per node for {NODES} nodes with CRDTs, above the {without:.0} B/s without \
+         CRDTs (all datagrams, in-memory network)"
     );
     Ok(vec![Row::new(figure, "B/s", [with - without]).at_most([TARGET])])
 }
@@ -64,7 +64,7 @@ fn sent(shares: bool) -> Result<f64, Failure> {
             keys == [usize::from(NODES); 2] && node.shared(HITS).get() == i64::from(NODES)
         };
         if shares && !nodes.iter().all(has_all) {
-            return Err("the nodes do not share their objects".into());
+            return Err("the CRDTs were not replicated to all nodes".into());
         }
         let count = || {
             let sent = network.sent();

@@ -37,7 +37,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
             break;
         }
         if began.elapsed() > ARRIVE {
-            return Err(format!("only {keys} entries have arrived").into());
+            return Err(format!("timed out: only {keys} entries have arrived").into());
         }
         std::thread::sleep(Duration::from_millis(100));
     }

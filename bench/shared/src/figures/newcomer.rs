@@ -26,7 +26,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         for _ in 0..NEWCOMERS {
             let [time, keys] = first.join()?.order(&format!("sync {object}"))?;
             if keys != ENTRIES as f64 {
-                return Err(format!("a newcomer has {keys} entries").into());
+                return Err(format!("a joining node has only {keys} entries").into());
             }
             times.push(time);
         }

@@ -56,8 +56,8 @@ impl Delays {
     pub(super) async fn round(&mut self) -> Result<Vec<f64>, Failure> {
         let mut all = Vec::new();
         while all.len() < ROUND {
-            let next = timeout(LIMIT, self.0.recv()).await.map_err(|_| "a change is missing")?;
-            all.push(next.ok_or("the watch has ended")?);
+            let next = timeout(LIMIT, self.0.recv()).await.map_err(|_| "timed out waiting for a change")?;
+            all.push(next.ok_or("the watch stream has closed")?);
         }
         all.sort_unstable_by_key(|(number, _)| *number);
         Ok(all.into_iter().map(|(_, delay)| delay).collect())

@@ -71,7 +71,7 @@ pub fn run(mut args: Args, heap: &'static StatsAlloc<System>) -> Result<(), Fail
     orders::ready(&process.node.local_addr().to_string(), &[])?;
     orders::carry_out(|order, words| {
         let work = async { timeout(LIMIT, process.carry_out(order, words)).await };
-        runtime.block_on(work).unwrap_or_else(|_| Err("it takes too long".into()))
+        runtime.block_on(work).unwrap_or_else(|_| Err("timed out".into()))
     })?;
     // Without a graceful shutdown, the other nodes would wait for this node.
     Ok(runtime.block_on(process.node.shutdown())?)
@@ -105,9 +105,9 @@ impl BenchmarkNode {
             "change" => self.changes.make(&self.node).await?,
             "watch" => self.delays = Some(Delays::watch(&self.node)),
             "delays" => {
-                return self.delays.as_mut().ok_or("this node does not watch")?.round().await;
+                return self.delays.as_mut().ok_or("this node is not watching")?.round().await;
             }
-            other => return Err(format!("an unknown order: `{other}`").into()),
+            other => return Err(format!("unknown command `{other}`").into()),
         }
         Ok(Vec::new())
     }
@@ -125,7 +125,7 @@ impl BenchmarkNode {
                 prices.synced().await?;
                 prices.len()
             }
-            other => return Err(format!("an unknown object: `{other}`").into()),
+            other => return Err(format!("unknown CRDT `{other}`").into()),
         };
         Ok(vec![began.elapsed().as_secs_f64() * 1e3, keys as f64])
     }

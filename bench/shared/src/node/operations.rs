@@ -24,7 +24,7 @@ pub(super) async fn measure(node: &Node) -> Result<Vec<f64>, Failure> {
     let (hits, online, prices) = (node.shared(HITS), node.shared(ONLINE), node.shared(PRICES));
     let (present, priced) = (online.len() as u64, prices.len() as u64);
     if present == 0 || priced == 0 {
-        return Err("there are no entries".into());
+        return Err("the CRDTs must not be empty".into());
     }
     let value = value();
     Ok(vec![

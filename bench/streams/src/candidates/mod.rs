@@ -112,7 +112,7 @@ pub const CANDIDATES: &[Candidate] = &[
 pub fn find(id: &str) -> Result<&'static Candidate, Failure> {
     let found = CANDIDATES.iter().find(|candidate| candidate.id == id);
     let ids = || CANDIDATES.iter().map(|candidate| candidate.id).collect::<Vec<_>>().join(", ");
-    found.ok_or_else(|| format!("no candidate `{id}`, but {}", ids()).into())
+    found.ok_or_else(|| format!("unknown candidate `{id}`; use one of {}", ids()).into())
 }
 
 /// Runs a block with the type of the candidate that has this id.
@@ -139,7 +139,7 @@ macro_rules! with_peer {
                 type $peer = $crate::candidates::irpc::Irpc;
                 $body
             }
-            other => Err(format!("there is no candidate `{other}`").into()),
+            other => Err(format!("unknown candidate `{other}`").into()),
         }
     };
 }

@@ -15,7 +15,7 @@ pub trait Source {
     /// Sends items of this size.
     #[api]
     async fn download(&self, size: u64, count: u64) -> impl Stream<Item = Bytes>;
-    /// Returns the number of bytes that it gets.
+    /// Returns the number of bytes received.
     #[api]
     async fn upload(&self, items: Incoming<Bytes>) -> u64;
     /// Returns its argument.

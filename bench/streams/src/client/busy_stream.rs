@@ -33,7 +33,7 @@ impl BusyStream {
     /// The number of bytes that were read so far.
     pub(super) fn bytes(&self) -> Result<u64, Failure> {
         match self.task.is_finished() {
-            true => Err("an endless stream has ended".into()),
+            true => Err("the endless stream closed unexpectedly".into()),
             false => Ok(self.bytes.load(Relaxed)),
         }
     }

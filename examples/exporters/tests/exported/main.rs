@@ -49,13 +49,13 @@ async fn metrics_and_spans_are_exported() {
     tracing_subscriber::registry().with(spans.layer()).init();
     let endpoint = serve_metrics();
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(std::process::id().to_string());
-    let node = |name| Node::builder(name).cookie("of this test alone").runtime_dir(&home);
+    let node = |name| Node::builder(name).cookie("test cluster secret").runtime_dir(&home);
     let market = Market::open(node("front"), node("back")).await.unwrap();
-    until("the shop knows the stock", async || market.visit(1).await.then_some(())).await;
+    until("the shop to discover the stock", async || market.visit(1).await.then_some(())).await;
     assert!(!market.visit(0).await && !market.visit(9).await);
 
     // Calls are counted after they finish, and nodes update their gauges every second.
-    let scraped = until("all is told", async || {
+    let scraped = until("all metrics to be reported", async || {
         let scraped = Scraped::from(endpoint).await;
         let told = scraped.get(FAILED) == Some(1.0)
             && scraped.get("nebula_members{node=\"front\"}") == Some(2.0)
@@ -109,14 +109,14 @@ fn the_spans_are_one_trace(all: &[Exported]) {
     let mut ids: Vec<_> = all.iter().map(|span| (&span.trace, &span.id)).collect();
     ids.sort_unstable();
     ids.dedup();
-    assert_eq!(ids.len(), all.len(), "no two spans have the same id");
+    assert_eq!(ids.len(), all.len(), "span ids must be unique");
     // The plugin adds the trace of its call as fields, for logs.
     let plain = all.iter().filter(|span| span.name != "call");
     assert!(plain.clone().all(|span| span.get("trace_id").is_none()));
     assert!(all.iter().all(|span| span.links == 0));
     let below = |span: &Exported, name: &str| {
         let mut found = all.iter().filter(|it| it.parent == span.id && it.trace == span.trace);
-        let one = found.next().unwrap_or_else(|| panic!("nothing below {span:#?}")).clone();
+        let one = found.next().unwrap_or_else(|| panic!("no child span of {span:#?}")).clone();
         assert_eq!((one.name.as_str(), found.next()), (name, None));
         one
     };
@@ -153,7 +153,7 @@ async fn until<T>(what: &str, mut tried: impl AsyncFnMut() -> Option<T>) -> T {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("in vain: {what}")
+    panic!("timed out waiting for {what}")
 }
 
 /// Serves the metrics on a free port. Retries if another program takes the port in between.
@@ -166,5 +166,5 @@ fn serve_metrics() -> SocketAddr {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("no port is free")
+    panic!("cannot find a free port")
 }

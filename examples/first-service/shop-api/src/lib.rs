@@ -3,7 +3,7 @@
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 
-/// Keeps the users of the shop.
+/// Stores the users of the shop.
 #[service(global)]
 pub trait Users {
     #[api]

@@ -12,7 +12,7 @@ use crate::store::Store;
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
     tracing_subscriber::fmt::init();
-    // What can fail comes first, before other nodes see this one.
+    // Run the fallible setup first, before other nodes discover this node.
     let path = var("DATABASE", "shop.db");
     let store = Store::open(&path).map_err(|e| Error::msg(format!("DATABASE={path}: {e}")))?;
     let address = var("PROBES", "127.0.0.1:8081");

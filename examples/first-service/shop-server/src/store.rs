@@ -35,13 +35,13 @@ impl Store {
         Ok(Self { db: Arc::new(Mutex::new(db)) })
     }
 
-    /// SQLite blocks its thread, so it must not run on those of the node.
+    /// SQLite blocks, so queries must not run on the node's threads.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, UserError> {
         let db = Arc::clone(&self.db).lock_owned().await;
         let result = tokio::task::spawn_blocking(move || query(&db)).await;
-        result.expect("a query has panicked").map_err(|e| UserError::Database(e.to_string()))
+        result.expect("the query panicked").map_err(|e| UserError::Database(e.to_string()))
     }
 }

@@ -1,4 +1,4 @@
-//! Offers the users over HTTP. Its node serves nothing and only calls.
+//! Exposes the users over HTTP. This node is only a client, and serves no services.
 
 #[cfg(test)]
 mod tests;

@@ -4,12 +4,12 @@ use shop_api::{User, UserError, Users, UsersClient};
 
 use crate::find;
 
-/// A fake that has no users and takes none.
+/// A fake that has no users and rejects new users.
 struct Empty;
 
 impl Users for Empty {
     async fn add(&self, _: String) -> Result<User, UserError> {
-        Err(UserError::Database("it is read-only".into()))
+        Err(UserError::Database("the database is read-only".into()))
     }
 
     async fn find(&self, id: i64) -> Result<User, UserError> {

@@ -32,8 +32,8 @@ pub enum LoadError {
         #[source]
         error: io::Error,
     },
-    /// The file is longer than a table of time zones can be.
-    #[error("{} is longer than {limit} bytes, which no table of time zones is", path.display())]
+    /// The file exceeds the size limit.
+    #[error("cannot load {}: the file exceeds the limit of {limit} bytes", path.display())]
     TooLong {
         /// The file as the caller named it.
         path: PathBuf,
@@ -50,10 +50,10 @@ pub enum LoadError {
 #[non_exhaustive]
 pub enum CorrectionError {
     /// No zone has this name.
-    #[error("there is no time zone named `{0}`")]
+    #[error("unknown time zone `{0}`")]
     UnknownZone(String),
     /// The comment is empty, too long, or holds a control character.
-    #[error("a comment is 1 to {limit} characters without tabs or line breaks")]
+    #[error("a comment must be 1 to {limit} characters long, without tabs or line breaks")]
     BadComment {
         /// The limit in characters.
         limit: usize,

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::row::excerpt;
 use super::{LoadError, ParseError, Table};
 
-/// The maximum size of a data file in bytes. The real one has less than 20 000.
+/// The maximum size of a data file in bytes. The IANA file has fewer than 20 000.
 pub const MAX_BYTES: u64 = 4 << 20;
 
 impl Table {

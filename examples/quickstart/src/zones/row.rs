@@ -33,7 +33,7 @@ pub(super) fn parse(line: &str) -> Result<Zone, Fault> {
         return Err(fault(COMMENT, "a comment, or no tab before it", ""));
     }
     if let Some(extra) = columns.next() {
-        return Err(fault(COMMENT + 1, "at most four columns, hence nothing", extra));
+        return Err(fault(COMMENT + 1, "the end of the line (at most four columns)", extra));
     }
     Ok(Zone { name: name.to_owned(), countries, lat, lon, comment: comment.map(str::to_owned) })
 }
@@ -53,7 +53,7 @@ fn countries(text: &str) -> Result<Vec<String>, Fault> {
     let mut codes: Vec<String> = Vec::new();
     for code in text.split(',') {
         if code.len() != 2 || !code.bytes().all(|b| b.is_ascii_uppercase()) {
-            let expected = "country codes of two capital letters, separated by commas";
+            let expected = "comma-separated country codes of two capital letters";
             return Err(fault(COUNTRIES, expected, text));
         }
         if codes.iter().any(|known| known == code) {

@@ -50,15 +50,15 @@ impl Table {
         for (line, row) in (1..).zip(text.lines()).filter(|(_, row)| !row.starts_with('#')) {
             let zone = row::parse(row).map_err(|fault| at(line, fault))?;
             if let Some(earlier) = lines_by_name.insert(zone.name.clone(), line) {
-                let found = format!("{}, which line {earlier} has too", excerpt(&zone.name));
-                let expected = "a name that no other line has";
+                let found = format!("{}, a duplicate of line {earlier}", excerpt(&zone.name));
+                let expected = "a unique name";
                 return Err(at(line, Fault { column: row::NAME, expected, found }));
             }
             zones.push(zone);
         }
         if zones.is_empty() {
             let fault =
-                Fault { column: 1, expected: "at least one row", found: "the end".to_owned() };
+                Fault { column: 1, expected: "at least one row", found: "the end of the file".to_owned() };
             return Err(at(text.lines().count() + 1, fault));
         }
         Ok(Self { zones })

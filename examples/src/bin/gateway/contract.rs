@@ -16,7 +16,7 @@ pub trait Orders {
     #[api(idempotent)]
     async fn find(&self, id: u64) -> Result<Order, FindError>;
 
-    /// Lists the newest orders: ten, unless there is another limit.
+    /// Lists the newest orders, up to `limit` (default: 10).
     #[api(idempotent)]
     async fn list(&self, limit: Option<u8>) -> Vec<Order>;
 

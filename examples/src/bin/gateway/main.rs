@@ -19,7 +19,7 @@ async fn main() -> nebula::Result<()> {
     tracing_subscriber::fmt().with_env_filter("warn").with_writer(std::io::stderr).init();
     let port = std::env::args().nth(1).unwrap_or_else(|| "8080".into());
     let Ok(port) = port.parse::<u16>() else {
-        eprintln!("{port:?} is no port: write a number, such as 8081");
+        eprintln!("invalid port {port:?}; use a number such as 8081");
         std::process::exit(2);
     };
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
@@ -46,7 +46,7 @@ async fn main() -> nebula::Result<()> {
         .expose("Orders", ["place", "find", "list", "track"])
         .expose_events("OrderPlaced")
         .expose_tools("Orders", ["place", "find", "track"]);
-    println!("open http://{address}/openapi.json; Ctrl-C ends it");
+    println!("open http://{address}/openapi.json; press Ctrl-C to stop");
     // In-flight requests need the nodes, so the nodes shut down after the requests drain.
     serve(listener, gateway.router().merge(probes(&node)), node.until_signal()).await?;
     node.shutdown().await?;

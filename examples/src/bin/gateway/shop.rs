@@ -42,7 +42,7 @@ impl Orders for Shop {
             order
         };
         if let Err(error) = self.node.publish(OrderPlaced { id: order.id, city, cents }).await {
-            eprintln!("order {} was not announced: {error}", order.id);
+            eprintln!("cannot publish the event for order {}: {error}", order.id);
         }
         Ok(order)
     }

@@ -52,7 +52,7 @@ async fn until(what: &str, is_true: impl Fn() -> bool) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("waited in vain for {what}"));
+    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
 #[tokio::test]
@@ -66,7 +66,7 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
         Server(name, child)
     };
     let mut servers: Vec<_> = (0..NODES).map(start).collect();
-    let shop = Node::builder("shop").realm("carts").cookie("of this test alone");
+    let shop = Node::builder("shop").realm("carts").cookie("test cluster secret");
     let shop = shop.seeds_from_env(false).runtime_dir(home.path().join("run"));
     let shop = shop.start().await.unwrap();
     let carts = CartClient::new(&shop);
@@ -119,7 +119,7 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
             if items.as_ref().is_ok_and(has_all) {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "the cart {user} has {items:?}, and got {added:?}");
+            assert!(began.elapsed() < PATIENCE, "cart {user} has {items:?}, expected {added:?}");
             sleep(Duration::from_millis(100)).await;
         }
     }
@@ -128,6 +128,6 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
     let at = |percent: usize| silences[(silences.len() * percent).div_ceil(100) - 1];
     let (count, median, p99, longest) = (silences.len(), at(50), at(99), at(100));
     println!(
-        "{kills} kills, {count} silent carts: median {median:.0?}, p99 {p99:.0?}, longest {longest:.0?}"
+        "{kills} kills, {count} cart outages: median {median:.0?}, p99 {p99:.0?}, longest {longest:.0?}"
     );
 }

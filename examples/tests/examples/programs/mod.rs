@@ -19,7 +19,7 @@ fn program(path: &str, home: &Path) -> Command {
     command
         .env("MACULA_RUNTIME_DIR", home.join("run"))
         .env("MACULA_CONFIG_DIR", home.join("config"))
-        .env("MACULA_COOKIE", "of this test alone")
+        .env("MACULA_COOKIE", "test cluster secret")
         .env("TMPDIR", home)
         .env_remove("MACULA_SEEDS")
         .stdin(Stdio::null());
@@ -56,12 +56,12 @@ fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
     has_lines(
         &story,
         &[
-            "a tag:       cache@h1",
-            "and not:     db-1@h1",
-            "a name:      db-2@h2",
-            "short form:  db-1@h1",
-            "exactly:     cache@h1",
-            "all of them: cache@h1, db-2@h2",
+            "by tag:      cache@h1",
+            "negation:    db-1@h1",
+            "by name:     db-2@h2",
+            "sel! macro:  db-1@h1",
+            "by node id:  cache@h1",
+            "all matches: cache@h1, db-2@h2",
             "  db-1@h1: lacks &gpu",
             "  web@h3: lacks &db",
         ],
@@ -73,7 +73,7 @@ fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
 #[ignore = "slow"]
 fn replicas_have_the_same_items_after_one_restarts_during_writes() {
     let story = output_of(env!("CARGO_BIN_EXE_replicas"));
-    has_lines(&story, &["r1 is back", "all three have the same 100 items"]);
+    has_lines(&story, &["r1 has restarted", "all three replicas have the same 100 items"]);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn client_finds_a_server_process_on_the_same_machine() {
     let greeted = client(home.path(), &["Grace"]);
     assert_eq!(text(&greeted.stdout), server.greeting("Grace"), "{}", text(&greeted.stderr));
     assert_eq!(greeted.status.code(), Some(0));
-    assert_eq!(server.end(Signal::INT), "ended in good order\n");
+    assert_eq!(server.end(Signal::INT), "shut down gracefully\n");
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn client_finds_a_server_by_a_seed_from_its_arguments_or_environment() {
     let told = told.arg("Ida").env("MACULA_SEEDS", format!(", {}\n", server.address));
     let greeted = told.output().unwrap();
     assert_eq!(text(&greeted.stdout), server.greeting("Ida"), "{}", text(&greeted.stderr));
-    assert_eq!(server.end(Signal::TERM), "ended in good order\n");
+    assert_eq!(server.end(Signal::TERM), "shut down gracefully\n");
 }
 
 #[test]
@@ -192,16 +192,16 @@ fn calculator_example_changes_plugins_and_configuration_at_run_time() {
     has_lines(
         &output_of(env!("CARGO_BIN_EXE_calculator")),
         &[
-            "plugins, the first one on top: Guard, Float, round, add, multiply",
+            "plugins, outermost first: Guard, Float, round, add, multiply",
             "  add(6, 7)",
             "6 + 7 = 13.0",
             "6 * 7 = 42.0",
             "without Float: 6 + 7 = 13",
-            "with it again: 6 + 7 = 13",
+            "with Float again: 6 + 7 = 13",
             "6 / 7 = 0.86",
             "with four decimals: 6 / 7 = 0.8571",
-            "still: 6 / 7 = 0.8571",
-            "6 / 0: bad_request (400): nobody divides by zero",
+            "unchanged: 6 / 7 = 0.8571",
+            "6 / 0: bad_request (400): cannot divide by zero",
         ],
     );
 }
@@ -211,11 +211,11 @@ fn storage_example_serves_reads_while_one_node_is_paused() {
     has_lines(
         &output_of(env!("CARGO_BIN_EXE_storage")),
         &[
-            "3 nodes have it",
-            "one of them says: Some(\"Bern\")",
-            "s1 is paused (a look at the disk)",
-            "100 reads, none of them failed",
-            "s1 is running (the disk is fine)",
+            "written on 3 nodes",
+            "read from one node: Some(\"Bern\")",
+            "s1 is paused (disk check)",
+            "100 reads, 0 failed",
+            "s1 is running (disk check passed)",
             "s2 still has Some(\"Bern\")",
             "deleted: true",
         ],
@@ -369,8 +369,8 @@ fn online_example_shows_who_is_there_until_a_process_is_killed_or_a_page_closed(
     let [ada, mut bob] = ["ada", "bob\x1b"]
         .map(|name| Running::start(env!("CARGO_BIN_EXE_online"), home.path(), &[name, "0"]));
     let address = ada.address();
-    ada.wait_for("bob\\u{1b} is here: terminal on online-");
-    bob.wait_for("ada is here: terminal on online-");
+    ada.wait_for("bob\\u{1b} is online: terminal on online-");
+    bob.wait_for("ada is online: terminal on online-");
 
     let page = send(&address, "GET /events/@%3Cb%3E HTTP/1.1\r\nHost: x\r\n\r\n");
     let events = lines_of(page.try_clone().unwrap());
@@ -383,7 +383,7 @@ fn online_example_shows_who_is_there_until_a_process_is_killed_or_a_page_closed(
     ]) {
         assert!(person.starts_with(begin), "{people:?}");
     }
-    bob.wait_for("<b> is here: page on online-");
+    bob.wait_for("<b> is online: page on online-");
 
     bob.child.kill().unwrap();
     ada.wait_for("bob\\u{1b} has left");
@@ -451,7 +451,7 @@ fn copy_example_goes_on_at_the_same_byte_when_the_sending_process_is_killed() {
         servers.swap(0, 1);
     }
     servers[0].child.kill().unwrap();
-    assert!(!copy.exists(), "it is not complete");
+    assert!(!copy.exists(), "the target must not exist before the copy is complete");
     wait_for(&progress, &format!("copy-{}: ", servers[1].child.id()));
     let end = client.wait_for(&format!("{} is complete", copy.display()));
     assert!(end.ends_with(&hasher.finalize().to_string()), "{end}");

@@ -82,7 +82,7 @@ impl Run {
         match act {
             Act::Finish | Act::Flood => Ok(()),
             Act::Fail => Err("the curtain is stuck".to_owned()),
-            Act::Panic => panic!("as it should"),
+            Act::Panic => panic!("deliberate panic"),
             Act::Hang => std::future::pending().await,
         }
     }

@@ -1,4 +1,4 @@
-//! Terminations that need a real connection: those caused by the client or the HTTP server.
+//! Terminations by the client or the HTTP server, which need a real connection.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("say NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else { return Err("usage: node NAME ADDRESS DIRECTORY".into()) };
     let dir = PathBuf::from(dir);
     let store = Store::open(&dir, name)?;
     let mut node = Node::builder(name)
@@ -68,7 +68,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Members::write(&node, &dir.join("members"))?;
     writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
     let heap = heap_file(&dir, name);
-    fs::create_dir_all(heap.parent().ok_or("a directory")?)?;
+    fs::create_dir_all(heap.parent().ok_or("the heap file has no parent directory")?)?;
     tokio::spawn(async move {
         loop {
             // The rename is atomic, so no reader sees a partial number. An error means that the

@@ -41,7 +41,7 @@ impl LogFile {
     }
 
     fn append(&self, lines: &str) {
-        (&*self.0).write_all(lines.as_bytes()).expect("a disk with room");
+        (&*self.0).write_all(lines.as_bytes()).expect("cannot write the log");
     }
 }
 
@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("say NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else { return Err("usage: presence NAME ADDRESS DIRECTORY".into()) };
     let dir = Path::new(dir);
     let process = format!("{name}.{}", process::id());
     let log = LogFile::begin(dir, &process)?;
@@ -115,7 +115,7 @@ async fn write_standstills(log: LogFile) {
         sleep(Duration::from_millis(100)).await;
         let elapsed = start.elapsed();
         if elapsed > STANDSTILL {
-            log.append(&format!("{} stood-still {}\n", now(), elapsed.as_millis()));
+            log.append(&format!("{} stalled {}\n", now(), elapsed.as_millis()));
         }
     }
 }

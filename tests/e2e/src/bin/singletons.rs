@@ -46,7 +46,7 @@ impl Plugin for Body {
     async fn start(&self, host: &Host) -> nebula::Result<Children> {
         let asked = monotonic_us();
         let token = host.extensions().and_then(|extensions| extensions.get::<FencingToken>());
-        let token = token.ok_or_else(|| nebula::Error::msg("there is no token"))?.get();
+        let token = token.ok_or_else(|| nebula::Error::msg("missing fencing token"))?.get();
         let (dir, name) = (self.dir.clone(), self.name.clone());
         let log = LockLog::begin(&dir, &format!("{name}.{token}"))?;
         log.write(asked, format_args!("asks {}", LOCKS[0]))?;
@@ -71,7 +71,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("say NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else { return Err("usage: singletons NAME ADDRESS DIRECTORY".into()) };
     let dir = Path::new(dir);
     let node = Node::builder(name)
         .realm("test")

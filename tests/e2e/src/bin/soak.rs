@@ -82,13 +82,13 @@ async fn soak(site: &Site, time: Duration, servers: usize) -> Result<(), Box<dyn
     let mut figures = Vec::new();
     for (name, of) in [
         ("resident memory of a server", Sample::server as fn(&Sample) -> f64),
-        ("its heap", Sample::server_heap),
+        ("heap of a server", Sample::server_heap),
         ("resident memory of the client", Sample::client),
-        ("its heap", Sample::heap),
+        ("heap of the client", Sample::heap),
     ] {
         let points: Vec<_> = samples.iter().map(|sample| (sample.hours, of(sample))).collect();
         let (mean, slope, error) = slope(&points);
-        println!("{name}: {mean:.0} KiB, {slope:+.0} ± {error:.0} KiB an hour");
+        println!("{name}: {mean:.0} KiB, {slope:+.0} ± {error:.0} KiB/h");
         let [slope, error] = [slope, error].map(|change| 100.0 * change / mean);
         figures.push(format!("{name} {slope:+.2} ± {error:.2} %/h: {}", verdict(slope, error)));
     }
@@ -110,7 +110,7 @@ async fn soak(site: &Site, time: Duration, servers: usize) -> Result<(), Box<dyn
     }
     match calls.failed.load(Relaxed) {
         0 => Ok(()),
-        failed => Err(format!("{failed} calls that may run twice failed").into()),
+        failed => Err(format!("{failed} idempotent calls failed").into()),
     }
 }
 
@@ -127,7 +127,7 @@ async fn sample(
     let every = (time / 360).clamp(2 * SECOND, 60 * SECOND);
     let mut samples = Vec::new();
     println!(
-        "seconds | calls | failed: idempotent, others | a server KiB, of which in use | client KiB, of which in use | tasks"
+        "seconds | calls | failed: idempotent, others | server KiB: resident, heap | client KiB: resident, heap | tasks"
     );
     while start.elapsed() < time {
         sleep_until(start + every * (samples.len() as u32 + 1)).await;
@@ -292,7 +292,7 @@ fn alive(node: &Node, stay: &[Process]) -> Option<Alive> {
 async fn settled(node: &Node, stay: &[Process], most: Option<u64>) -> u64 {
     let mut tasks = 0;
     let start = Instant::now();
-    until("the nodes come to rest", async || {
+    until("the nodes are idle", async || {
         let Some(alive) = alive(node, stay) else { return false };
         tasks = alive.tasks;
         // The reported values are a few seconds old.
@@ -316,7 +316,7 @@ fn verdict(slope: f64, error: f64) -> &'static str {
         () if slope + 2.0 * error <= 1.0 => "met",
         () if slope - 2.0 * error > 1.0 => "missed",
         // The run was too short for a result.
-        () => "cannot be told",
+        () => "inconclusive",
     }
 }
 
@@ -347,7 +347,7 @@ mod tests_of_figures {
     fn verdict_is_met_missed_or_unknown() {
         let words = [(0.5, 0.2), (-3.0, 1.0), (0.5, 0.3), (1.5, 0.3), (1.5, 0.2), (f64::NAN, 0.0)];
         let words = words.map(|(slope, error)| verdict(slope, error));
-        let unknown = "cannot be told";
+        let unknown = "inconclusive";
         assert_eq!(words, ["met", "met", unknown, unknown, "missed", unknown]);
     }
 

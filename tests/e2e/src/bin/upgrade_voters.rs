@@ -22,7 +22,7 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let old = env::args().nth(1).ok_or("say the program `locks` of the release")?;
+    let old = env::args().nth(1).ok_or("missing argument: the earlier release's `locks` binary")?;
     let is_beta = env::args().any(|arg| arg == "--beta");
     let mut held = 0;
     for (number, order) in ORDERS.into_iter().enumerate() {
@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Voters of 0.1.0-beta take two or three seconds to elect a new leader, and a lock is lost
     // after 4.5 s, so a slow machine may occasionally lose the lock.
     println!("a lock was held during {held} of {} upgrades", ORDERS.len());
-    if held == 0 { Err("no lock has survived an upgrade".into()) } else { Ok(()) }
+    if held == 0 { Err("the lock was lost in every upgrade".into()) } else { Ok(()) }
 }
 
 async fn restart(site: &Site, voter: Process) -> Process {
@@ -63,7 +63,7 @@ async fn queue_for_all_jobs(site: &Site) -> Result<(), Box<dyn Error>> {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(PATIENCE, settled).await.map_err(|_| "not all jobs are known to the old voters")?;
+        timeout(PATIENCE, settled).await.map_err(|_| "timed out registering all jobs with the old voters")?;
     }
     for node in nodes {
         node.shutdown().await?;
@@ -85,7 +85,7 @@ async fn upgrade(
     let granted = async || {
         for name in LOCKS {
             let next = timeout(PATIENCE, registers.next_token(name)).await;
-            next.unwrap_or_else(|_| panic!("{name} is not granted any more"));
+            next.unwrap_or_else(|_| panic!("timed out waiting for a grant of {name}"));
         }
     };
     let mut voters: Vec<_> = old.serve_all(VOTERS).await.map(Some).into();
@@ -98,11 +98,11 @@ async fn upgrade(
     granted().await;
     let began = Instant::now();
     for number in order {
-        let voter = voters[number].take().expect("each is restarted once");
+        let voter = voters[number].take().expect("each voter is restarted only once");
         voters[number] = Some(restart(&new_voter, voter).await);
         granted().await;
         println!(
-            "{order:?}: {} has the new release after {:?}, held: {}",
+            "{order:?}: {} upgraded after {:?}, lock held: {}",
             VOTERS[number],
             began.elapsed(),
             held.is_held()
@@ -124,7 +124,7 @@ async fn upgrade(
             break last;
         }
         restarts += 1;
-        assert!(restarts < 60, "{order:?}: no new command is used");
+        assert!(restarts < 60, "{order:?}: the voters never used a new command");
     };
     assert!(last.token() > held.token());
     for process in voters.into_iter().flatten().chain(clients) {
@@ -136,7 +136,7 @@ async fn upgrade(
         panic!("{order:?}: {fault}");
     }
     println!(
-        "{order:?}: no lock was granted twice, and tokens rose, in {} grants; {} locks were lost",
+        "{order:?}: {} grants with mutual exclusion and increasing tokens; {} locks were lost",
         history.grants.len(),
         history.lost
     );

@@ -35,7 +35,7 @@ fn targets_survive_the_corpus() {
         }
     }
     let root = fs::read_dir(folder()).unwrap();
-    assert_eq!(root.count(), targets().len(), "a folder without a target");
+    assert_eq!(root.count(), targets().len(), "a corpus folder has no target");
 }
 
 #[test]

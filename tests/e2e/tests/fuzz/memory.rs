@@ -40,7 +40,7 @@ fn allocated_memory_is_limited_by_the_size_of_the_input() {
             let limit = times * input.len() + more;
             assert!(
                 allocated <= limit,
-                "{}: {allocated} bytes for {} of input: {:?}",
+                "{}: allocated {allocated} bytes for {} bytes of input: {:?}",
                 target.name,
                 input.len(),
                 &input[..input.len().min(100)],

@@ -54,7 +54,7 @@ async fn given_up<C: IntoFuture>(call: C, draw: &mut Draw) -> Option<C::Output> 
 async fn call(node: &Node, call: u64, draw: &mut Draw) -> bool {
     let shop = ShopClient::new(node).with(|o| o.policy(Policy::Random).timeout(PATIENCE));
     let wait = Duration::from_micros(draw.below(9_000));
-    let twice = |answer: &u64| assert_eq!(*answer, call * 2, "the reply to another call");
+    let twice = |answer: &u64| assert_eq!(*answer, call * 2, "got the reply to another call");
     match draw.below(8) {
         0 => given_up(shop.write(call, wait).all(), draw).await.is_some(),
         1 => given_up(shop.read(call, wait).first(), draw).await.is_some(),
@@ -87,7 +87,7 @@ async fn all_places_are_there(site: &Site) {
         for write in [true, false] {
             let one = || hold(site.client.clone(), server.clone(), write);
             let calls: JoinSet<_> = (0..PLACES + SEATS).map(|_| one()).collect();
-            until("all have come", || server.mesh().serving() == PLACES + SEATS).await;
+            until("all calls have arrived", || server.mesh().serving() == PLACES + SEATS).await;
             assert_eq!(keeper.count().running, PLACES, "on {}", server.name());
             let error = one().await.unwrap_err();
             assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");
@@ -100,7 +100,7 @@ async fn all_places_are_there(site: &Site) {
 
 /// Checks that no call runs, is queued or is awaited.
 async fn quiet(site: &Site) {
-    until("nothing runs", || {
+    until("no call is in flight", || {
         let peers = |node: &Node| {
             site.nodes().map(|peer| node.mesh().peer(&peer.id()).in_flight).sum::<usize>()
         };
@@ -141,7 +141,7 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
         .collect();
     let given_up: u64 = callers.join_all().await.iter().sum();
     quiet(&site).await;
-    until("all tasks have ended", || Handle::current().metrics().num_alive_tasks() <= tasks).await;
+    until("all tasks have exited", || Handle::current().metrics().num_alive_tasks() <= tasks).await;
     let counts: Vec<_> = site.servers.iter().map(|(_, keeper)| keeper.count()).collect();
     let began: usize = counts.iter().map(|count| count.began).sum();
     let ended: usize = counts.iter().map(|count| count.ended).sum();
@@ -149,12 +149,12 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
     quiet(&site).await;
     row(
         19,
-        "callers that give up leave nothing behind",
-        "0 places leaked",
-        "0 running, 0 queued, 0 awaited, no more tasks than before; all places and seats free",
-        format!("{given_up} calls given up, {began} bodies begun, {ended} ended"),
+        "cancelled calls leak nothing",
+        "0 slots leaked",
+        "0 running, 0 queued, 0 awaited, no more tasks than before; all concurrency and queue slots free",
+        format!("{given_up} calls cancelled, {began} handlers started, {ended} finished"),
     );
-    assert!(began > ended, "none was given up while it ran");
+    assert!(began > ended, "no call was cancelled while its handler was running");
 }
 
 /// Measures how long a handler keeps running after its call was cancelled.
@@ -181,7 +181,7 @@ async fn handler_stops_soon_after_its_call_was_cancelled() {
     let stops = Figures::of(stops);
     row(
         19,
-        "a body stops after its caller has gone",
+        "a handler stops after its call is cancelled",
         "≤ 2 RTT + 100 ms = 300 ms",
         &stops,
         format!("{calls} calls, RTT 100 ms (seed 19)"),

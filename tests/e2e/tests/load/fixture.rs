@@ -36,7 +36,7 @@ impl Site {
         let client = node(99, "client".into()).start().await.unwrap();
         let site = Self { network: network.clone(), servers: started, client };
         for node in site.nodes() {
-            until("all know all", || {
+            until("all nodes have discovered each other", || {
                 let view = node.mesh().view();
                 view.nodes().len() == site.servers.len() + 1 && view.is_complete()
             })
@@ -57,5 +57,5 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("never: {what}"));
+    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
 }

@@ -45,8 +45,8 @@ async fn grows(name: &str, calls: usize, site: &Site, call: impl AsyncFn(ShopCli
         sleep(Duration::from_secs(10)).await;
         growth.push(in_use() - before);
     }
-    println!("{name}: {growth:?} bytes more after each {calls} calls");
-    assert!(growth.last() < Some(&most), "{name}: {calls} calls left {growth:?} bytes");
+    println!("{name}: heap growth of {growth:?} bytes per {calls} calls");
+    assert!(growth.last() < Some(&most), "{name}: {calls} calls leaked {growth:?} bytes");
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,7 +68,7 @@ async fn calls_leave_nothing_on_the_heap() {
         let given_up = timeout(MS, shop.write(1, 50 * MS).into_future()).await;
         assert!(given_up.is_err());
     };
-    grows("given up", CALLS, &site, give_up).await;
+    grows("cancelled", CALLS, &site, give_up).await;
     let late = async |shop: ShopClient| {
         let late = shop.write(1, 50 * MS).timeout(10 * MS).await;
         assert!(matches!(late, Err(CallError::Deadline(_))));

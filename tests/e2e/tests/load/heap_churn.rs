@@ -62,7 +62,7 @@ async fn nodes_that_leave_and_return_leave_no_memory_behind() {
     let back = grows(&mut go, &client, async |go| {
         times += 1;
         if times % 2 == 0 {
-            cluster.shutdown(go).await.expect("nothing runs there");
+            cluster.shutdown(go).await.expect("no call should be in flight");
         }
         // A running node is killed.
         let back = cluster.restart(go).await;
@@ -77,8 +77,8 @@ async fn nodes_that_leave_and_return_leave_no_memory_behind() {
     });
     let others = others.await;
     println!(
-        "{back} bytes more after {TIMES} crashes and departures, {others} after as many crashes of \
-         nodes that never come back"
+        "heap growth: {back} bytes after {TIMES} crashes and departures, {others} after as many \
+         crashes of nodes that never restart"
     );
     assert!(back < NOISE, "{back}");
     // The two remaining nodes keep an identity, a number and a timer of each departed node for a

@@ -37,9 +37,9 @@ fn ladder() -> [Step; 7] {
     };
     let very_bad = "very bad uplink: 450 ms, 8 % lost in bursts of 400 ms";
     let all = [
-        (step("good: 16 ms there and back, 0.1 % lost", 8, 0), 0.001, 0, true),
+        (step("good: 16 ms RTT, 0.1 % lost", 8, 0), 0.001, 0, true),
         (step("mobile: 90 ms, 2 % lost", 40, 10), 0.02, 0, true),
-        (step("poor: 200 ms, 3 % lost, 3 % out of order", 85, 30), 0.03, 0, true),
+        (step("poor: 200 ms, 3 % lost, 3 % reordered", 85, 30), 0.03, 0, true),
         (step("bad: 300 ms, 5 % lost in bursts of 100 ms", 130, 40), 0.05, 100, true),
         (step(very_bad, 225, 0), 0.08, 400, false),
         (step("the same between all nodes", 225, 0), 0.08, 400, true),
@@ -99,9 +99,9 @@ async fn every_call_ends_by_its_deadline_on_links_from_good_to_very_bad() {
         row(
             21,
             step.name,
-            "100 % end by a deadline of 30 s, 0 that may run twice fail",
+            "100 % finish within a 30 s deadline, 0 idempotent calls fail",
             format!(
-                "{} that may run twice failed, {} others \"may have run\"; {figures}",
+                "{} idempotent calls failed, {} others \"may have run\"; {figures}",
                 twice.len(),
                 once.len(),
             ),

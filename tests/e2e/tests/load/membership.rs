@@ -97,14 +97,14 @@ async fn all_nodes_know_within_two_periods_that_a_node_has_left() {
     let mut times = Vec::new();
     for round in 0..rounds as usize {
         let leaving = nodes[round % NODES].clone();
-        let leave = async { cluster.shutdown(&leaving).await.expect("nothing runs there") };
+        let leave = async { cluster.shutdown(&leaving).await.expect("no call should be in flight") };
         times.push(known_everywhere(&nodes, &leaving, leave).await);
         nodes[round % NODES] = cluster.restart(&leaving).await;
         cluster.settle().await;
     }
     let times = Figures::of(times);
     let sample = format!("{rounds} departures from a cluster of {NODES} (seed {SEED})");
-    row(5, "an orderly end is known everywhere", "≤ 2 T = 2 s", &times, sample);
+    row(5, "all nodes learn of a graceful shutdown", "≤ 2 T = 2 s", &times, sample);
     assert!(times.longest() <= 2 * T, "{times}");
 }
 
@@ -130,12 +130,12 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
         times.push(started + usable);
         nodes[place] = back;
         // From then on no node uses the former generation again.
-        let incarnation = nodes[place].mesh().record(&victim.id()).expect("its own").incarnation;
+        let incarnation = nodes[place].mesh().record(&victim.id()).expect("the local record").incarnation;
         for _ in 0..20 {
             sleep(T).await;
             for node in &nodes {
                 let record = node.mesh().record(&victim.id()).expect("a member");
-                assert!(record.incarnation >= incarnation, "an old life is back");
+                assert!(record.incarnation >= incarnation, "an old incarnation has reappeared");
             }
         }
         cluster.settle().await;

@@ -87,21 +87,21 @@ async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_
     let times = accepted.permille(990).div_duration_f64(idle.permille(990));
     row(
         20,
-        "twice the load it can bear, on a paused clock",
-        "goodput ≥ 90 %, refused in < 5 ms, queue ≤ 16, p99 of what is done ≤ 3 × idle",
+        "overload at twice the capacity, on a paused clock",
+        "goodput ≥ 90 %, rejected in < 5 ms, queue ≤ 16, p99 of accepted calls ≤ 3 × idle",
         format!(
-            "{share} %; refused: longest {:.1} ms of {}; at most {} ran and {queued} waited; p99 is \
-             {times:.2} × idle",
+            "{share} %; rejected: longest {:.1} ms of {}; at most {} running and {queued} queued; \
+             p99 is {times:.2} × idle",
             refusals.longest().as_secs_f64() * 1000.0,
             offered - done.len(),
             count.most,
         ),
-        format!("{offered} calls in {} s, {} done", time.as_secs(), done.len()),
+        format!("{offered} calls in {} s, {} succeeded", time.as_secs(), done.len()),
     );
-    assert_eq!(count.began - began, done.len(), "what was refused did not run");
+    assert_eq!(count.began - began, done.len(), "rejected calls must not run");
     assert_eq!((count.most, count.running), (PLACES, 0));
-    assert!(queued <= SEATS, "{queued} waited");
-    assert!(share >= 90, "{share} % of what it does at its best");
+    assert!(queued <= SEATS, "{queued} calls were queued");
+    assert!(share >= 90, "goodput is {share} % of the peak");
     // On the paused clock a rejection takes exactly one round trip.
     assert!(refusals.longest() < 5 * MS, "{refusals}");
     // An accepted call waits for earlier ones, and then runs.

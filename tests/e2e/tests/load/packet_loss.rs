@@ -46,10 +46,10 @@ async fn network_that_loses_one_packet_in_ten_fails_no_call() {
     let failed: Vec<_> = outcomes.iter().filter(right).collect();
     row(
         21,
-        "10 % of all packets lost, each takes 50 ms",
+        "10 % packet loss, 50 ms latency",
         "0 failed of 10 000",
         format!("{} failed; {figures}", failed.len()),
-        format!("{calls} calls, {began} bodies begun (seed 7)"),
+        format!("{calls} calls, {began} handlers started (seed 7)"),
     );
     assert!(failed.is_empty(), "{failed:#?}");
     assert_eq!(outcomes.len() as u64, calls);

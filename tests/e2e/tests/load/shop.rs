@@ -16,7 +16,7 @@ pub trait Shop {
     /// Returns twice the number after `wait`.
     #[api(idempotent, max_concurrent = 8, queue = 16)]
     async fn read(&self, call: u64, wait: Duration) -> u64;
-    /// Like `read`, but must not run twice.
+    /// Like `read`, but not idempotent.
     #[api(max_concurrent = 8, queue = 16)]
     async fn write(&self, call: u64, wait: Duration) -> u64;
     /// Like `read`, with a limit that these tests do not reach.

@@ -51,7 +51,7 @@ async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome
         server.kill().await;
     }
     let made = outcomes.len() as u64;
-    assert!(made >= seconds * rate / 2, "{made} calls in {seconds} s are no load");
+    assert!(made >= seconds * rate / 2, "the load is too low: {made} calls in {seconds} s");
     (outcomes, kills)
 }
 
@@ -66,7 +66,7 @@ async fn idempotent_calls_succeed_while_servers_are_killed_and_restarted() {
     let failed: Vec<_> = outcomes.iter().filter(|outcome| outcome.result.is_err()).collect();
     row(
         16,
-        "calls that may run twice survive kills",
+        "idempotent calls survive kills",
         "0 lost, 0 wrong, p99.9 ≤ 7.5 s",
         format!("{} failed, 0 wrong ({twice} ran twice); {figures}", failed.len()),
         format!("{} calls, {kills} kills -9", outcomes.len()),
@@ -80,7 +80,7 @@ async fn failed_calls_tell_truly_whether_they_ran_when_servers_are_killed() {
     let (outcomes, kills) = under_kills(&site, Work::AddSlowly(5 * MS), 3 * SECOND).await;
     site.judge(&outcomes);
     let ran = executions(&site.books());
-    assert!(ran.values().all(|times| *times == 1), "one ran twice: {ran:?}");
+    assert!(ran.values().all(|times| *times == 1), "a call ran twice: {ran:?}");
     let figures = Figures::of(outcomes.iter().map(|outcome| outcome.elapsed));
     let failed = || outcomes.iter().filter(|outcome| outcome.result.is_err());
     for outcome in failed() {
@@ -98,9 +98,9 @@ async fn failed_calls_tell_truly_whether_they_ran_when_servers_are_killed() {
     let ran = failed().filter(|outcome| ran.contains_key(&outcome.call)).count();
     row(
         17,
-        "calls that must not run twice, with kills",
-        "0 twice, 0 told wrongly",
-        format!("0 twice, 0 told wrongly; {unknown} may have run, of which {ran} had; {figures}"),
+        "non-idempotent calls, with kills",
+        "0 ran twice, 0 misreported",
+        format!("0 ran twice, 0 misreported; {unknown} may have run, of which {ran} did; {figures}"),
         format!("{} calls, {kills} kills -9", outcomes.len()),
     );
 }
@@ -157,7 +157,7 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
     }
     site.judge(&outcomes);
     let ran = executions(&site.books());
-    assert!(ran.values().all(|times| *times == 1), "one ran twice: {ran:?}");
+    assert!(ran.values().all(|times| *times == 1), "a call ran twice: {ran:?}");
     let told = |executed| {
         let errors = outcomes.iter().filter(|outcome| outcome.result.is_err());
         errors.filter(move |o| o.result.as_ref().is_err_and(|error| error.executed() == executed))
@@ -169,10 +169,10 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
     row(
         17,
         "the same, with kills and loss",
-        "0 twice, 0 told wrongly",
+        "0 ran twice, 0 misreported",
         format!(
-            "0 twice, 0 told wrongly; {done} done, {refused} did not run, {unknown} may have run, \
-             of which {of_these} had; {}",
+            "0 ran twice, 0 misreported; {done} succeeded, {refused} did not run, {unknown} may \
+             have run, of which {of_these} did; {}",
             Figures::of(outcomes.iter().map(|outcome| outcome.elapsed)),
         ),
         format!(
@@ -220,10 +220,10 @@ async fn server_under_double_load_refuses_calls_as_overloaded_without_running_th
     };
     row(
         20,
-        "twice the load it can bear, a real process",
-        "goodput ≥ 90 %, refused in < 5 ms",
+        "overload at twice the capacity, in a real process",
+        "goodput ≥ 90 %, rejected in < 5 ms",
         format!(
-            "{:.0} % of {peak_rate:.0}/s; done: {}; refused: {}",
+            "{:.0} % of {peak_rate:.0}/s; succeeded: {}; rejected: {}",
             goodput / peak_rate * 100.0,
             elapsed(true),
             elapsed(false),
@@ -236,6 +236,6 @@ async fn server_under_double_load_refuses_calls_as_overloaded_without_running_th
         assert_eq!(error.executed(), Executed::No, "{error:#}");
         refused += 1;
     }
-    assert!(refused > 0, "of {} calls none was too many", outcomes.len());
+    assert!(refused > 0, "none of {} calls was rejected", outcomes.len());
     site.judge(&[peak, outcomes].concat());
 }

@@ -44,8 +44,8 @@ async fn subscribers_get_events_once_in_order_or_are_told_when_nodes_are_killed(
     row(
         25,
         "events while publishers and subscribers are killed",
-        "none twice, out of order or missing without a report; no order handled twice",
-        format!("0 deviations; {} events were reported as missed", counts.missed),
+        "no duplicate, reordering or unreported loss; no order handled twice",
+        format!("0 violations; {} events were reported as missed", counts.missed),
         format!(
             "{} events and {} orders received, {kills} × 2 kills -9",
             counts.received, counts.worked
@@ -63,7 +63,7 @@ async fn memory_stays_flat_when_nobody_reads_a_subscription() {
     let publisher = site.serve("publisher-fast").await;
     // The buffer is full after one or two seconds.
     sleep(Duration::from_secs(4)).await;
-    let heap = || site.heap_kib("idle").expect("a node that writes its heap");
+    let heap = || site.heap_kib("idle").expect("the node has not reported its heap");
     let (seconds, before) = (by_profile(4, 4, 600), heap());
     let mut most = before;
     for _ in 0..seconds {
@@ -72,12 +72,12 @@ async fn memory_stays_flat_when_nobody_reads_a_subscription() {
     }
     row(
         26,
-        "heap of a node with a subscription that nobody reads",
+        "heap of a node with an unread subscription",
         "≤ 10 % more than at the beginning",
         format!("{before:.0} KiB at the beginning, at most {most:.0} KiB"),
-        format!("{seconds} s with {} events a second", ticks_per_second("publisher-fast")),
+        format!("{seconds} s at {} events/s", ticks_per_second("publisher-fast")),
     );
-    assert!(most < 1.1 * before, "{before} KiB became {most} KiB");
+    assert!(most < 1.1 * before, "the heap grew from {before} KiB to {most} KiB");
     publisher.kill().await;
     idle.kill().await;
 }

@@ -65,7 +65,7 @@ async fn three_processes_answer_every_kind_of_call() {
         other => panic!("{other:?}"),
     }
     s3.leave().await;
-    assert_eq!(site.executions("s3", "add"), 1, "only the first quorum");
+    assert_eq!(site.executions("s3", "add"), 1, "only the first quorum call should have run");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,7 +91,7 @@ async fn idempotent_calls_survive_a_kill_and_others_run_at_most_once() {
     let lost_by = Instant::now();
     let mut outcomes = slow.join_all().await;
     site.sees(&node, &["s2", "s3"]).await;
-    println!("the killed node was gone after {:?}", lost_by.elapsed());
+    println!("the kill was detected after {:?}", lost_by.elapsed());
     steady.more(20).await;
     outcomes.extend(steady.stop().await.into_iter().flatten());
     s2.kill().await;
@@ -99,7 +99,7 @@ async fn idempotent_calls_survive_a_kill_and_others_run_at_most_once() {
 
     site.judge(&outcomes);
     let failed: Vec<_> = outcomes.iter().filter(|outcome| outcome.result.is_err()).collect();
-    assert!(!failed.is_empty(), "calls were under way on the node that was killed");
+    assert!(!failed.is_empty(), "calls should have been in flight on the killed node");
     for outcome in failed {
         let error = outcome.result.as_ref().unwrap_err();
         assert!(!outcome.idempotent, "{outcome:?}");
@@ -139,7 +139,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     assert!(elapsed >= SECOND && elapsed < 2 * SECOND, "{elapsed:?}");
     let alone = Outcome { call, idempotent: false, elapsed, result: Err(error) };
 
-    // A call to all nodes returns an error for this one, and the replies of the others.
+    // A call to all nodes returns an error for the frozen node, and the replies of the others.
     let all = ledger.whoami().timeout(SECOND / 2).all().await.unwrap();
     assert_eq!(all.ok().map(|who| who.name.as_str()).collect::<Vec<_>>(), ["s2"]);
     let (silent, error) = all.failures().next().unwrap();
@@ -161,7 +161,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     traffic.more(50).await;
     let before = served();
     frozen.thaw().await;
-    until("the node back from the dead is used again", async || served() > before + 10).await;
+    until("the node that was declared dead is used again", async || served() > before + 10).await;
 
     let (callers, once) = (traffic.stop().await, once.stop().await);
     s1.kill().await;
@@ -169,7 +169,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     for outcomes in callers.iter().chain(&once) {
         // A node becomes suspect after half a second without a packet. It was frozen twice.
         let slow = outcomes.iter().filter(|outcome| outcome.elapsed > SECOND * 2 / 5).count();
-        assert!(slow <= 4, "of one caller {slow} calls waited for the frozen node");
+        assert!(slow <= 4, "{slow} calls of one caller waited for the frozen node");
     }
     for outcome in callers.iter().flatten() {
         assert!(outcome.result.is_ok() && outcome.elapsed < 3 * SECOND, "{outcome:?}");
@@ -264,7 +264,7 @@ async fn leaving_node_finishes_its_calls_and_takes_no_more() {
     let traffic = Traffic::start(&site, &node, 2, Work::Add, 10 * SECOND);
     s1.dismiss();
     let mut outcomes = Vec::new();
-    until("s1 refuses a call", async || {
+    until("s1 rejects a call", async || {
         let (call, start) = (site.call(), Instant::now());
         let result = ledger.add(call).to(id).timeout(10 * SECOND).await;
         let refused = result.is_err();
@@ -276,7 +276,7 @@ async fn leaving_node_finishes_its_calls_and_takes_no_more() {
         refused
     })
     .await;
-    assert!(running.try_join_next().is_none(), "the calls before were still running");
+    assert!(running.try_join_next().is_none(), "the earlier calls should still be in flight");
     traffic.more(20).await;
     outcomes.extend(running.join_all().await);
     assert!(s1.leave().await.success());

@@ -94,7 +94,7 @@ impl Calls {
         let [_, first, most, _] = self.numbers;
         let answer = (&mut self.first).await.unwrap().unwrap();
         assert_eq!(answer.value, first * 2);
-        assert!(!pair.contains(&&*answer.node.name), "{pair:?} could not answer: {answer:?}");
+        assert!(!pair.contains(&&*answer.node.name), "{pair:?} cannot have replied: {answer:?}");
         expect_written(five, first, &answer.node.name);
         let votes = (&mut self.most).await.unwrap().unwrap();
         assert_eq!(voters(five, &votes, most), Five::others(&pair).into_iter().collect());
@@ -167,7 +167,7 @@ impl Calls {
 
 /// Checks that a server with a successful reply has written the value.
 fn expect_written(five: &Five, call: u64, name: &str) {
-    assert_eq!(five.marks(name, Mark::Ended, call), 1, "{name} answered {call}");
+    assert_eq!(five.marks(name, Mark::Ended, call), 1, "{name} replied to call {call}");
 }
 
 /// Returns the names of the nodes in a quorum.
@@ -178,7 +178,7 @@ fn voters<'a>(five: &Five, votes: &'a Votes<u64>, call: u64) -> BTreeSet<&'a str
         expect_written(five, call, &vote.node.name);
     }
     let voters: BTreeSet<_> = votes.successes().iter().map(|vote| &*vote.node.name).collect();
-    assert_eq!(voters.len(), votes.required(), "each has one vote: {votes:?}");
+    assert_eq!(voters.len(), votes.required(), "each node must have one vote: {votes:?}");
     voters
 }
 
@@ -228,7 +228,7 @@ async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
     let start = Instant::now();
     let result =
         known(five, there, async || replica.put(refused[0]).quorum(at_least(4)).await).await;
-    println!("4 of {} were refused after {:?}", there.len(), start.elapsed());
+    println!("a quorum of 4 of {} was rejected after {:?}", there.len(), start.elapsed());
     unreachable(result, there.len(), 4);
     let call = five.site().call();
     five.gate().open(&Five::NAMES, call);
@@ -239,7 +239,7 @@ async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
         }
         result => {
             assert!(!most, "{result:?}");
-            println!("most of 5 were refused after {:?}", start.elapsed());
+            println!("a majority of 5 was rejected after {:?}", start.elapsed());
             unreachable(result, there.len(), 3);
             refused.push(call);
         }
@@ -249,7 +249,7 @@ async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
     five.gate().open(&Five::NAMES, call);
     answered(five, &replica.put(call).all().await.unwrap(), call, there);
     for call in refused {
-        assert_eq!(five.marks_of_all(Mark::Began, call), 0, "refused, and asked all the same");
+        assert_eq!(five.marks_of_all(Mark::Began, call), 0, "a rejected call was sent anyway");
     }
 }
 
@@ -267,7 +267,7 @@ async fn known(
             result => return result,
         }
     }
-    panic!("{there:?} come and go");
+    panic!("the membership of {there:?} keeps flapping");
 }
 
 fn unreachable(result: Result<Votes<u64>, QuorumError<u64>>, live: usize, needed: usize) {
@@ -338,10 +338,10 @@ async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_froz
     let late = nodes.iter().map(|node| five.client().mesh().peer(&node.id()).late_replies);
     row(
         15,
-        "the same, while two of five processes are stopped",
-        "each vote is that of another node, which has done it",
-        format!("0 others; {} replies came after their callers had gone", late.sum::<u64>()),
-        "40 calls to all, the first, most and four, over all 10 pairs",
+        "the same, while two of five processes are suspended",
+        "each vote comes from a distinct node that executed the call",
+        format!("0 violations; {} replies arrived after their calls had returned", late.sum::<u64>()),
+        "40 calls to all, the first, a majority and four, over all 10 pairs",
     );
 }
 
@@ -381,13 +381,13 @@ async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_part
     as_before(&five).await;
     row(
         15,
-        "the same, while two of five processes are cut off, in both directions or one",
-        "each vote is that of another node, which has done it",
-        "0 others",
-        "120 calls to all, the first, most and four, over all 10 pairs",
+        "the same, while two of five processes are partitioned, in one or both directions",
+        "each vote comes from a distinct node that executed the call",
+        "0 violations",
+        "120 calls to all, the first, a majority and four, over all 10 pairs",
     );
     assert!(five.relay().stopped() > 0);
-    assert_eq!(five.relay().strangers(), 0, "everyone goes by the doors");
+    assert_eq!(five.relay().strangers(), 0, "all datagrams must come from known nodes");
 }
 
 /// The client is on the side of the three servers, or of the two.
@@ -399,7 +399,7 @@ async fn cut_off_for_long(pair: Pair, with_three: bool) {
     without_the_dead(&five, there, with_three).await;
     five.relay().heal();
     as_before(&five).await;
-    assert_eq!(five.relay().strangers(), 0, "everyone goes by the doors");
+    assert_eq!(five.relay().strangers(), 0, "all datagrams must come from known nodes");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -435,14 +435,14 @@ async fn slow_replica_of_a_quorum_is_written_if_stragglers_finish() {
             };
             if finish {
                 five.converges().await;
-                assert_eq!(marks(), [0, 0], "{slow} is still at it");
+                assert_eq!(marks(), [0, 0], "{slow} should still be running");
                 five.gate().open(&[slow], call);
                 until("the slow replica is written", async || marks() == [1, 0]).await;
             } else {
-                until("the slow replica gives up", async || marks() == [0, 1]).await;
+                until("the slow replica is cancelled", async || marks() == [0, 1]).await;
                 five.gate().open(&[slow], call);
                 five.converges().await;
-                assert_eq!(marks(), [0, 1], "{slow} gave up");
+                assert_eq!(marks(), [0, 1], "{slow} should have been cancelled");
             }
         }
     }

@@ -66,8 +66,8 @@ fn machines_behind_nats_call_each_other_and_find_a_direct_way_if_there_is_one() 
             assert_eq!(run["ends"], if is_easy { "direct" } else { "relayed" }, "{kinds:?}");
         }
         println!(
-            "{kinds:?}, {} runs: first reply after {} ms, direct after {} ms, 1 MiB there and back relayed {} ms, \
-             direct {} ms",
+            "{kinds:?}, {} runs: first reply after {} ms, direct path after {} ms, 1 MiB round \
+             trip: relayed {} ms, direct {} ms",
             figures.len(),
             median(&figures, "first"),
             median(&figures, "direct"),

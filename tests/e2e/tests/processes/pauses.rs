@@ -69,7 +69,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     Members::write(&node, &site.members()).unwrap();
     let mut servers: Vec<Process> = site.serve_all(NAMES).await.into();
     site.sees(&node, &NAMES).await;
-    until("each knows all the others", async || {
+    until("all nodes have discovered each other", async || {
         let up = |seen: &[Seen]| seen.iter().map(|seen| seen.id.clone()).collect::<BTreeSet<_>>();
         seen(&site).iter().all(|seen| up(seen).len() == NAMES.len() + 1)
     })
@@ -103,21 +103,21 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     let failed = outcomes.iter().filter(|outcome| outcome.result.is_err()).count();
     row(
         4,
-        "1 in 10 processes stands still (SIGSTOP) for less than its time to be given up",
-        "0 healthy processes taken for dead",
+        "1 in 10 processes is suspended (SIGSTOP) for less than the failure detection time",
+        "0 healthy processes declared dead",
         format!(
-            "{healthy} healthy ones taken for dead, {} times the slow one; {failed} of {} calls \
-             failed",
+            "{healthy} healthy processes declared dead, the suspended process {} times; {failed} \
+             of {} calls failed",
             dead.len() - healthy,
             outcomes.len(),
         ),
         format!(
-            "11 processes, {} blocks of 0.5 to 3.5 s in {} s (seed {SEED})",
+            "11 processes, {} suspensions of 0.5 to 3.5 s in {} s (seed {SEED})",
             blocks.len(),
             start.elapsed().as_secs(),
         ),
     );
-    assert_eq!(healthy, 0, "{dead:?}; this process was late by {late:?} at most");
+    assert_eq!(healthy, 0, "{dead:?}; this process stalled for at most {late:?}");
     assert!(failed == 0 && !blocks.is_empty());
 
     // One server leaves.
@@ -126,10 +126,10 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     let (id, begun) = (leaving.id().to_owned(), Instant::now());
     leaving.leave().await;
     let exited = begun.elapsed();
-    until("all know that it left", async || gone(&site, &before, &id) == NAMES.len()).await;
+    until("all nodes know that the server left", async || gone(&site, &before, &id) == NAMES.len()).await;
     row(
         5,
-        "an orderly end of a process is known everywhere",
+        "all nodes learn of the graceful shutdown of a process",
         "≤ 2 T = 2 s",
         Figures::of([begun.elapsed()]),
         format!("1 departure from 11 processes; it had exited after {} ms", exited.as_millis()),

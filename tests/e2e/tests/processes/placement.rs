@@ -29,7 +29,7 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
     let call = site.call();
     match ledger.break_down(call).await {
         Err(CallError::Panicked { message, .. }) => {
-            assert_eq!(&*message, format!("call {call} broke down on purpose"));
+            assert_eq!(&*message, format!("call {call} panicked deliberately"));
         }
         other => panic!("{other:?}"),
     }

@@ -80,7 +80,7 @@ async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
     ops.drain().await.unwrap();
     let before = begun(site, server);
     calls.more(10).await;
-    assert_eq!(begun(site, server), before, "{} drains", server.name());
+    assert_eq!(begun(site, server), before, "{} is draining", server.name());
     ops.activate().await.unwrap();
     is_used(site, server).await;
 

@@ -22,7 +22,7 @@ async fn call_singleton(node: Node, stop: Arc<AtomicBool>) -> Vec<Duration> {
     let (mut last, mut times) = (None, Vec::new());
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
-        let token = billing.token().await.expect("a call that may run twice");
+        let token = billing.token().await.expect("an idempotent call failed");
         times.push(began.elapsed());
         assert!(token.is_some() && token >= last, "{token:?} after {last:?}");
         last = token;
@@ -36,7 +36,7 @@ async fn write_notes(node: Node, stop: Arc<AtomicBool>) -> u64 {
     let notes = NotesClient::new(&node).with(|options| options.timeout(PATIENCE));
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
-        notes.write(number).await.expect("a call that may run twice");
+        notes.write(number).await.expect("an idempotent call failed");
         number += 1;
         sleep(PAUSE).await;
     }
@@ -104,7 +104,7 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
             };
             restarts += 1;
             let (server, ()) = tokio::join!(restart, visit(&site, restarts));
-            println!("{:?}: {name} is back, held: {}", began.elapsed(), lock.is_held());
+            println!("{:?}: {name} restarted, lock held: {}", began.elapsed(), lock.is_held());
             servers.push(server);
         }
     }
@@ -128,7 +128,7 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let (notes, visits) = (late.shared(NOTES), late.shared(VISITS));
     notes.synced().await.unwrap();
     let missing = || (0..noted).filter(|number| !notes.contains(*number)).count();
-    until("all shared values are there", async || missing() == 0 && visits.get() == restarts).await;
+    until("all shared values are replicated", async || missing() == 0 && visits.get() == restarts).await;
     for server in servers.into_iter().chain(lockers) {
         assert!(server.leave().await.success());
     }
@@ -150,17 +150,18 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     row(
         32,
         "a rolling restart of five nodes with voters, a singleton, jobs, events and shared state",
-        "0 failed calls that may run twice, 0 lost locks, events and values, one run of a yearly job",
+        "0 failed idempotent calls, 0 lost locks, events and values, one run of a yearly job",
         format!(
-            "0 failed calls, {lost_locks} lost locks, {} lost events, 0 lost values, {yearly_runs} runs of a yearly job, {too_early} \
-             early ones of another; calls: {}; of the singleton: {}",
+            "0 failed calls, {lost_locks} lost locks, {} lost events, 0 lost values, {yearly_runs} \
+             runs of a yearly job, {too_early} early runs of another job; calls: {}; singleton \
+             calls: {}",
             events.missed + events.unknown,
             Figures::of(calls.iter().map(|call| call.elapsed)),
             Figures::of(billed),
         ),
         format!(
-            "{restarts} restarts in {} s, in which the machine stood still for {:?} at most; {} grants of locks, {ordered} \
-             orders, {noted} values, {} runs",
+            "{restarts} restarts in {} s, in which the machine stalled for at most {:?}; {} lock \
+             grants, {ordered} orders, {noted} values, {} runs",
             elapsed.as_secs(),
             stalls.longest(),
             history.grants.len(),

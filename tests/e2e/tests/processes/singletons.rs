@@ -10,7 +10,7 @@ use test_support::by_profile;
 use tokio::time::{Instant, timeout};
 
 async fn next_token(registers: &Registers) {
-    timeout(PATIENCE, registers.next_token(LOCKS[0])).await.expect("another grant");
+    timeout(PATIENCE, registers.next_token(LOCKS[0])).await.expect("timed out waiting for a grant");
 }
 
 /// Checks the logs of all processes. Returns the number of grants.
@@ -52,9 +52,9 @@ async fn singleton_runs_in_one_process_when_that_one_is_killed_again_and_again()
     let slowest = takeovers.iter().max().unwrap();
     row(
         30,
-        "a singleton of five processes, of which the one that runs it is killed",
-        "it runs once at a time",
-        format!("0 times twice in {runs} runs; again after {:.1} s at most", slowest.as_secs_f64()),
+        "a singleton on five processes, whose active process is killed",
+        "one instance runs at a time",
+        format!("0 overlaps in {runs} runs; failover within {:.1} s", slowest.as_secs_f64()),
         format!("{kills} kills"),
     );
 }
@@ -81,8 +81,8 @@ async fn tokens_grow_when_all_processes_are_killed_and_restarted_again_and_again
     row(
         31,
         "all voters and the client killed at the same time, and restarted",
-        "no token repeats, and all grow",
-        format!("0 faults in {grants} grants"),
+        "fencing tokens are unique and increasing",
+        format!("0 violations in {grants} grants"),
         format!("{restarts} restarts"),
     );
 }

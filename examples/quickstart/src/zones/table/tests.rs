@@ -12,7 +12,7 @@ fn real() -> Table {
 fn refused(row: &str) -> ParseError {
     let error =
         Table::parse(&format!("# a comment\nAD\t+4230+00131\tEurope/Andorra\n{row}\n"), "table")
-            .expect_err("this row must be refused");
+            .expect_err("the row must be rejected");
     assert_eq!(error.line, 3, "{error}");
     error
 }
@@ -27,7 +27,7 @@ fn assert_refused(row: &str, column: usize, expected: &str, found: &str) {
 #[test]
 fn the_real_table_is_read_whole() {
     let rows = REAL.lines().filter(|line| !line.starts_with('#')).count();
-    assert!(rows > 300, "the bundled table is cut short: {rows} rows");
+    assert!(rows > 300, "the bundled table is truncated: {rows} rows");
     assert_eq!(real().len(), rows);
 }
 
@@ -173,8 +173,8 @@ fn a_name_stands_once() {
     let error = refused("FR\t+4852+00220\tEurope/Andorra");
     assert_eq!(
         error.to_string(),
-        "table line 3: expected a name that no other line has in column 3, \
-         found `Europe/Andorra`, which line 2 has too"
+        "table line 3: expected a unique name in column 3, \
+         found `Europe/Andorra`, a duplicate of line 2"
     );
 }
 
@@ -209,7 +209,7 @@ fn a_file_that_is_not_text_is_refused_at_its_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data.tab");
     std::fs::write(&path, b"# one\nDE\t+5230+01322\tEurope/\xffBerlin\n").unwrap();
-    let Err(LoadError::Parse(error)) = Table::load(&path) else { panic!("must be refused") };
+    let Err(LoadError::Parse(error)) = Table::load(&path) else { panic!("expected a parse error") };
     assert_eq!((error.line, error.column, error.expected), (2, 3, "UTF-8 text"));
 }
 

@@ -32,7 +32,7 @@ impl LockCluster {
         let (mut relay, mut addresses) = (Relay::new(), BTreeMap::new());
         for name in VOTERS.into_iter().chain(CLIENTS) {
             let address = home();
-            let announced = relay.door(name, address).await.expect("a socket");
+            let announced = relay.door(name, address).await.expect("cannot bind a proxy socket");
             addresses.insert(name, (address, announced));
         }
         let mut cluster = Self { site, relay, addresses, processes: BTreeMap::new() };
@@ -57,12 +57,12 @@ impl LockCluster {
         let victims = victims.into_iter().map(|victim| self.disturb_process(victim));
         let keep = self.site.dir().join(KEEP);
         if round.keeps_locks {
-            fs::write(&keep, "").expect("a file");
+            fs::write(&keep, "").expect("cannot create the marker file");
         }
         let (victims, ()) = join!(join_all(victims), self.cut_off(round.cut.as_ref()));
         self.processes.extend(victims);
         if round.keeps_locks {
-            fs::remove_file(keep).expect("the file from above");
+            fs::remove_file(keep).expect("cannot remove the marker file");
         }
     }
 

@@ -22,8 +22,8 @@ const CALM_GRANTS: usize = 40;
 /// The minimum number of grants in a run.
 const MIN_GRANTS: usize = 200;
 
-/// Waits until each lock was granted again, and then until the clients have worked for a while. Returns how long the
-/// former took.
+/// Waits until each lock has been granted again, and then until the clients have worked for a
+/// while. Returns the time until each lock was granted again.
 async fn recover(registers: &Registers) -> Duration {
     let start = Instant::now();
     let next = async { join!(registers.next_token(LOCKS[0]), registers.next_token(LOCKS[1])) };
@@ -36,7 +36,7 @@ async fn recover(registers: &Registers) -> Duration {
 
 async fn wait_for_tokens(registers: &Registers, count: usize) {
     let granted = timeout(PATIENCE, registers.wait_for_tokens(count)).await;
-    granted.unwrap_or_else(|_| panic!("{} of {count} grants", registers.token_count()));
+    granted.unwrap_or_else(|_| panic!("timed out after {} of {count} grants", registers.token_count()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,11 +76,11 @@ async fn locks_have_one_holder_when_processes_are_killed_stopped_and_cut_off() {
     let slowest = recoveries.iter().max().unwrap();
     row(
         29,
-        "locks of four clients, while these and three voters are killed, stopped and cut off",
-        "one holder at a time; tokens grow; each lock is granted again",
+        "locks of four clients, while clients and three voters are killed, suspended and partitioned",
+        "one holder at a time; fencing tokens increase; each lock is granted again",
         format!(
-            "0 faults in {} grants; {} locks were lost, {refused} of them with a late write that was refused; each \
-             granted again after {:.1} s at most",
+            "0 violations in {} grants; {} locks were lost, {refused} of them with a stale write \
+             that was rejected; each granted again within {:.1} s",
             history.grants.len(),
             history.lost,
             slowest.as_secs_f64(),

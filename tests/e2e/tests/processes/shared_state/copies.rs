@@ -99,9 +99,9 @@ async fn shared_state_survives_when_all_processes_are_killed_at_once() {
     }
     row(
         28,
-        "shared state with copies on disk, when all processes are killed at once",
-        "nothing is lost that was written a second before",
-        format!("the oldest lost entry was written {} ms before", logs.lost_age),
+        "persisted shared state, when all processes are killed simultaneously",
+        "no write older than a second is lost",
+        format!("the oldest lost entry was written {} ms before the crash", logs.lost_age),
         format!("{} entries, {rounds} × 3 kills -9", logs.written.len()),
     );
     assert!(logs.written.len() > 1000, "{logs:?}");

@@ -64,7 +64,7 @@ async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
         kills += 1;
     }
     let last = lives.last().expect("a run of at least 15 s").killed;
-    until("the last kill can be judged", async || now() > last + GONE.as_millis() as u64).await;
+    until("the last kill can be checked", async || now() > last + GONE.as_millis() as u64).await;
     let end = now();
     for one in running {
         lives.push(ProcessRun { killed: end, ..one.kill().await });
@@ -77,14 +77,14 @@ async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
     row(
         27,
         "users who are online on five nodes, one of which is killed every 10 s",
-        "those of a killed node are gone after 15 s; none of a living node is missing",
+        "users of a killed node are gone within 15 s; no user of a live node is missing",
         format!(
-            "gone after {:.1} s at most, and after {:.1} s if the node starts again at once; 0 missing",
+            "gone within {:.1} s, and within {:.1} s if the node restarts immediately; 0 missing",
             longest(1),
             longest(0),
         ),
         format!(
-            "{} users, {kills} kills -9; {} standstills of a process",
+            "{} users, {kills} kills -9; {} process stalls",
             USERS * NAMES.len(),
             counts.standstills
         ),
