@@ -66,7 +66,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     text.push_str(&format!("|---:|{}\n", "---:|".repeat(9)));
     let mut rows = Vec::new();
     for size in sizes.split(',') {
-        let row = quiet(size.parse()?, Duration::from_secs(seconds))?;
+        let row = measure_idle_traffic(size.parse()?, Duration::from_secs(seconds))?;
         eprintln!("        {row:?}");
         let _ = writeln!(
             text,
@@ -125,7 +125,7 @@ fn targets(rows: &[Row], cpu: Option<f64>, processes: usize) -> Vec<TargetRow> {
 }
 
 /// Measures an idle cluster for this duration.
-fn quiet(nodes: usize, lasts: Duration) -> Result<Row, Failure> {
+fn measure_idle_traffic(nodes: usize, lasts: Duration) -> Result<Row, Failure> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?;
     runtime.block_on(async {

@@ -22,10 +22,10 @@ use nebula::Reach;
 use nebula::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::local::{Counter, CounterClient, SELECTORS, Up, chained, node, thousand};
+use crate::local::{Counter, CounterClient, SELECTORS, Incrementer, chained, node, thousand_nodes};
 use crate::peers::keyed::Keys;
 use crate::peers::nebula::{EchoerClient, Nebula, Parrot, RenamedEchoerClient};
-use crate::peers::{Peer, Place};
+use crate::peers::{Peer, ServerOptions};
 use crate::views;
 
 /// The operations, and the number of repetitions of each.
@@ -158,7 +158,7 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
     let times: u32 = args.number("the number of repetitions")?;
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     match name.as_str() {
-        "snapshot" | "selector-parse" | "selector-match" => knowledge(&runtime, &name, times),
+        "snapshot" | "selector-parse" | "selector-match" => snapshots_and_selectors(&runtime, &name, times),
         _ if ["news-", "methods-", "rebuild-"].iter().any(|prefix| name.starts_with(prefix)) => {
             views::count(&name, times)
         }
@@ -192,10 +192,10 @@ fn in_task(
     runtime.block_on(runtime.spawn(calls))?
 }
 
-fn knowledge(runtime: &Runtime, name: &str, times: u32) -> Result<(), Failure> {
+fn snapshots_and_selectors(runtime: &Runtime, name: &str, times: u32) -> Result<(), Failure> {
     let [.., text] = SELECTORS;
     let selector: Selector = text.parse().map_err(|_| "invalid selector")?;
-    let (node, nodes) = (runtime.block_on(node())?, thousand());
+    let (node, nodes) = (runtime.block_on(node())?, thousand_nodes());
     for _ in 0..times {
         match name {
             "snapshot" => drop(black_box(node.nodes())),
@@ -207,12 +207,12 @@ fn knowledge(runtime: &Runtime, name: &str, times: u32) -> Result<(), Failure> {
 }
 
 async fn here(name: String, times: u32) -> Result<(), Failure> {
-    let (alone, node) = (CounterClient::local(Up), node().await?);
+    let (alone, node) = (CounterClient::local(Incrementer), node().await?);
     let served = CounterClient::new(&node);
     for n in 0..u64::from(times) {
         let n = black_box(n);
         black_box(match name.as_str() {
-            "direct" => Up.next(n).await,
+            "direct" => Incrementer.next(n).await,
             "local" => alone.next(n).await?,
             _ => served.next(n).await?,
         });
@@ -330,7 +330,7 @@ async fn with_keys<const IS_KEYED: bool>(times: u32) -> Result<(), Failure> {
 fn over_udp(times: u32, bytes: usize) -> Result<(), Failure> {
     let serving = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let server =
-        serving.block_on(Nebula::serve(Place { nodes: 1, seed: None, services: 1, methods: 1 }))?;
+        serving.block_on(Nebula::serve(ServerOptions { nodes: 1, seed: None, services: 1, methods: 1 }))?;
     let (addr, payload) = (server.addr.clone(), Bytes::from(vec![7; bytes]));
     in_task(&Builder::new_current_thread().enable_all().build()?, async move {
         let client = Nebula::connect(&addr).await?;

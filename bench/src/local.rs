@@ -32,9 +32,9 @@ pub trait Counter {
 
 /// The implementation of [`Counter`].
 #[derive(Clone, Copy, Debug)]
-pub struct Up;
+pub struct Incrementer;
 
-impl Counter for Up {
+impl Counter for Incrementer {
     async fn next(&self, after: u64) -> u64 {
         after + 1
     }
@@ -58,17 +58,17 @@ impl Plugin for Before {
 
 /// A plugin with an `around` hook.
 #[derive(Clone, Copy, Debug)]
-pub struct Wraps;
+pub struct AroundPlugin;
 
 #[nebula::plugin]
-impl Plugin for Wraps {
+impl Plugin for AroundPlugin {
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
         call.next().await
     }
 }
 
 /// Starts a node on an in-memory network that serves [`Counter`] with up to seven [`Before`]
-/// plugins, and optionally [`Wraps`].
+/// plugins, and optionally [`AroundPlugin`].
 ///
 /// # Errors
 /// The node does not start.
@@ -78,8 +78,8 @@ pub async fn chained(before: usize, wraps: bool) -> Result<Node, Failure> {
     let node = node.start().await?;
     let names = ["a", "b", "c", "d", "e", "f", "g"];
     let service = names.into_iter().take(before);
-    let service = service.fold(Service::new(Up), |service, name| service.plugin(Before(name)));
-    let service = if wraps { service.plugin(Wraps) } else { service };
+    let service = service.fold(Service::new(Incrementer), |service, name| service.plugin(Before(name)));
+    let service = if wraps { service.plugin(AroundPlugin) } else { service };
     node.serve(service).await?;
     Ok(node)
 }
@@ -104,11 +104,11 @@ pub struct Local {
 pub async fn node() -> Result<Node, Failure> {
     let addr = SocketAddr::from(([10, 0, 0, 1], 1));
     let node = Node::builder("bench").memory(MemoryNetwork::new(1), addr).cookie("micro");
-    Ok(node.serve(Up).start().await?)
+    Ok(node.serve(Incrementer).start().await?)
 }
 
 /// Creates a snapshot of a thousand nodes.
-pub fn thousand() -> Nodes {
+pub fn thousand_nodes() -> Nodes {
     let nodes = (0..1000_u32).map(|n| {
         let mut id = [0; 32];
         id[..4].copy_from_slice(&n.to_be_bytes());
@@ -126,9 +126,9 @@ pub fn thousand() -> Nodes {
 /// The node does not start.
 pub async fn measure() -> Result<Local, Failure> {
     let node = node().await?;
-    let alone = CounterClient::local(Up);
+    let alone = CounterClient::local(Incrementer);
     let here = CounterClient::new(&node);
-    let nodes = thousand();
+    let nodes = thousand_nodes();
     let slowest = SELECTORS.iter().map(|text| {
         let selector: Selector = text.parse().unwrap_or_else(|_| Selector::any());
         best(200, || {
@@ -137,7 +137,7 @@ pub async fn measure() -> Result<Local, Failure> {
     });
     let selector = slowest.max().unwrap_or_default().as_nanos() as f64;
     Ok(Local {
-        direct: nanoseconds(async |n| Up.next(n).await).await,
+        direct: nanoseconds(async |n| Incrementer.next(n).await).await,
         client: nanoseconds(async |n| alone.next(n).await.unwrap_or(0)).await,
         node: nanoseconds(async |n| here.next(n).await.unwrap_or(0)).await,
         selector,

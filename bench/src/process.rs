@@ -103,14 +103,14 @@ impl Client {
     /// # Errors
     /// The process exits before it is connected.
     pub fn start(id: &str, server: &Server, core: Option<usize>) -> Result<Self, Failure> {
-        Self::of(id, &server.addr, &server.pids, core)
+        Self::start_for(id, &server.addr, &server.pids, core)
     }
 
     /// Starts a client for servers in these processes, one of which is at `addr`.
     ///
     /// # Errors
     /// The process exits before it is connected.
-    pub fn of(id: &str, addr: &str, pids: &[u32], core: Option<usize>) -> Result<Self, Failure> {
+    pub fn start_for(id: &str, addr: &str, pids: &[u32], core: Option<usize>) -> Result<Self, Failure> {
         let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
         let mut words = vec!["drive", id, addr];
         words.extend(pids.iter().map(String::as_str));

@@ -58,12 +58,12 @@ pub fn serve(mut args: Args) -> Result<(), Failure> {
     let services = args.number_option("--services", 1)?;
     let methods = args.number_option("--methods", 1)?;
     let nodes = args.next().map_or(Ok(1), |word| word.parse())?;
-    let place = peers::Place { nodes, seed: args.next(), services, methods };
+    let place = peers::ServerOptions { nodes, seed: args.next(), services, methods };
     runtime()?.block_on(async {
         with_peer!(id.as_str(), P => {
             let served = P::serve(place).await?;
             ready(&served.addr, &served.helpers)?;
-            input_ends().await;
+            wait_for_eof().await;
             drop(served);
             Ok(())
         })
@@ -220,7 +220,7 @@ fn ready(addr: &str, helpers: &[u32]) -> Result<(), Failure> {
 }
 
 /// Waits until the parent closes stdin.
-async fn input_ends() {
+async fn wait_for_eof() {
     let mut input = tokio::io::stdin();
     while !matches!(input.read(&mut [0; 64]).await, Ok(0) | Err(_)) {}
 }

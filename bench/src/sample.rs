@@ -26,13 +26,13 @@ pub struct Sample {
     pub others: f64,
 }
 
-const FIGURES: usize = 8;
+const METRIC_COUNT: usize = 8;
 /// The names of the values in the output of a client.
-const NAMES: [&str; FIGURES] =
+const NAMES: [&str; METRIC_COUNT] =
     ["per_second", "p50", "p99", "cpu", "server", "client", "beside", "others"];
 
 impl Sample {
-    fn figures(&self) -> [f64; FIGURES] {
+    fn figures(&self) -> [f64; METRIC_COUNT] {
         [
             self.per_second,
             self.p50,
@@ -45,7 +45,7 @@ impl Sample {
         ]
     }
 
-    fn of(figures: [f64; FIGURES]) -> Self {
+    fn from_values(figures: [f64; METRIC_COUNT]) -> Self {
         let [per_second, p50, p99, cpu, server_memory, client_memory, beside, others] = figures;
         Self { per_second, p50, p99, cpu, server_memory, client_memory, beside, others }
     }
@@ -66,7 +66,7 @@ impl FromStr for Sample {
     fn from_str(line: &str) -> Result<Self, Failure> {
         let parts = line.split_whitespace().filter_map(|part| part.split_once('='));
         let parts: BTreeMap<_, _> = parts.collect();
-        let mut figures = [0.0; FIGURES];
+        let mut figures = [0.0; METRIC_COUNT];
         for (name, figure) in NAMES.iter().zip(&mut figures) {
             let text = parts.get(name).ok_or_else(|| format!("`{name}` is missing in: {line}"))?;
             *figure = text.parse()?;
@@ -87,11 +87,11 @@ impl Series {
 
     /// The median of each value, computed independently.
     pub fn median(&self) -> Sample {
-        let mut figures = [0.0; FIGURES];
+        let mut figures = [0.0; METRIC_COUNT];
         for (at, figure) in figures.iter_mut().enumerate() {
             *figure = median(self.0.iter().map(|sample| sample.figures()[at]).collect());
         }
-        Sample::of(figures)
+        Sample::from_values(figures)
     }
 
     /// The largest relative deviation of the CPU time per call from its median.
@@ -118,14 +118,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_reads_back() {
-        let sample = Sample::of([1.5, 2.0, 3.25, 4.0, 5.0, 6.0, 0.125, 1e-9]);
+    fn sample_round_trips_through_a_line() {
+        let sample = Sample::from_values([1.5, 2.0, 3.25, 4.0, 5.0, 6.0, 0.125, 1e-9]);
         assert_eq!(sample.to_string().parse::<Sample>().unwrap(), sample);
         assert!("per_second=1".parse::<Sample>().is_err());
     }
 
     #[test]
-    fn medians_are_of_each_figure_by_itself() {
+    fn medians_are_computed_per_metric() {
         let mut series = Series::default();
         for (cpu, p50) in [(1.0, 9.0), (2.0, 8.0), (4.0, 1.0)] {
             series.push(Sample { cpu, p50, ..Sample::default() });

@@ -51,7 +51,7 @@ const ROWS: [Row; 8] = [
     Row {
         name: "entries that a new node fetches: the slowest read on either node",
         sizes: [50_000, 150_000, 500_000],
-        measure: read_beside_fetch,
+        measure: read_during_fetch,
     },
     Row {
         name: "entries of a `Presence`, each with a new watcher",
@@ -186,7 +186,7 @@ fn visit_room(visitors: usize) -> Measured {
     })
 }
 
-fn read_beside_fetch(entries: usize) -> Measured {
+fn read_during_fetch(entries: usize) -> Measured {
     without_waits(async {
         let mut cluster = Cluster::new();
         let old = cluster.start().await?.shared(MAP);

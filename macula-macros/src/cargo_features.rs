@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_say_what_to_write() {
+    fn errors_suggest_a_fix() {
         let fault = features().fault("dbb").unwrap();
         assert!(fault.starts_with(
             "this crate has no feature `dbb`, did you mean `db`? (features: `db`, `http`, "

@@ -24,7 +24,7 @@ const MAX_GLOBAL_METHODS: usize = 256;
 pub(crate) const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
-pub(crate) fn the_trait(item: &ItemTrait, errors: &mut CompileErrors) -> bool {
+pub(crate) fn check_trait(item: &ItemTrait, errors: &mut CompileErrors) -> bool {
     let before = errors.count();
     neither_unsafe_nor_auto(item, errors);
     futures_are_send(item, errors);
@@ -33,11 +33,11 @@ pub(crate) fn the_trait(item: &ItemTrait, errors: &mut CompileErrors) -> bool {
 
 /// Checks the rules of one `#[api]` method that do not concern its types. Returns `false` if it is
 /// generic.
-pub(crate) fn the_method(sig: &Signature, is_keyed: bool, errors: &mut CompileErrors) -> bool {
+pub(crate) fn check_method(sig: &Signature, is_keyed: bool, errors: &mut CompileErrors) -> bool {
     if is_generic(sig, errors) {
         return false;
     }
-    name_is_free(sig, errors);
+    name_is_not_reserved(sig, errors);
     no_qualifiers(sig, errors);
     if is_keyed {
         keyed::takes_borrowed_self(sig, errors);
@@ -84,7 +84,7 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Comp
 
 /// Warns if there are too many methods for a node to advertise. Not an error, because a local
 /// client needs no node. Methods that `#[cfg]` may remove are counted only when the node starts.
-pub(crate) fn few_global_methods(methods: &[ApiMethod]) -> Option<TokenStream> {
+pub(crate) fn warn_if_too_many_methods(methods: &[ApiMethod]) -> Option<TokenStream> {
     let method = methods.iter().filter(|method| method.cfgs.is_empty()).nth(MAX_GLOBAL_METHODS)?;
     let note = format!(
         "a node cannot serve a `global` service with more than {MAX_GLOBAL_METHODS} `#[api]` \
@@ -100,7 +100,7 @@ pub(crate) fn few_global_methods(methods: &[ApiMethod]) -> Option<TokenStream> {
     })
 }
 
-fn name_is_free(sig: &Signature, errors: &mut CompileErrors) {
+fn name_is_not_reserved(sig: &Signature, errors: &mut CompileErrors) {
     let name = sig.ident.unraw().to_string();
     if RESERVED.contains(&name.as_str()) {
         errors.at(
@@ -253,7 +253,7 @@ fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
 }
 
 /// Checks the number of arguments, and of streams among them.
-pub(crate) fn the_arguments(method: &Ident, args: &[Argument], errors: &mut CompileErrors) {
+pub(crate) fn check_arguments(method: &Ident, args: &[Argument], errors: &mut CompileErrors) {
     if args.len() > MAX_ARGS {
         let count = args.len();
         errors.at(

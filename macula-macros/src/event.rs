@@ -6,7 +6,7 @@ use quote::{quote, quote_spanned};
 use syn::ext::IdentExt as _;
 use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 
-use crate::options::{AttrOption, fault_of_name, options};
+use crate::options::{AttrOption, name_error, options};
 use crate::recover::{self, CompileErrors, at};
 use crate::syntax;
 use crate::syntax::kind_of;
@@ -42,7 +42,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
             errors.at_span(recover::start(&other), "`#[event]` can only be applied to a struct or an enum");
             None
         }
-        Err(error) => return recover::unread(item, error, errors),
+        Err(error) => return recover::unparsable_item(item, error, errors),
     };
     let generated = input.and_then(|input| implement(args, &input, &mut errors));
     let errors = errors.into_tokens();
@@ -128,7 +128,7 @@ fn implement(
 /// The wire name: the `name` option, or else the type's name.
 fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
     let name = syntax::on_wire(option, ident);
-    let fault = fault_of_name(&name, NAME_BYTES).or_else(|| {
+    let fault = name_error(&name, NAME_BYTES).or_else(|| {
         if name.contains('@') {
             Some("an event name must not contain `@`, which separates the event from a group".to_owned())
         } else if name.contains(':') {

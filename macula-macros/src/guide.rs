@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn anchors_addresses_and_samples_stay() {
+    fn anchors_urls_and_code_blocks_are_unchanged() {
         let text = "[a](#retries) [b](https://rustup.rs)\n```rust\nhooks[0](call);\n```\n";
         assert_eq!(converted(text), text);
     }

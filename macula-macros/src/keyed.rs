@@ -27,9 +27,9 @@ pub(crate) fn check(
         errors.at(word, "`keyed` cannot be combined with `transparent`, because the client needs a \
          key and so cannot implement the trait; remove `transparent`");
     }
-    chooses_no_nodes(word, &args.calls, errors);
+    no_routing_options(word, &args.calls, errors);
     for method in methods {
-        chooses_no_nodes(&method.ident, &method.options.calls, errors);
+        no_routing_options(&method.ident, &method.options.calls, errors);
     }
     if let Some(method) = methods.iter().find(|method| method.ident == "key") {
         errors.at(
@@ -47,7 +47,7 @@ pub(crate) fn check(
     }
 }
 
-fn chooses_no_nodes(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors) {
+fn no_routing_options(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors) {
     let options = [
         ("on", calls.on.is_some()),
         ("policy", calls.policy.is_some()),

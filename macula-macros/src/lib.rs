@@ -139,7 +139,7 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 /// type parameters. Outside a `#[service]` trait, `#[api]` is an error.
 #[proc_macro_attribute]
 pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
-    recover::api_alone(item.into()).into()
+    recover::api_outside_service(item.into()).into()
 }
 
 /// Turns a struct or an enum into a pub/sub event, which is delivered to all nodes that subscribe

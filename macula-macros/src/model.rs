@@ -7,7 +7,7 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{Attribute, ItemTrait, LitStr, Path, Signature, Type};
 
-use crate::options::{AttrOption, fault_of_version, options};
+use crate::options::{AttrOption, version_error, options};
 use crate::recover::{CompileErrors, at, moved_to};
 use crate::signature::arguments::Argument;
 use crate::signature::concrete::{Binding, Concrete};
@@ -166,7 +166,7 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
             "singleton" => args.singleton = option.flag(errors),
             "keyed" => args.keyed = option.flag(errors).then(|| option.name.clone()),
             "name" => args.name = option.wire_name(errors),
-            "version" => args.version = option.text("1.2.0", fault_of_version, errors),
+            "version" => args.version = option.text("1.2.0", version_error, errors),
             "transparent" => args.transparent = option.flag(errors),
             "client" => args.client = option.type_name(errors),
             "types" => args.types = option.bindings(errors).unwrap_or_default(),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_option_does_not_take_the_others_with_it() {
+    fn invalid_option_does_not_affect_the_others() {
         let mut errors = CompileErrors::default();
         let args = api(quote!(max_concurrent = 0, "x", timeout(2), bogus, idempotent), &mut errors);
         assert!(args.idempotent);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_say_what_to_write() {
+    fn errors_suggest_a_fix() {
         for (tokens, says) in [
             (quote!(bogus), "unknown option `bogus` of `#[api]`; supported are: idempotent"),
             (quote!(global), "belongs in `#[service(..)]`"),

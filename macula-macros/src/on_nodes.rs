@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_arm_that_matches_is_the_one() {
+    fn first_matching_branch_wins() {
         same(
             "&db { fn a(); } else if &web { fn b(); } else { fn c(); }",
             "#[cfg(feature = \"db\")] fn a();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_choice_keeps_its_code() {
+    fn invalid_invocation_keeps_its_code() {
         assert!(expanded("&dbb { fn f() {} }").contains("fn f () { }"));
         assert!(expanded("if &dbb { f() } else { 1 }").contains("{ f () }"));
         assert_eq!(expanded("&dbb { fn f() {} } else { fn f() {} }").matches("fn f").count(), 1);

@@ -174,7 +174,7 @@ impl AttrOption {
     }
 
     pub(crate) fn wire_name(&self, errors: &mut CompileErrors) -> Option<LitStr> {
-        self.text("users", |name| fault_of_name(name, NAME_BYTES), errors)
+        self.text("users", |name| name_error(name, NAME_BYTES), errors)
     }
 
     /// The field that the value names: `room`, or `0` for a tuple field.
@@ -266,7 +266,7 @@ impl AttrOption {
 }
 
 /// Returns why `name` is not a valid wire name of at most `most` bytes, or `None` if it is valid.
-pub(crate) fn fault_of_name(name: &str, most: usize) -> Option<String> {
+pub(crate) fn name_error(name: &str, most: usize) -> Option<String> {
     if name.is_empty() {
         Some("a name must not be empty".to_owned())
     } else if name.len() > most {
@@ -315,7 +315,7 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
 }
 
 /// Returns why `text` is not a valid service version, or `None` if it is valid.
-pub(crate) fn fault_of_version(text: &str) -> Option<String> {
+pub(crate) fn version_error(text: &str) -> Option<String> {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let parts = numbers.split('.').collect::<Vec<_>>();
     let fine = parts.len() == 3
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_a_unit_and_a_bound() {
+    fn durations_need_a_unit_and_are_bounded() {
         assert_eq!(milliseconds("250ms"), Ok(250));
         assert_eq!(milliseconds("1m"), Ok(60_000));
         assert_eq!(milliseconds("24h"), Ok(DAY_MS));

@@ -27,7 +27,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     let krate = krate(args, &mut errors);
     let item = match syn::parse2(item.clone()) {
         Ok(Item::Impl(mut item)) => {
-            fill_in(&mut item, &krate, &mut errors);
+            add_hooks_constant(&mut item, &krate, &mut errors);
             item.into_token_stream()
         }
         Ok(other) => {
@@ -61,7 +61,7 @@ fn krate(args: TokenStream, errors: &mut CompileErrors) -> TokenStream {
 }
 
 /// Adds the `HOOKS` constant, unless the hooks cannot be determined.
-fn fill_in(item: &mut ItemImpl, krate: &TokenStream, errors: &mut CompileErrors) {
+fn add_hooks_constant(item: &mut ItemImpl, krate: &TokenStream, errors: &mut CompileErrors) {
     let names_plugin = item.trait_.as_ref().is_some_and(|(path, _)| {
         path.segments.last().is_some_and(|segment| segment.ident == "Plugin")
     });
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn plugin_keeps_the_item_beside_its_errors() {
+    fn plugin_emits_the_item_along_with_its_errors() {
         for (args, item, message) in [
             ("", "impl Plugin for W { const HOOKS: Hooks = Hooks::ALL; }", "leave one of the two"),
             ("", "impl Plugin for W { hooks!(); }", "a macro writes"),

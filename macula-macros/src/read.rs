@@ -20,7 +20,7 @@ pub(crate) fn read_service(
     errors: &mut CompileErrors,
 ) -> ServiceTrait {
     let concrete = Concrete::read(&item, std::mem::take(&mut args.types), errors);
-    let usable = check::the_trait(&item, errors) && concrete.is_some();
+    let usable = check::check_trait(&item, errors) && concrete.is_some();
     let concrete = concrete.unwrap_or_default();
     let (mut methods, mut rejected, mut api_paths) = (Vec::new(), Vec::new(), Vec::new());
     let mut marked = 0;
@@ -134,7 +134,7 @@ fn method(
     service: &ServiceArgs,
     errors: &mut CompileErrors,
 ) -> Option<ApiMethod> {
-    if !check::the_method(sig, service.keyed.is_some(), errors) {
+    if !check::check_method(sig, service.keyed.is_some(), errors) {
         return None;
     }
     let context = parameters(sig).next().filter(|first| is_context(&first.ty));
@@ -148,7 +148,7 @@ fn method(
         _ => None,
     });
     let args = args.collect::<Vec<_>>();
-    check::the_arguments(&sig.ident, &args, errors);
+    check::check_arguments(&sig.ident, &args, errors);
     let docs = attrs.iter().filter(|attr| attr.path().is_ident("doc")).cloned().collect::<Vec<_>>();
     let method = ApiMethod {
         ident: sig.ident.clone(),

@@ -150,14 +150,14 @@ pub(crate) fn moved_to(place: Span, tokens: impl ToTokens) -> TokenStream {
 }
 
 /// Expands an item that cannot be parsed: the unchanged item and the error.
-pub(crate) fn unread(item: TokenStream, error: Error, mut errors: CompileErrors) -> TokenStream {
+pub(crate) fn unparsable_item(item: TokenStream, error: Error, mut errors: CompileErrors) -> TokenStream {
     errors.push(error);
     let errors = errors.into_tokens();
     quote!(#item #errors)
 }
 
 /// Expands `#[api]` outside a `#[service]` trait.
-pub(crate) fn api_alone(item: TokenStream) -> TokenStream {
+pub(crate) fn api_outside_service(item: TokenStream) -> TokenStream {
     let error = Error::new(
         Span::call_site(),
         "`#[api]` can only be used in a `#[service]` trait; add `#[service]` to the trait, \
@@ -192,7 +192,7 @@ mod tests {
         let text = not_a_trait(item, None, CompileErrors::default()).to_string();
         assert!(text.contains("struct S") && text.contains("goes on a trait"), "{text}");
 
-        let text = api_alone("async fn f() {}".parse().unwrap()).to_string();
+        let text = api_outside_service("async fn f() {}".parse().unwrap()).to_string();
         assert!(text.starts_with("async fn f") && text.contains("compile_error"), "{text}");
     }
 }

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_role() {
+    fn errors_name_the_role() {
         for (source, says) in [
             ("", "name the roles of this program"),
             ("db, , web-1", "missing between two commas"),

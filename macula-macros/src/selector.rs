@@ -98,7 +98,7 @@ impl SourceText {
 
     fn write(&mut self, tokens: &[TokenTree]) -> syn::Result<()> {
         for (at, token) in tokens.iter().enumerate() {
-            if at > 0 && !touch(&tokens[at - 1], token) {
+            if at > 0 && !are_adjacent(&tokens[at - 1], token) {
                 self.text.push(' ');
             }
             match token {
@@ -159,7 +159,7 @@ pub(crate) fn flat(tokens: TokenStream) -> Vec<TokenTree> {
 ///
 /// Only tokens on the same line can be compared: others may come from a macro. Two adjacent words
 /// would be a single token.
-fn touch(left: &TokenTree, right: &TokenTree) -> bool {
+fn are_adjacent(left: &TokenTree, right: &TokenTree) -> bool {
     let is_word = |token: &TokenTree| matches!(token, TokenTree::Ident(_) | TokenTree::Literal(_));
     if is_word(left) && is_word(right) {
         return false;

@@ -10,7 +10,7 @@ use syn::spanned::Spanned as _;
 use syn::{Data, DeriveInput, Fields, LitStr, Member, Path, Type, WhereClause, WherePredicate};
 
 use self::attribute::{
-    CaseOptions, fault_of_code, for_case, for_field, refuse_on_enum, status_options, take_crate,
+    CaseOptions, code_error, for_case, for_field, reject_on_enum, status_options, take_crate,
 };
 use crate::recover::{CompileErrors, at};
 use crate::syntax;
@@ -59,7 +59,7 @@ fn read(
     let krate = take_crate(&mut options, errors);
     let cases = match &input.data {
         Data::Enum(data) => {
-            refuse_on_enum(&options, errors);
+            reject_on_enum(&options, errors);
             let cases = data.variants.iter().map(|variant| {
                 let name = &variant.ident;
                 let options = for_case(&status_options(&variant.attrs, errors), errors);
@@ -101,7 +101,7 @@ fn status_source(
         Some(code) => code.value(),
         None => {
             let code = syntax::snake(name);
-            if let Some(fault) = fault_of_code(&code) {
+            if let Some(fault) = code_error(&code) {
                 errors.at(name, format!("{fault}; add `#[status(name = \"..\")]`"));
             }
             code

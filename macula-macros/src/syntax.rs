@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn types_have_one_text() {
+    fn types_are_rendered_canonically() {
         let ty = |text: &str| syn::parse_str::<Type>(text).unwrap();
         let reply = ty("Result< Vec<u8 ,> , crate :: E>");
         let args = [ty("[u8 ;32]"), ty("(u8,)"), ty("<T as Tr>::X")];
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_is_taken_off() {
+    fn crate_path_is_split_off() {
         let is = |path: &str, rest: &str| Ok((path.to_owned(), rest.to_owned()));
         assert_eq!(parts("& db"), is(":: nebula", "& db"));
         assert_eq!(parts(""), is(":: nebula", ""));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_needs_its_end() {
+    fn crate_path_requires_a_semicolon() {
         assert!(parts("crate = my::nebula & db").unwrap_err().contains("a `;` ends the path"));
         assert!(parts("crate = ; & db").is_err());
         assert!(parts("crate = \"my::nebula\"; & db").is_err());

@@ -156,13 +156,13 @@ impl fmt::Display for SelectorParseError {
         // The input may be long, so show an excerpt that fits on one terminal line.
         let (before, after) = self.text.split_at_checked(self.offset).unwrap_or((&self.text, ""));
         let blank = |c: char| if c.is_whitespace() || c.is_control() { ' ' } else { c };
-        let mut lead: Vec<char> = before.chars().rev().take(SHOWN).map(blank).collect();
+        let mut lead: Vec<char> = before.chars().rev().take(EXCERPT_CHARS).map(blank).collect();
         lead.reverse();
-        let cut = if before.chars().nth(SHOWN).is_some() { "…" } else { "" };
-        let more = if after.chars().nth(SHOWN).is_some() { "…" } else { "" };
+        let cut = if before.chars().nth(EXCERPT_CHARS).is_some() { "…" } else { "" };
+        let more = if after.chars().nth(EXCERPT_CHARS).is_some() { "…" } else { "" };
         let indent = " ".repeat(2 + cut.chars().count() + lead.iter().map(columns).sum::<usize>());
         let lead = lead.into_iter().collect::<String>();
-        let rest = after.chars().take(SHOWN).map(blank).collect::<String>();
+        let rest = after.chars().take(EXCERPT_CHARS).map(blank).collect::<String>();
         write!(f, "\n  {cut}{lead}{rest}{more}\n{indent}^")
     }
 }
@@ -189,7 +189,7 @@ fn columns(c: &char) -> usize {
 }
 
 /// The number of characters that `{:#}` shows on either side of the error.
-const SHOWN: usize = 40;
+const EXCERPT_CHARS: usize = 40;
 
 /// An error carries its byte offset in the input.
 type ParseResult<T> = Result<T, (usize, SelectorFault)>;

@@ -52,13 +52,13 @@ pub fn suggestion(word: &str, kind: &str, known: &[String]) -> String {
 }
 
 /// The maximum number of names in an error message.
-const LISTED: usize = 20;
+const MAX_LISTED_NAMES: usize = 20;
 
 fn hint(close: &Option<String>, kind: &str, known: &[String]) -> String {
     let close = close.as_ref().map(|word| format!(", did you mean `{word}`?"));
-    let mut list: Vec<String> = known.iter().take(LISTED).map(|word| format!("`{word}`")).collect();
-    if known.len() > LISTED {
-        list.push(format!("{} more", known.len() - LISTED));
+    let mut list: Vec<String> = known.iter().take(MAX_LISTED_NAMES).map(|word| format!("`{word}`")).collect();
+    if known.len() > MAX_LISTED_NAMES {
+        list.push(format!("{} more", known.len() - MAX_LISTED_NAMES));
     }
     let list = match list.is_empty() {
         true => "none are configured".to_owned(),
@@ -69,9 +69,9 @@ fn hint(close: &Option<String>, kind: &str, known: &[String]) -> String {
 
 /// The Levenshtein distance of two words, if it is at most two.
 fn distance(a: &str, b: &str) -> Option<usize> {
-    const MOST: usize = 2;
+    const MAX_DISTANCE: usize = 2;
     let b: Vec<char> = b.chars().collect();
-    if a.chars().count().abs_diff(b.len()) > MOST {
+    if a.chars().count().abs_diff(b.len()) > MAX_DISTANCE {
         return None;
     }
     // `row` contains the distances between the part of `a` so far and each prefix of `b`.
@@ -85,7 +85,7 @@ fn distance(a: &str, b: &str) -> Option<usize> {
         }
         row = next;
     }
-    row.last().copied().filter(|far| *far <= MOST)
+    row.last().copied().filter(|far| *far <= MAX_DISTANCE)
 }
 
 #[cfg(test)]

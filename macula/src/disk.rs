@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Maximum number of retries of a rename, and the delay before each.
 const RETRIES: usize = 50;
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Renames a file, replacing the destination if it exists.
 ///
@@ -21,7 +21,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
         cfg!(windows)
             && matches!(error.raw_os_error(), Some(ERROR_ACCESS_DENIED | ERROR_SHARING_VIOLATION))
     };
-    retry(|| fs::rename(from, to), is_in_use, || std::thread::sleep(PAUSE))
+    retry(|| fs::rename(from, to), is_in_use, || std::thread::sleep(RETRY_DELAY))
 }
 
 fn retry(
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn action_is_tried_again_only_for_a_while_and_after_temporary_errors() {
+    fn retries_are_bounded_and_only_follow_transient_errors() {
         let outcome = |kind: ErrorKind, failures: usize| {
             let mut tries = 0;
             let action = || {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn code_of_an_error_is_judged_by_its_system() {
+    fn error_code_is_interpreted_per_os() {
         // Code 5 means access denied on Windows, and a disk failure elsewhere.
         let error = io::Error::from_raw_os_error(5);
         let is_ignored = ["windows", "macos", "linux"].map(|system| is_unsupported(&error, system));

@@ -36,25 +36,25 @@ pub struct Target {
 }
 
 /// The memory limit for bytes that come from peers.
-const PEER: (usize, usize) = (4, 64 << 10);
+const PEER_MEMORY_LIMIT: (usize, usize) = (4, 64 << 10);
 const REALM: [u8; 8] = *b"a realm!";
 
 /// All targets of this crate.
 pub const TARGETS: &[Target] = &[
-    Target { name: "frame", run: frame, samples: frames, memory: PEER },
-    Target { name: "message", run: message, samples: messages, memory: PEER },
-    Target { name: "hello", run: hello, samples: hellos, memory: PEER },
-    Target { name: "welcome", run: welcome, samples: welcomes, memory: PEER },
-    Target { name: "introduction", run: introduction, samples: introductions, memory: PEER },
-    Target { name: "record", run: record, samples: records, memory: PEER },
-    Target { name: "digest", run: digest, samples: digests, memory: PEER },
-    Target { name: "facts", run: facts, samples: batches, memory: PEER },
-    Target { name: "packet", run: packet, samples: packets, memory: PEER },
-    Target { name: "members", run: members, samples: tables, memory: PEER },
-    Target { name: "cookie", run: cookie, samples: cookies, memory: PEER },
-    Target { name: "identity", run: identity, samples: identities, memory: PEER },
-    Target { name: "address", run: address, samples: addresses, memory: PEER },
-    Target { name: "relay", run: relay, samples: relay_frames, memory: PEER },
+    Target { name: "frame", run: frame, samples: frames, memory: PEER_MEMORY_LIMIT },
+    Target { name: "message", run: message, samples: messages, memory: PEER_MEMORY_LIMIT },
+    Target { name: "hello", run: hello, samples: hellos, memory: PEER_MEMORY_LIMIT },
+    Target { name: "welcome", run: welcome, samples: welcomes, memory: PEER_MEMORY_LIMIT },
+    Target { name: "introduction", run: introduction, samples: introductions, memory: PEER_MEMORY_LIMIT },
+    Target { name: "record", run: record, samples: records, memory: PEER_MEMORY_LIMIT },
+    Target { name: "digest", run: digest, samples: digests, memory: PEER_MEMORY_LIMIT },
+    Target { name: "facts", run: facts, samples: batches, memory: PEER_MEMORY_LIMIT },
+    Target { name: "packet", run: packet, samples: packets, memory: PEER_MEMORY_LIMIT },
+    Target { name: "members", run: members, samples: tables, memory: PEER_MEMORY_LIMIT },
+    Target { name: "cookie", run: cookie, samples: cookies, memory: PEER_MEMORY_LIMIT },
+    Target { name: "identity", run: identity, samples: identities, memory: PEER_MEMORY_LIMIT },
+    Target { name: "address", run: address, samples: addresses, memory: PEER_MEMORY_LIMIT },
+    Target { name: "relay", run: relay, samples: relay_frames, memory: PEER_MEMORY_LIMIT },
     Target { name: "tunnel", run: tunnel, samples: tunnel_starts, memory: (16, 64 << 10) },
 ];
 
@@ -62,7 +62,7 @@ fn key() -> SecretKey {
     SecretKey::from_bytes([3; 32])
 }
 
-fn life(n: u8) -> Member {
+fn sample_member(n: u8) -> Member {
     let addr = std::net::SocketAddr::from(([10, 0, 0, n], 7000));
     Member { id: NodeId::from_bytes([n; 32]), addr, generation: u64::from(n) << 40 }
 }
@@ -180,7 +180,7 @@ fn messages() -> Vec<Vec<u8>> {
         Message::Ping(0),
         Message::Pong(77),
         Message::Summary(u64::MAX),
-        Message::Pull(vec![life(1).id, life(2).id]),
+        Message::Pull(vec![sample_member(1).id, sample_member(2).id]),
         Message::GetMembers,
         Message::LoadReports(body.clone()),
         Message::Goodbye,
@@ -242,7 +242,7 @@ fn introduction(bytes: &[u8]) {
 fn introductions() -> Vec<Vec<u8>> {
     let encode = |joining| {
         let mut out = Vec::new();
-        Introduction { member: life(1), joining }.encode(&mut out);
+        Introduction { member: sample_member(1), joining }.encode(&mut out);
         out
     };
     vec![encode(true), encode(false)]
@@ -272,7 +272,7 @@ fn records() -> Vec<Vec<u8>> {
         version: 3,
         name: "db-1@host".into(),
         tags: ["db", "eu"].map(str::to_owned).into(),
-        addrs: vec![life(1).addr],
+        addrs: vec![sample_member(1).addr],
         status: NodeStatus::Serving,
         services: (0..services).map(service).collect(),
         topology: Some([7; 8]),
@@ -300,7 +300,7 @@ fn digest(bytes: &[u8]) {
 }
 
 fn digests() -> Vec<Vec<u8>> {
-    let entry = |n| NodeRecordVersion { node: life(n).id, incarnation: 1 << 40, version: n.into() };
+    let entry = |n| NodeRecordVersion { node: sample_member(n).id, incarnation: 1 << 40, version: n.into() };
     let digest: Vec<_> = (1..4).map(entry).collect();
     vec![encode_digest(&[]).unwrap_or_default(), encode_digest(&digest).unwrap_or_default()]
 }
@@ -313,7 +313,7 @@ fn facts(bytes: &[u8]) {
 
 fn batches() -> Vec<Vec<u8>> {
     let entry = |n: u8| LoadReportBatchEntry {
-        node: life(n).id,
+        node: sample_member(n).id,
         incarnation: 1 << 40,
         seq: n.into(),
         age_ms: 1000,
@@ -325,19 +325,19 @@ fn batches() -> Vec<Vec<u8>> {
 
 fn packet(bytes: &[u8]) {
     if bytes.len() < 1100 && Packet::sender(bytes).is_some() {
-        feed(life(1), life(2), MembershipInput::Datagram(Bytes::copy_from_slice(bytes)));
+        feed(sample_member(1), sample_member(2), MembershipInput::Datagram(Bytes::copy_from_slice(bytes)));
     }
 }
 
 fn packets() -> Vec<Vec<u8>> {
     let claims = [
-        MemberClaim::alive(life(3)),
-        MemberClaim::new(life(2), 4, foca::State::Suspect),
-        MemberClaim::new(life(1), 0, foca::State::Down),
+        MemberClaim::alive(sample_member(3)),
+        MemberClaim::new(sample_member(2), 4, foca::State::Suspect),
+        MemberClaim::new(sample_member(1), 0, foca::State::Down),
     ];
-    let hint = RecordVersionHint { node: life(3).id, incarnation: 1 << 40, version: 2 }.encode();
+    let hint = RecordVersionHint { node: sample_member(3).id, incarnation: 1 << 40, version: 2 }.encode();
     let head = |message| {
-        let (src, dst) = (life(1), life(2));
+        let (src, dst) = (sample_member(1), sample_member(2));
         let header = foca::Header { src, src_incarnation: 0, dst, message };
         postcard::to_allocvec(&header).unwrap_or_default()
     };
@@ -349,27 +349,27 @@ fn packets() -> Vec<Vec<u8>> {
         });
         packet
     };
-    let mut hinted = with_claims(foca::Message::Gossip);
-    hinted.extend([0, hint.len() as u8]);
-    hinted.extend(&hint);
-    let target = life(3);
+    let mut on_hint = with_claims(foca::Message::Gossip);
+    on_hint.extend([0, hint.len() as u8]);
+    on_hint.extend(&hint);
+    let target = sample_member(3);
     vec![
         with_claims(foca::Message::Ping(7)),
         with_claims(foca::Message::PingReq { target, probe_number: 1 }),
         with_claims(foca::Message::Feed),
         head(foca::Message::Announce),
         head(foca::Message::TurnUndead),
-        hinted,
+        on_hint,
     ]
 }
 
 fn members(bytes: &[u8]) {
-    let table = MembershipInput::Table(life(1).id, Bytes::copy_from_slice(bytes));
-    feed(life(1), life(2), table);
+    let table = MembershipInput::Table(sample_member(1).id, Bytes::copy_from_slice(bytes));
+    feed(sample_member(1), sample_member(2), table);
 }
 
 fn tables() -> Vec<Vec<u8>> {
-    let table: Vec<_> = (1..6).map(|n| MemberClaim::alive(life(n))).collect();
+    let table: Vec<_> = (1..6).map(|n| MemberClaim::alive(sample_member(n))).collect();
     vec![postcard::to_allocvec(&table).unwrap_or_default()]
 }
 

@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 /// How long an incident is retained after its last occurrence.
-const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+const RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Maximum gap between two occurrences that count as one incident.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+const MAX_OCCURRENCE_GAP: Duration = Duration::from_secs(60);
 /// Incidents retained per kind, so that a flood of one kind cannot evict the others.
-const KEPT: usize = 32;
+const MAX_PER_KIND: usize = 32;
 /// Incidents retained per kind of membership change.
-const KEPT_OF_MEMBERS: usize = 128;
+const MAX_PER_MEMBERSHIP_KIND: usize = 128;
 /// Maximum length of a subject or detail, in bytes.
-const MAX_TEXT: usize = 512;
+const MAX_TEXT_BYTES: usize = 512;
 
 /// A one-off, recurring or ongoing occurrence on a node. See
 /// [`Mesh::incidents`](crate::Mesh::incidents).
@@ -161,15 +161,15 @@ impl IncidentLog {
         now: Instant,
     ) {
         let [subject, detail] =
-            [subject, detail].map(|text| &text[..text.floor_char_boundary(MAX_TEXT)]);
+            [subject, detail].map(|text| &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]);
         let goes_on = |known: &LoggedIncident| {
             // Nodes on one machine may be rejected for different reasons.
             let is_same_reason = kind != IncidentKind::Refused || known.detail == detail;
-            let is_recent = now.saturating_duration_since(known.last) <= MAX_PAUSE;
+            let is_recent = now.saturating_duration_since(known.last) <= MAX_OCCURRENCE_GAP;
             known.kind == kind && known.subject == subject && is_same_reason && is_recent
         };
         let known = self.0.iter().rposition(goes_on).and_then(|at| self.0.remove(at));
-        if known.is_none() && !self.make_room(kind, now) {
+        if known.is_none() && !self.ensure_capacity(kind, now) {
             return;
         }
         let mut incident = known.unwrap_or_else(|| {
@@ -183,8 +183,8 @@ impl IncidentLog {
 
     /// Evicts an incident of this kind if necessary, and returns whether there is capacity. Ongoing
     /// overloads are not evicted, because with many overloads none would then show as ongoing.
-    fn make_room(&mut self, kind: IncidentKind, now: Instant) -> bool {
-        let most = if kind.is_about_members() { KEPT_OF_MEMBERS } else { KEPT };
+    fn ensure_capacity(&mut self, kind: IncidentKind, now: Instant) -> bool {
+        let most = if kind.is_about_members() { MAX_PER_MEMBERSHIP_KIND } else { MAX_PER_KIND };
         if self.0.iter().filter(|known| known.kind == kind).count() >= most
             && let Some(oldest) = self.0.iter().position(|known| known.kind == kind)
         {
@@ -208,7 +208,7 @@ impl IncidentLog {
             last: now.saturating_duration_since(known.last),
             count: known.count,
         });
-        aged.take_while(|incident| incident.last < KEPT_FOR).collect()
+        aged.take_while(|incident| incident.last < RETENTION).collect()
     }
 }
 
@@ -221,7 +221,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn incident_goes_on_when_it_happens_again_within_a_minute() {
+    fn incident_is_extended_when_it_recurs_within_a_minute() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, detail) in [(0, "a"), (60, "b"), (121, "c")] {
             log.note((Overloaded, "Users.find", detail), 5, start + SECOND * second);
@@ -230,29 +230,29 @@ mod tests {
         let rows =
             read.iter().map(|it| (&*it.detail, it.first.as_secs(), it.last.as_secs(), it.count));
         assert_eq!(Vec::from_iter(rows), [("c", 9, 9, 5), ("b", 130, 70, 10)]);
-        assert_eq!(log.read(start + KEPT_FOR + SECOND * 61).len(), 1);
+        assert_eq!(log.read(start + RETENTION + SECOND * 61).len(), 1);
     }
 
     #[test]
-    fn flood_of_one_kind_pushes_no_other_out() {
+    fn flood_of_one_kind_evicts_no_other_kind() {
         let (mut log, now) = (IncidentLog::default(), Instant::now());
         log.note((Lost, "db-1", ""), 1, now);
         for number in 0..10_000 {
-            log.note((Refused, &number.to_string(), &"é".repeat(MAX_TEXT)), 1, now);
+            log.note((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), 1, now);
         }
         let read = log.read(now);
-        assert_eq!((read.len(), &*read[0].subject, read[KEPT].kind), (KEPT + 1, "9999", Lost));
-        assert_eq!(read[0].detail.len(), MAX_TEXT);
+        assert_eq!((read.len(), &*read[0].subject, read[MAX_PER_KIND].kind), (MAX_PER_KIND + 1, "9999", Lost));
+        assert_eq!(read[0].detail.len(), MAX_TEXT_BYTES);
     }
 
     #[test]
-    fn overloads_are_seen_to_last_when_there_are_more_than_are_kept() {
+    fn overloads_show_as_ongoing_when_they_exceed_the_capacity() {
         let (mut log, start) = (IncidentLog::default(), Instant::now());
         for (second, method) in (0..10).flat_map(|second| (0..100).map(move |at| (second, at))) {
             log.note((Overloaded, &method.to_string(), ""), 1, start + SECOND * second);
         }
         let read = log.read(start + SECOND * 9);
-        assert!(read.len() == KEPT && read.iter().all(|it| it.first == SECOND * 9), "{read:?}");
+        assert!(read.len() == MAX_PER_KIND && read.iter().all(|it| it.first == SECOND * 9), "{read:?}");
     }
 
     #[test]

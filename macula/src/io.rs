@@ -73,7 +73,7 @@ impl IoThread {
     }
 
     /// Calls `stop` if the caller's runtime shuts down before `stopped` is cancelled.
-    pub(crate) fn on_end_of_caller(
+    pub(crate) fn on_caller_runtime_shutdown(
         &self,
         stopped: CancellationToken,
         stop: impl FnOnce() + Send + 'static,

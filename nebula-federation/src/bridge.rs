@@ -13,17 +13,17 @@ use nebula::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::directory::Follower;
+use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
 use crate::events;
 use crate::names::{AllowList, is_cluster_name};
 use crate::quota::{Quota, Usages};
-use crate::state::{BridgeState, listed_only};
+use crate::state::{BridgeState, marker_service};
 
 /// Default grace period for in-flight calls at shutdown.
-const GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How often a stopping bridge polls for in-flight calls.
-const STOP_PERIOD: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Builder for a `Bridge`, created by [`Bridge::builder`]. Only the services and events listed here
 /// cross the bridge.
@@ -115,7 +115,7 @@ impl BridgeBuilder {
             let (usages, stopping) = (Usages::new(quota), CancellationToken::new());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, stopping });
             let exported = events::export(&state, &events).await;
-            let mut follower = Follower::new(Arc::clone(&state), services, events);
+            let mut follower = DirectoryWatcher::new(Arc::clone(&state), services, events);
             follower.update(false);
             let follower = tokio::spawn(follower.run().boxed()).map(drop).boxed().shared();
             let bridge = Bridge { state, follower, grace };
@@ -135,7 +135,7 @@ async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node
     let node = node.start().await.map_err(|error| failed(&error))?;
     let (service, method) = BRIDGE_METHOD;
     let method = Method::new(method, method_id(service, method), [0; 8], Gate::new(1, 0));
-    let service = listed_only(service.to_owned(), [method]).metadata(CLUSTERS_METADATA, cluster);
+    let service = marker_service(service.to_owned(), [method]).metadata(CLUSTERS_METADATA, cluster);
     if let Err(error) = node.mesh().serve(service) {
         let _ = node.shutdown().await;
         return Err(failed(&error));
@@ -178,7 +178,7 @@ impl Bridge {
             services,
             events,
             quota,
-            grace: GRACE,
+            grace: DEFAULT_GRACE_PERIOD,
         }
     }
 
@@ -230,7 +230,7 @@ impl Bridge {
             // Every call needs both nodes, so neither may leave until all calls have finished.
             let idle = async {
                 while inner.serving() + outer.serving() > 0 {
-                    sleep(STOP_PERIOD).await;
+                    sleep(DRAIN_POLL_INTERVAL).await;
                 }
             };
             let ended = timeout(self.grace, idle).await;

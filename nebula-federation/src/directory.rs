@@ -18,9 +18,9 @@ use crate::names::{AllowList, cluster_of};
 use crate::offers::{self, Offer, Source};
 use crate::state::{BridgeState, Direction};
 
-const PING_PERIOD: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after startup a bridge does not report missing imports and exports.
-const START_TIME: Duration = Duration::from_secs(10);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// What a bridge offers in one realm.
 #[derive(Default)]
@@ -69,7 +69,7 @@ impl Offered {
 }
 
 /// The bridge's task that watches both directories.
-pub(crate) struct Follower {
+pub(crate) struct DirectoryWatcher {
     bridge: Arc<BridgeState>,
     services: AllowList,
     events: AllowList,
@@ -82,7 +82,7 @@ pub(crate) struct Follower {
     pings: JoinSet<()>,
 }
 
-impl Follower {
+impl DirectoryWatcher {
     pub(crate) fn new(bridge: Arc<BridgeState>, services: AllowList, events: AllowList) -> Self {
         let (exports, imports, event_imports, unserved) = Default::default();
         let (started, pings) = (Instant::now(), JoinSet::new());
@@ -94,7 +94,7 @@ impl Follower {
         let bridge = Arc::clone(&self.bridge);
         let (inner, outer) = (bridge.inner.mesh(), bridge.outer.mesh());
         let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
-        let mut ticks = interval(PING_PERIOD);
+        let mut ticks = interval(PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // If the application shuts down only one of the nodes, no call can cross any more.
         while !inner.is_draining() && !outer.is_draining() {
@@ -135,13 +135,13 @@ impl Follower {
             true => Default::default(),
             false => (offers::offers(&exported, false), offers::offers(&imported, true)),
         };
-        offers::remove_taken_ids(&mut imports, &near);
+        offers::remove_colliding_ids(&mut imports, &near);
         self.exports.set(&bridge, Direction::Export, exports);
         self.imports.set(&bridge, Direction::Import, imports);
         self.event_imports.update(&bridge, &self.events, &feeds);
         if is_tick {
-            bridge.usages.forget_idle(Instant::now());
-            self.note_unserved(&exported);
+            bridge.usages.evict_idle(Instant::now());
+            self.report_unserved(&exported);
             self.note_missing(&self.services, &imported);
             self.note_missing(&self.events, &feeds);
             self.imports.failed.iter().for_each(|(name, why)| bridge.note_missing(name, why));
@@ -157,8 +157,8 @@ impl Follower {
     }
 
     /// Reports exported services that have no provider, for example because of a typo.
-    fn note_unserved(&mut self, sources: &[Source<'_>]) {
-        if self.started.elapsed() < START_TIME {
+    fn report_unserved(&mut self, sources: &[Source<'_>]) {
+        if self.started.elapsed() < STARTUP_GRACE_PERIOD {
             return;
         }
         let served = BTreeSet::from_iter(sources.iter().map(|source| source.name));
@@ -177,7 +177,7 @@ impl Follower {
 
     /// Reports allowlist entries that have no source, and why.
     fn note_missing(&self, list: &AllowList, sources: &[Source<'_>]) {
-        if self.started.elapsed() < START_TIME {
+        if self.started.elapsed() < STARTUP_GRACE_PERIOD {
             return;
         }
         let found = sources.iter().filter_map(|source| list.import_of(source.name, source.cluster));

@@ -19,19 +19,19 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_of};
 use crate::offers::{Source, serving};
-use crate::state::{BridgeState, listed_only};
+use crate::state::{BridgeState, marker_service};
 
 /// Name prefix of the service that streams an exported event.
-const FEED: &str = "nebula.events.";
+const FEED_PREFIX: &str = "nebula.events.";
 /// Name prefix of the marker service that a bridge announces while it can read an import.
-const READER: &str = "nebula.imports.";
+const READER_PREFIX: &str = "nebula.imports.";
 /// Maximum number of events buffered for one remote bridge.
-const BUFFER: usize = 65_536;
+const MAX_BUFFERED_EVENTS: usize = 65_536;
 /// Maximum number of publishers whose sequence numbers a reader tracks, and of readers kept for
 /// unreachable clusters.
-const REMEMBERED: usize = 4096;
+const MAX_TRACKED: usize = 4096;
 /// Delay before a closed stream is reopened, and the time allowed for discovering other readers.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[service(global, name = "nebula.events")]
 trait EventFeed {
@@ -52,7 +52,7 @@ impl EventFeed for ExportedEvents {
         let usage = cx.caller().and_then(|caller| usage(caller.id));
         let usage = usage.ok_or("the caller is not a known bridge")?;
         let permit = usage.admit(0, now).map_err(|_| "cluster quota exceeded")?;
-        let events = self.events.subscribe(BUFFER).await.map_err(|error| error.to_string())?;
+        let events = self.events.subscribe(MAX_BUFFERED_EVENTS).await.map_err(|error| error.to_string())?;
         let all = stream::unfold(
             (events, usage, permit),
             move |(mut events, usage, permit)| async move {
@@ -77,18 +77,18 @@ pub(crate) async fn export(bridge: &Arc<BridgeState>, list: &AllowList) -> Resul
     for name in &list.exports {
         let events = OpaqueEvents::new(&bridge.inner, name).map_err(BridgeError::node)?;
         let feed = Service::new(ExportedEvents { bridge: Arc::clone(bridge), events });
-        bridge.outer.serve(feed.name(format!("{FEED}{name}"))).await.map_err(BridgeError::node)?;
+        bridge.outer.serve(feed.name(format!("{FEED_PREFIX}{name}"))).await.map_err(BridgeError::node)?;
     }
     Ok(())
 }
 
 /// The event name, if `service` is the stream of an exported event.
 pub(crate) fn event_name<'v>(service: &'v str, _cluster: &str) -> Option<&'v str> {
-    service.strip_prefix(FEED)
+    service.strip_prefix(FEED_PREFIX)
 }
 
 /// The next expected sequence number of each publisher, by run id.
-type NextNumbers = Arc<Mutex<BTreeMap<u64, u64>>>;
+type NextSequenceNumbers = Arc<Mutex<BTreeMap<u64, u64>>>;
 
 /// The imported events of a bridge.
 #[derive(Default)]
@@ -101,7 +101,7 @@ pub(crate) struct EventImports {
 
 #[derive(Default)]
 struct Reader {
-    numbers: NextNumbers,
+    numbers: NextSequenceNumbers,
     /// The remote bridge, and the task that reads from it.
     task: Option<(NodeId, AbortOnDropHandle<()>)>,
 }
@@ -118,11 +118,11 @@ impl EventImports {
         let readable = BTreeSet::from_iter(sources.iter().filter_map(entry).map(str::to_owned));
         let mesh = bridge.inner.mesh();
         for entry in self.readable.difference(&readable) {
-            mesh.remove_service(&format!("{READER}{entry}"));
+            mesh.remove_service(&format!("{READER_PREFIX}{entry}"));
         }
         // An entry that does not fit into the node record is retried at the next update.
         let is_listed = |entry: &String| {
-            let list = || mesh.serve(listed_only(format!("{READER}{entry}"), []));
+            let list = || mesh.serve(marker_service(format!("{READER_PREFIX}{entry}"), []));
             let note = |error: &_| bridge.note_missing(entry, &format!("{error}"));
             self.readable.contains(entry) || list().inspect_err(note).is_ok()
         };
@@ -139,7 +139,7 @@ impl EventImports {
                 None => drop(self.readers.remove(&key)),
             }
         }
-        let is_full = self.readers.len() > wanted.len() + REMEMBERED;
+        let is_full = self.readers.len() > wanted.len() + MAX_TRACKED;
         self.readers.retain(|key, reader| {
             let nodes = wanted.get(key).map(|(_, nodes)| nodes);
             reader.task.take_if(|(node, _)| nodes.is_none_or(|nodes| !nodes.contains(node)));
@@ -158,7 +158,7 @@ impl EventImports {
 
 /// The bridge of this cluster that reads the events for `entry`.
 fn reader_of(bridge: &BridgeState, entry: &str) -> Option<NodeId> {
-    let (view, name) = (bridge.inner.mesh().view(), format!("{READER}{entry}"));
+    let (view, name) = (bridge.inner.mesh().view(), format!("{READER_PREFIX}{entry}"));
     let able = serving(&view).filter_map(|record| {
         let service = record.services.iter().find(|service| service.name == name)?;
         Some((service.started, record.node))
@@ -172,18 +172,18 @@ async fn read(
     entry: String,
     name: String,
     from: NodeId,
-    numbers: NextNumbers,
+    numbers: NextSequenceNumbers,
 ) {
     let mut numbers = numbers.lock().await;
     loop {
         // Another bridge may have announced the entry concurrently.
-        bridge.inner.cluster().refresh(PAUSE).await;
+        bridge.inner.cluster().refresh(RETRY_DELAY).await;
         if reader_of(&bridge, &entry) == Some(bridge.inner.id())
             && let Err(error) = read_stream(&bridge, &name, from, &mut numbers).await
         {
             bridge.note_missing(&entry, &format!("cannot read the event stream: {error}"));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -194,7 +194,7 @@ async fn read_stream(
     numbers: &mut BTreeMap<u64, u64>,
 ) -> Result<(), String> {
     let here = OpaqueEvents::new(&bridge.inner, name).map_err(|error| error.to_string())?;
-    let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED}{name}"));
+    let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{name}"));
     let feed = feed.map_err(|error| error.to_string())?;
     let mut events = feed.follow().to(from).await.map_err(|error| error.to_string())?;
     let usage = bridge.with_cluster_of(from, |cluster| bridge.usages.of(cluster, Instant::now()));
@@ -202,7 +202,7 @@ async fn read_stream(
     // If the stream fails, the next one is opened on a bridge that is still available.
     while let Some(Ok(event)) = events.next().await {
         usage.pace(event.size()).await;
-        if numbers.len() >= REMEMBERED && !numbers.contains_key(&event.run) {
+        if numbers.len() >= MAX_TRACKED && !numbers.contains_key(&event.run) {
             numbers.pop_first();
         }
         let (number, next) = (event.number, numbers.entry(event.run).or_insert(event.number));

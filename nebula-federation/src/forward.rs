@@ -26,7 +26,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::keyed;
-use crate::names::{Via, loop_text};
+use crate::names::{Via, routing_loop_message};
 use crate::offers::Offer;
 use crate::quota::Usage;
 use crate::state::{BridgeState, Direction};
@@ -34,7 +34,7 @@ use crate::state::{BridgeState, Direction};
 /// Maximum number of nodes tried for one call.
 const MAX_ATTEMPTS: usize = 4;
 /// Maximum number of nodes per cluster whose load is compared.
-const COMPARED: usize = 8;
+const MAX_LOAD_CANDIDATES: usize = 8;
 /// Maximum number of in-flight calls per offered service.
 const MAX_CALLS: usize = 16_384;
 
@@ -99,7 +99,7 @@ impl Route {
 
     /// Picks the best node that is not in `asked`, and returns whether another responsive node
     /// exists.
-    fn choose(&self, view: &View, call: &PassedCall, asked: &[NodeId]) -> Option<(Target, bool)> {
+    fn choose(&self, view: &View, call: &ForwardedCall, asked: &[NodeId]) -> Option<(Target, bool)> {
         let (mesh, ids) = (self.mesh(), self.ids.get(call.method)?);
         let via = Via::read(call.headers.get(VIA_HEADER));
         let object = call.headers.get(KEY_HEADER);
@@ -123,7 +123,7 @@ impl Route {
             let nodes = fitting.map(|it| it.node).filter(|node| last.replace(*node) != Some(*node));
             let nodes = nodes.filter(|node| *node != mesh.id() && !asked.contains(node));
             let mut round_trip = Duration::MAX;
-            let targets = nodes.take(COMPARED).enumerate().map(|(place, node)| {
+            let targets = nodes.take(MAX_LOAD_CANDIDATES).enumerate().map(|(place, node)| {
                 // Reading the state of a peer takes locks.
                 let peer = if is_only_one { Default::default() } else { mesh.peer(&node) };
                 round_trip = round_trip.min(peer.round_trip.unwrap_or(Duration::MAX));
@@ -139,7 +139,7 @@ impl Route {
     }
 
     /// Checks that the call may cross the bridge, and prepares it for forwarding.
-    fn admit(self: &Arc<Self>, call: Incoming, key: [u8; 8]) -> Result<PassedCall, HandlerError> {
+    fn admit(self: &Arc<Self>, call: Incoming, key: [u8; 8]) -> Result<ForwardedCall, HandlerError> {
         let Incoming { method, body, mut headers, caller, lease: control } = call;
         let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
         let via = Via::read(headers.get(VIA_HEADER));
@@ -149,7 +149,7 @@ impl Route {
                 if let Some(left) = self.clusters.first()
                     && self.clusters.iter().all(|cluster| via.contains(cluster))
                 {
-                    return Err(denied(loop_text(left)));
+                    return Err(denied(routing_loop_message(left)));
                 }
                 let via = via.leave(own).map_err(denied)?;
                 let inserted = headers.insert(VIA_HEADER, &via);
@@ -173,7 +173,7 @@ impl Route {
             }
         }
         let (route, has_items) = (Arc::clone(self), AtomicBool::new(false));
-        Ok(PassedCall { route, method, key, body, headers, hints, control, usage, has_items })
+        Ok(ForwardedCall { route, method, key, body, headers, hints, control, usage, has_items })
     }
 }
 
@@ -182,7 +182,7 @@ fn denied(reason: String) -> HandlerError {
 }
 
 /// A call that is being forwarded.
-pub(crate) struct PassedCall {
+pub(crate) struct ForwardedCall {
     pub(crate) route: Arc<Route>,
     /// Index of the method in the offer.
     method: usize,
@@ -197,9 +197,9 @@ pub(crate) struct PassedCall {
     pub(crate) has_items: AtomicBool,
 }
 
-impl PassedCall {
+impl ForwardedCall {
     async fn run(self) -> Result<Answer, HandlerError> {
-        self.ask().await.map_err(|error| {
+        self.try_nodes().await.map_err(|error| {
             // The caller receives this stop reason instead of the returned error.
             self.control.set_stop_reason(StopReason::PassedOn(error));
             HandlerError::Overran
@@ -207,7 +207,7 @@ impl PassedCall {
     }
 
     /// Tries nodes in sequence.
-    async fn ask(&self) -> Result<Answer, RpcError> {
+    async fn try_nodes(&self) -> Result<Answer, RpcError> {
         let (mut refusal, mut lost, mut asked) = (RpcError::Draining, None, Vec::new());
         while asked.len() < MAX_ATTEMPTS {
             let chosen = self.route.mesh().with_view(|view| self.route.choose(view, self, &asked));

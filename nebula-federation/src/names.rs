@@ -17,7 +17,7 @@ use crate::error::BridgeError;
 const MAX_CLUSTER_BYTES: usize = 32;
 const MAX_NAME_BYTES: usize = 80;
 /// Hop limit: the maximum number of clusters that a call may have left.
-const MAX_VIA: usize = 4;
+const MAX_HOPS: usize = 4;
 /// Wildcard for any cluster in an import.
 const ANY: &str = "*";
 
@@ -102,8 +102,8 @@ impl<'h> Via<'h> {
     pub(crate) fn leave(self, cluster: &str) -> Result<Cow<'_, str>, String> {
         match self.clusters().count() {
             0 => Ok(cluster.into()),
-            MAX_VIA.. => {
-                Err(format!("hop limit reached: the call has already left {MAX_VIA} clusters"))
+            MAX_HOPS.. => {
+                Err(format!("hop limit reached: the call has already left {MAX_HOPS} clusters"))
             }
             _ => Ok(format!("{},{cluster}", self.0).into()),
         }
@@ -112,9 +112,9 @@ impl<'h> Via<'h> {
     /// Checks that a call from a bridge of the cluster `from` may enter `cluster`.
     pub(crate) fn enter(self, from: &str, cluster: &str) -> Result<(), String> {
         if self.contains(cluster) {
-            return Err(loop_text(cluster));
+            return Err(routing_loop_message(cluster));
         }
-        let is_valid = self.clusters().count() <= MAX_VIA && self.clusters().all(is_cluster_name);
+        let is_valid = self.clusters().count() <= MAX_HOPS && self.clusters().all(is_cluster_name);
         match is_valid && self.clusters().last() == Some(from) {
             true => Ok(()),
             false => Err(format!("invalid call path: does not show that the call comes from cluster `{from}`")),
@@ -123,7 +123,7 @@ impl<'h> Via<'h> {
 }
 
 /// The error message for a routing loop: a call back to a cluster that it has left.
-pub(crate) fn loop_text(cluster: &str) -> String {
+pub(crate) fn routing_loop_message(cluster: &str) -> String {
     format!("routing loop: the call has already left cluster `{cluster}`")
 }
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn list_is_refused_when_it_names_something_internal_or_imported() {
+    fn allowlist_rejects_internal_and_imported_names() {
         assert!(list(&["Stock", "Price:2"], &["Stock@hq", "Till@*"]).check("shop").is_ok());
         for name in ["nebula.locks", "nebula.node", "event:Price", "Stock@hq", "*", "", "a b"] {
             assert!(list(&[name], &[]).check("shop").is_err(), "{name}");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn import_from_any_cluster_includes_that_from_one() {
+    fn wildcard_import_covers_specific_import() {
         let list = list(&[], &["Stock@hq", "Till@*", "Till@hq"]);
         assert_eq!(list.import_of("Stock", "us"), None);
         assert_eq!(list.import_of("Till", "hq"), Some("Till@*"));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn call_is_refused_when_it_returns_goes_too_far_or_hides_its_origin() {
+    fn call_is_rejected_on_loop_hop_limit_or_wrong_origin() {
         let via = |text| Via::read(Some(text));
         assert_eq!(Via::read(None).leave("a").unwrap(), "a");
         assert_eq!(via("a,b,c").leave("d").unwrap(), "a,b,c,d");

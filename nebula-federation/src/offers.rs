@@ -131,7 +131,7 @@ pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap
 ///
 /// Other clusters choose the method names of imports, and callers of older releases would mistake
 /// the bridge for a provider of that other service.
-pub(crate) fn remove_taken_ids(offers: &mut BTreeMap<String, Offer>, view: &View) {
+pub(crate) fn remove_colliding_ids(offers: &mut BTreeMap<String, Offer>, view: &View) {
     for (name, offer) in offers {
         offer.methods.retain(|method, _| {
             let id = method_id(name, method);
@@ -149,13 +149,13 @@ pub(crate) fn to_ping(
     sources: &[Source<'_>],
     is_silent: impl Fn(&NodeId) -> bool,
 ) -> BTreeSet<NodeId> {
-    const FEW: usize = 4;
+    const MAX_PINGED: usize = 4;
     let mut counts = BTreeMap::<_, usize>::new();
     let is_among_few = |source: &&Source<'_>| {
         let kind = (source.cluster.to_owned(), source.name.to_owned(), is_silent(&source.node));
         let count = counts.entry(kind).or_default();
         *count += 1;
-        *count <= FEW
+        *count <= MAX_PINGED
     };
     sources.iter().filter(is_among_few).map(|source| source.node).collect()
 }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_clusters_are_cut_when_they_do_not_fit_into_a_record() {
+    fn cluster_names_are_truncated_to_fit_into_a_record() {
         let (service, names) =
             (stock("", 1), Vec::from_iter((0..300).map(|n| format!("shop-{n}"))));
         let all = offers(&Vec::from_iter(names.iter().map(|name| source(name, &service))), true);

@@ -106,7 +106,7 @@ impl Usages {
         Self { quota, clusters: Mutex::default() }
     }
 
-    pub(crate) fn of(&self, cluster: &str, now: Instant) -> Arc<Usage> {
+    pub(crate) fn for_cluster(&self, cluster: &str, now: Instant) -> Arc<Usage> {
         let mut clusters = self.clusters.lock();
         if let Some(usage) = clusters.get(cluster) {
             return Arc::clone(usage);
@@ -117,7 +117,7 @@ impl Usages {
     }
 
     /// Evicts the entries of idle clusters.
-    pub(crate) fn forget_idle(&self, now: Instant) {
+    pub(crate) fn evict_idle(&self, now: Instant) {
         let is_used =
             |usage: &Arc<Usage>| Arc::strong_count(usage) > 1 || *usage.used_until.lock() > now;
         self.clusters.lock().retain(|_, usage| is_used(usage));
@@ -131,15 +131,15 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn call_is_refused_until_earlier_bytes_are_made_up_for() {
+    fn call_is_rejected_until_bandwidth_quota_refills() {
         let (usages, now) =
             (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }), Instant::now());
         assert!(usages.of("us", now).admit(3000, now).is_ok());
-        usages.forget_idle(now + SECOND);
+        usages.evict_idle(now + SECOND);
         assert_eq!(usages.of("us", now).admit(1, now + SECOND).unwrap_err(), SECOND);
         assert!(usages.of("eu", now).admit(1, now + SECOND).is_ok());
         assert!(usages.of("us", now).admit(1, now + 2 * SECOND).is_ok());
-        usages.forget_idle(now + 9 * SECOND);
+        usages.evict_idle(now + 9 * SECOND);
         assert!(usages.clusters.lock().is_empty());
     }
 }

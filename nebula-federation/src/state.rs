@@ -62,14 +62,14 @@ impl BridgeState {
 }
 
 /// A marker service that exists only to appear in the directory.
-pub(crate) fn listed_only(name: String, methods: impl IntoIterator<Item = Method>) -> Service {
-    struct Refuses;
+pub(crate) fn marker_service(name: String, methods: impl IntoIterator<Item = Method>) -> Service {
+    struct RejectingHandler;
 
-    impl Handler for Refuses {
+    impl Handler for RejectingHandler {
         fn handle(&self, _: Incoming) -> HandlerFuture {
             Box::pin(async { Err(HandlerError::Malformed("marker method is not callable".into())) })
         }
     }
 
-    Service::new(name, methods, Arc::new(Refuses))
+    Service::new(name, methods, Arc::new(RejectingHandler))
 }

@@ -14,12 +14,12 @@ use nebula::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::forward::PassedCall;
+use crate::forward::ForwardedCall;
 
 /// Stream items shorter than this are copied. Longer items keep their own buffer.
-const COPIED_BYTES: usize = 4 << 10;
+const COPY_THRESHOLD_BYTES: usize = 4 << 10;
 /// During shutdown, a result stream that is idle for this long is aborted.
-const QUIET_TIME: Duration = Duration::from_secs(1);
+const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a stream was not forwarded to its end.
 enum Interrupted<E> {
@@ -29,7 +29,7 @@ enum Interrupted<E> {
     Unread,
 }
 
-impl PassedCall {
+impl ForwardedCall {
     /// Makes one attempt at a call that may take or return a stream.
     pub(crate) async fn attempt_with_streams(
         &self,
@@ -41,14 +41,14 @@ impl PassedCall {
         let mut calling = self.route.mesh().open_to(node, request, Some(start));
         let upload = async {
             if let Ok(input) = input.await {
-                self.pass_input(input).await;
+                self.forward_input(input).await;
             }
             pending::<Infallible>().await
         };
         let reply = async {
             let response = (&mut calling).await;
             match calling.take_items() {
-                Some(items) => self.pass_result(items, &response.headers).await,
+                Some(items) => self.forward_result(items, &response.headers).await,
                 None => Ok(Answer { body: response.result?, headers: response.headers }),
             }
         };
@@ -61,7 +61,7 @@ impl PassedCall {
 
     /// Requests the caller's input stream only once the handler reads it, so that the call can fail
     /// over until then.
-    async fn pass_input(&self, mut input: CallInput) {
+    async fn forward_input(&self, mut input: CallInput) {
         if poll_fn(|task| input.writer.poll_wanted(task)).await.is_err() {
             return;
         }
@@ -74,7 +74,7 @@ impl PassedCall {
             Poll::Pending => writer.poll_done(task).map(|_| Err(Interrupted::Unread)),
             ready => ready.map_err(Interrupted::Source),
         };
-        let passed = self.pass_items(next, &mut input.writer, &AtomicBool::default()).await;
+        let passed = self.forward_items(next, &mut input.writer, &AtomicBool::default()).await;
         drop(items);
         match passed {
             Ok(()) => drop(poll_fn(|task| input.writer.poll_done(task)).await),
@@ -84,7 +84,7 @@ impl PassedCall {
         }
     }
 
-    async fn pass_result(
+    async fn forward_result(
         &self,
         mut items: Box<ReplyItems>,
         headers: &Headers,
@@ -98,9 +98,9 @@ impl PassedCall {
         let has_moved = AtomicBool::new(false);
         let quiet_at_stop = async {
             self.route.bridge.stopping.cancelled().await;
-            sleep(QUIET_TIME).await;
+            sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             while has_moved.swap(false, Ordering::Relaxed) {
-                sleep(QUIET_TIME).await;
+                sleep(SHUTDOWN_IDLE_TIMEOUT).await;
             }
         };
         let next = |_: &mut ItemWriter, task: &mut Context<'_>| {
@@ -108,7 +108,7 @@ impl PassedCall {
         };
         let passed = tokio::select! {
             biased;
-            passed = self.pass_items(next, &mut writer, &has_moved) => passed,
+            passed = self.forward_items(next, &mut writer, &has_moved) => passed,
             () = quiet_at_stop => Err(Interrupted::Unread),
         };
         match passed {
@@ -119,7 +119,7 @@ impl PassedCall {
     }
 
     /// Writes the items that `next` returns, followed by the end-of-stream marker.
-    async fn pass_items<E>(
+    async fn forward_items<E>(
         &self,
         mut next: impl FnMut(
             &mut ItemWriter,
@@ -168,7 +168,7 @@ impl PassedCall {
 
 fn push(buffer: &mut ItemBuffer, item: Bytes) {
     let Ok(()) = buffer.push(|out| {
-        if item.len() > COPIED_BYTES {
+        if item.len() > COPY_THRESHOLD_BYTES {
             return Ok::<_, Infallible>(Some(item));
         }
         out.extend_from_slice(&item);

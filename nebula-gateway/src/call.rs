@@ -25,17 +25,17 @@ use crate::response::{CallFailure, json_response};
 use crate::{gzip, response};
 
 /// The header with the client's timeout, in seconds.
-const TIMEOUT: &str = "nebula-timeout";
+const TIMEOUT_HEADER: &str = "nebula-timeout";
 /// Cap on the client's timeout while the method has no description.
-const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time within which the next [`MIN_PROGRESS`] bytes of a body, or its remainder, must arrive.
-const PROGRESS: Duration = Duration::from_secs(30);
+const BODY_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// In bytes.
 const MIN_PROGRESS: usize = 16 << 10;
 /// The trace context header, which is propagated into the cluster.
-pub(crate) const TRACE: &str = "traceparent";
+pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";
 /// The header for vendor-specific trace data.
-pub(crate) const TRACE_STATE: &str = "tracestate";
+pub(crate) const TRACESTATE_HEADER: &str = "tracestate";
 /// Maximum JSON nesting depth of a body. Every service rejects deeper nesting.
 const MAX_DEPTH: usize = 127;
 /// Some Windows programs prefix all text with this mark.
@@ -113,7 +113,7 @@ impl ExposedMethod {
     ) -> Result<Returned, CallFailure> {
         let call = self.node.call_json(&*self.service, &*self.method, arguments);
         let mut call = call.public_errors().continue_trace();
-        let timeout = shorter(request.timeout, method);
+        let timeout = effective_timeout(request.timeout, method);
         if let Some(timeout) = timeout {
             call = call.timeout(timeout);
         }
@@ -156,11 +156,11 @@ pub(crate) struct AdmittedRequest {
 impl AdmittedRequest {
     /// Sets the trace context of the call, if it is valid and none is set yet.
     pub(crate) fn continue_trace(&mut self, parent: &str, state: &str) {
-        if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACE).is_none() {
+        if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACEPARENT_HEADER).is_none() {
             // If the headers are dropped, the call starts a new trace.
-            self.headers.insert_optional(TRACE, parent);
+            self.headers.insert_optional(TRACEPARENT_HEADER, parent);
             if !state.is_empty() {
-                self.headers.insert_optional(TRACE_STATE, state);
+                self.headers.insert_optional(TRACESTATE_HEADER, state);
             }
         }
     }
@@ -173,9 +173,9 @@ impl RequestReader {
         request: Request,
     ) -> Result<(AdmittedRequest, Vec<u8>), Status> {
         let (parts, body) = request.into_parts();
-        check_type(&parts.headers, body.is_end_stream())?;
-        let is_packed = gzip::is_packed(&parts.headers)?;
-        let timeout = wanted_timeout(&parts.headers)?;
+        check_content_type(&parts.headers, body.is_end_stream())?;
+        let is_gzip_encoded = gzip::is_gzip_encoded(&parts.headers)?;
+        let timeout = requested_timeout(&parts.headers)?;
         let mut headers = match &self.caller {
             Some(identify) => identify(parts.clone()).await?,
             None => Headers::new(),
@@ -186,10 +186,10 @@ impl RequestReader {
         {
             insert_key(&mut headers, str::from_utf8(key.as_bytes()).ok())?;
         }
-        let body = self.body(&parts.headers, body, is_packed).await?;
-        let trace = parts.headers.get(TRACE).and_then(|trace| trace.to_str().ok());
+        let body = self.body(&parts.headers, body, is_gzip_encoded).await?;
+        let trace = parts.headers.get(TRACEPARENT_HEADER).and_then(|trace| trace.to_str().ok());
         let trace = trace.map(|trace| {
-            let states = parts.headers.get_all(TRACE_STATE).into_iter();
+            let states = parts.headers.get_all(TRACESTATE_HEADER).into_iter();
             let states: Vec<_> = states.filter_map(|state| state.to_str().ok()).collect();
             (trace.to_owned(), states.join(","))
         });
@@ -204,7 +204,7 @@ impl RequestReader {
         &self,
         headers: &HeaderMap,
         body: Body,
-        is_packed: bool,
+        is_gzip_encoded: bool,
     ) -> Result<Vec<u8>, Status> {
         let length =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -216,7 +216,7 @@ impl RequestReader {
             return Err(too_large());
         }
         let mut body = read_body(body, self.max_body).await?.ok_or_else(too_large)?;
-        if is_packed && !body.is_empty() {
+        if is_gzip_encoded && !body.is_empty() {
             body = gzip::unpack(body, self.max_body).await?.ok_or_else(too_large)?;
         }
         if body.starts_with(BYTE_ORDER_MARK) {
@@ -263,7 +263,7 @@ fn is_too_deep(json: &[u8]) -> bool {
 
 /// CSRF protection: rejects what a cross-site form could send. Browsers preflight cross-origin JSON
 /// requests.
-fn check_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
+fn check_content_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
     let is_json = |value: &HeaderValue| {
         let kind = value.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();
         Some(kind == "application/json")
@@ -281,23 +281,23 @@ fn check_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
     }
 }
 
-fn wanted_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
-    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
+fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+    let Some(value) = headers.get(TIMEOUT_HEADER) else { return Ok(None) };
     let seconds = value.to_str().ok().and_then(|text| text.trim().parse().ok());
     match seconds.and_then(|seconds: f64| Duration::try_from_secs_f64(seconds).ok()) {
         Some(timeout) if !timeout.is_zero() => Ok(Some(timeout)),
         _ => {
-            let text = format!("the header `{TIMEOUT}` must be a number of seconds, such as `2.5`");
-            Err(Status::parameter_invalid(TIMEOUT).with("reason", text))
+            let text = format!("the header `{TIMEOUT_HEADER}` must be a number of seconds, such as `2.5`");
+            Err(Status::parameter_invalid(TIMEOUT_HEADER).with("reason", text))
         }
     }
 }
 
 /// The smaller of the client's and the method's timeout.
-fn shorter(wanted: Option<Duration>, method: Option<&MethodDescription>) -> Option<Duration> {
+fn effective_timeout(wanted: Option<Duration>, method: Option<&MethodDescription>) -> Option<Duration> {
     match method {
         Some(method) => Some(wanted.map_or(method.timeout, |wanted| wanted.min(method.timeout))),
-        None => wanted.map(|wanted| wanted.min(UNKNOWN_TIMEOUT)),
+        None => wanted.map(|wanted| wanted.min(MAX_UNDESCRIBED_TIMEOUT)),
     }
 }
 
@@ -318,7 +318,7 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
             Ok(false)
         };
         let late = |_| Status::new("request_timeout", 408, "timed out reading the request body");
-        let has_ended = timeout(PROGRESS, progress).await.map_err(late)??;
+        let has_ended = timeout(BODY_PROGRESS_TIMEOUT, progress).await.map_err(late)??;
         if has_ended {
             return Ok((read.len() <= limit).then_some(read));
         }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 /// A description is refreshed after this time, since the service may have been replaced.
 pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
 /// Retry delay after no node described a service.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a call waits for a description before proceeding without one.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits if it requires the description. A node computes its schemas on first
@@ -77,7 +77,7 @@ impl DescriptionCache {
     ) -> Option<Arc<ServiceDescription>> {
         let described = timeout(limit, self.node.cluster().describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
-        let age = if new.is_some() { MAX_AGE } else { PAUSE };
+        let age = if new.is_some() { MAX_AGE } else { RETRY_DELAY };
         // The service may just be restarting.
         let old = || self.known.lock().get(service).and_then(|known| known.description.clone());
         let description = new.or_else(old);

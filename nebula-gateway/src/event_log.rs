@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn log_returns_events_by_their_numbers_and_counts_those_that_are_gone() {
+    fn log_returns_events_by_sequence_number_and_counts_evicted_events() {
         let mut log = EventLog::new();
         assert_eq!((log.next(), log.get(0), log.get(7)), (0, None, None));
         for event in 0..MAX_EVENTS as u64 + 10 {

@@ -23,11 +23,11 @@ use crate::event_log::EventLog;
 use crate::response::{CallFailure, unbuffered};
 
 /// The header in which a reconnecting browser sends the id of the last event it received.
-const LAST_ID: &str = "last-event-id";
+const LAST_EVENT_ID_HEADER: &str = "last-event-id";
 /// How long events are still buffered without a client, since the last client may reconnect.
-const KEPT: Duration = Duration::from_secs(60);
+const FEED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many skipped events of other keys, a client is sent its position.
-const SKIPPED: u64 = 256;
+const MAX_SKIPPED_EVENTS: u64 = 256;
 
 /// The events of one name. All clients share one subscription.
 pub(crate) struct EventFeed {
@@ -69,10 +69,10 @@ impl EventFeed {
         Arc::clone(known)
     }
 
-    /// Buffers events until the node stops or the feed has had no client for `KEPT`.
+    /// Buffers events until the node stops or the feed has had no client for `FEED_IDLE_TIMEOUT`.
     async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, changed: watch::Sender<()>) {
         let mut events = self.node.cluster().watch_last_events(&*self.name);
-        let (mut ticks, mut wanted) = (interval(KEPT / 4), Instant::now());
+        let (mut ticks, mut wanted) = (interval(FEED_IDLE_TIMEOUT / 4), Instant::now());
         loop {
             tokio::select! {
                 event = events.next() => {
@@ -90,7 +90,7 @@ impl EventFeed {
                     // This task and the feed hold one reference each.
                     if Arc::strong_count(&running) > 2 {
                         wanted = Instant::now();
-                    } else if wanted.elapsed() >= KEPT {
+                    } else if wanted.elapsed() >= FEED_IDLE_TIMEOUT {
                         *known = None;
                         return;
                     }
@@ -148,7 +148,7 @@ impl FeedCursor {
                 progress.ready.push_back(Event::default().data(&event.json));
             }
         }
-        progress.tell_position();
+        progress.send_position();
         progress
     }
 
@@ -157,7 +157,7 @@ impl FeedCursor {
     }
 
     /// Sends an id without data, which a browser remembers without dispatching an event.
-    fn tell_position(&mut self) {
+    fn send_position(&mut self) {
         self.told = self.next;
         self.ready.push_back(Event::default().id(self.feed.id(self.next)));
     }
@@ -182,8 +182,8 @@ impl FeedCursor {
                 self.told = self.next;
                 let id = self.feed.id(self.next);
                 self.ready.push_back(Event::default().id(id).data(&event.json));
-            } else if self.next - self.told > SKIPPED {
-                self.tell_position();
+            } else if self.next - self.told > MAX_SKIPPED_EVENTS {
+                self.send_position();
             }
         }
     }
@@ -199,7 +199,7 @@ pub(crate) async fn handle(
     request: Request,
 ) -> Response {
     let (request, _) = request.into_parts();
-    let last_id = request.headers.get(LAST_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
+    let last_id = request.headers.get(LAST_EVENT_ID_HEADER).and_then(|id| id.to_str().ok()).map(str::to_owned);
     if let Some(identify) = &feed.caller
         && let Err(refused) = identify(request).await
     {

@@ -238,7 +238,7 @@ impl Gateway {
         ));
         router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
-            .method_not_allowed_fallback(refuse_method);
+            .method_not_allowed_fallback(method_not_allowed);
         if compression {
             router = router.route_layer(from_fn(gzip::compress));
         }
@@ -249,7 +249,7 @@ impl Gateway {
     }
 }
 
-async fn refuse_method() -> Status {
+async fn method_not_allowed() -> Status {
     let text = "method not allowed; use POST to call a method, and GET to subscribe to events";
     Status::new("method_not_allowed", 405, text)
 }

@@ -33,7 +33,7 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     }
     let (mut parts, body) = response.into_parts();
     // The body is in memory, so this fails only when the runtime shuts down.
-    let Ok(packed) = pack(body).await else {
+    let Ok(packed) = compress_body(body).await else {
         return Status::internal_error("cannot compress the response").into_response();
     };
     parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -41,7 +41,7 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
     Response::from_parts(parts, packed.into())
 }
 
-async fn pack(body: Body) -> io::Result<Vec<u8>> {
+async fn compress_body(body: Body) -> io::Result<Vec<u8>> {
     let plain = to_bytes(body, usize::MAX).await.map_err(io::Error::other)?;
     let packed = spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -69,7 +69,7 @@ fn is_gzip(name: &str) -> bool {
 }
 
 /// Whether a request body is gzip-encoded. Other encodings are rejected.
-pub(crate) fn is_packed(headers: &HeaderMap) -> Result<bool, Status> {
+pub(crate) fn is_gzip_encoded(headers: &HeaderMap) -> Result<bool, Status> {
     let names = headers.get_all(CONTENT_ENCODING).iter();
     let names = names.map(|name| name.to_str().unwrap_or_default());
     let mut names = names.filter(|name| !name.eq_ignore_ascii_case("identity"));

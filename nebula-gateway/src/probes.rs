@@ -39,10 +39,10 @@ pub fn probes(node: &Node) -> Router {
 
 async fn live(State(node): State<Node>) -> (StatusCode, String) {
     let services = node.local_services();
-    answer(services.iter().filter(|service| has_failed_for_good(service)).map(describe).collect())
+    probe_response(services.iter().filter(|service| has_failed_permanently(service)).map(describe).collect())
 }
 
-fn has_failed_for_good(service: &ServiceHandle) -> bool {
+fn has_failed_permanently(service: &ServiceHandle) -> bool {
     let is_retried = service.status().error.as_ref().is_some_and(|error| error.retry_at.is_some());
     !service.is_live() && (!is_retried || cfg!(mutant = "retried_service_ends_the_process"))
 }
@@ -64,7 +64,7 @@ async fn ready(
     let services = node.local_services();
     let waits = |service: &&ServiceHandle| !service.accepts_calls() && !service.stands_by();
     reasons.extend(services.iter().filter(waits).map(describe));
-    answer(reasons)
+    probe_response(reasons)
 }
 
 /// Why a service does not accept calls.
@@ -77,7 +77,7 @@ fn describe(service: &ServiceHandle) -> String {
     }
 }
 
-fn answer(reasons: Vec<String>) -> (StatusCode, String) {
+fn probe_response(reasons: Vec<String>) -> (StatusCode, String) {
     match reasons.is_empty() {
         true => (StatusCode::OK, String::new()),
         false => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n"),

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::server::ServerState;
 
 /// The header that reports whether the method ran: `no`, `yes` or `unknown`.
-const EXECUTED: &str = "nebula-executed";
+const EXECUTED_HEADER: &str = "nebula-executed";
 
 /// Prefix of the rejection message from a node without the `json` feature. The same in all
 /// releases.
@@ -33,7 +33,7 @@ const NOT_A_NUMBER: &str = "JSON has no form for NaN and infinite numbers";
 #[derive(Debug)]
 pub(crate) enum CallFailure {
     /// The method returned an application error.
-    Own(Box<RawValue>),
+    Application(Box<RawValue>),
     /// The call failed. The status is for logs, and its [public](nebula::IntoStatus::public) part for the client.
     Failed(Status, Executed),
 }
@@ -61,7 +61,7 @@ impl CallFailure {
     pub(crate) fn to_json(&self) -> String {
         // Serialization cannot fail: these contain only strings, numbers and valid JSON.
         match self {
-            Self::Own(error) => {
+            Self::Application(error) => {
                 let message = serde_json::from_str(error.get());
                 let message = message.unwrap_or_else(|_| "the method returned an error".to_owned());
                 serde_json::to_string(&OwnError { code: "error", http: 422, message, error })
@@ -74,7 +74,7 @@ impl CallFailure {
     /// Whether the method ran: `no`, `yes` or `unknown`.
     pub(crate) fn executed(&self) -> &'static str {
         match self {
-            Self::Own(_) | Self::Failed(_, Executed::Yes) => "yes",
+            Self::Application(_) | Self::Failed(_, Executed::Yes) => "yes",
             Self::Failed(_, Executed::No) => "no",
             Self::Failed(_, Executed::Unknown) => "unknown",
         }
@@ -85,7 +85,7 @@ impl CallFailure {
 impl fmt::Display for CallFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Own(error) => error.fmt(f),
+            Self::Application(error) => error.fmt(f),
             Self::Failed(status, _) => status.fmt(f),
         }
     }
@@ -105,7 +105,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 match serde_json::from_str(own.get()).ok().and_then(|own| RawCall::status_of(&own))
                 {
                     Some(status) => return Self::Failed(status, Executed::Yes),
-                    None => return Self::Own(own),
+                    None => return Self::Application(own),
                 }
             }
             Err(error) => error,
@@ -113,7 +113,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
         let executed = error.executed();
         let status = match &error {
             CallError::Protocol(log) => match log.attempts().last().map(|last| &last.outcome) {
-                Some(Outcome::Untaken(reason)) if is_about_the_node(reason) => {
+                Some(Outcome::Untaken(reason)) if is_missing_capability(reason) => {
                     bad_gateway(&error.status())
                 }
                 // The arguments are invalid, and the client should learn why.
@@ -137,7 +137,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
 }
 
 /// Whether a node rejected a call because its build lacks a capability, which no client can fix.
-fn is_about_the_node(reason: &str) -> bool {
+fn is_missing_capability(reason: &str) -> bool {
     reason.starts_with(WITHOUT_JSON) || reason == HeaderError::OldRelease.to_string()
 }
 
@@ -165,26 +165,26 @@ impl IntoResponse for CallFailure {
     fn into_response(self) -> Response {
         let executed = self.executed();
         let mut response = match self {
-            Self::Own(_) => json_response(422, self.to_json()),
+            Self::Application(_) => json_response(422, self.to_json()),
             Self::Failed(status, _) => status.into_response(),
         };
-        response.headers_mut().insert(EXECUTED, HeaderValue::from_static(executed));
+        response.headers_mut().insert(EXECUTED_HEADER, HeaderValue::from_static(executed));
         response
     }
 }
 
 /// The header with which a client requests a final line that reports how the stream ended.
-const END: &str = "nebula-end";
+const END_HEADER: &str = "nebula-end";
 /// How long the response head waits for the first item, so that an early error can set the HTTP
 /// status.
-const FIRST_ITEM: Duration = Duration::from_secs(1);
+const FIRST_ITEM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keep-alive interval: an idle stream sends a space, because proxies time out after 60 s.
-const QUIET: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Time for the items before a failure to reach the client, before the connection is reset.
-const ARRIVAL: Duration = Duration::from_millis(200);
+const RESET_DELAY: Duration = Duration::from_millis(200);
 /// How long a failed response to an HTTP/1.0 client stays open if the server cannot reset the
 /// connection.
-const STALL: Duration = Duration::from_secs(300);
+const HTTP_10_STALL_TIME: Duration = Duration::from_secs(300);
 
 /// Sends each item as one line of JSON.
 ///
@@ -194,18 +194,18 @@ pub(crate) async fn respond(
     mut items: Streaming<Box<RawValue>, Box<RawValue>>,
     request: &Parts,
 ) -> Result<Response, CallFailure> {
-    let first = match timeout(FIRST_ITEM, items.next()).await {
+    let first = match timeout(FIRST_ITEM_TIMEOUT, items.next()).await {
         Ok(Some(Err(error))) if !cfg!(mutant = "status_before_the_first_item") => {
             return Err(error.into());
         }
         first => first.ok(),
     };
-    let tells_end = request.headers.contains_key(END);
+    let tells_end = request.headers.contains_key(END_HEADER);
     let before_cut = match (request.version, request.extensions.get::<ServerState>()) {
-        (Version::HTTP_10, Some(_)) => ARRIVAL,
+        (Version::HTTP_10, Some(_)) => RESET_DELAY,
         // Closing the connection would look like a normal end, so stall until the client or its
         // proxy times out.
-        (Version::HTTP_10, None) => STALL,
+        (Version::HTTP_10, None) => HTTP_10_STALL_TIME,
         _ => Duration::ZERO,
     };
     // State until the response ends: the rest of the stream, and its next item if already received.
@@ -213,7 +213,7 @@ pub(crate) async fn respond(
         let (mut items, next) = rest?;
         let next = match next {
             Some(next) => next,
-            None => match timeout(QUIET, items.next()).await {
+            None => match timeout(KEEP_ALIVE_INTERVAL, items.next()).await {
                 Ok(next) => next,
                 // The space becomes insignificant leading whitespace of the next line.
                 Err(_) => return Some((Ok(Bytes::from_static(b" ")), Some((items, None)))),

@@ -17,9 +17,9 @@ const DEFAULT_ATTEMPTS: u32 = 20;
 /// Upper bound for a job's attempt limit. Larger values are clamped.
 const MAX_ATTEMPTS: u32 = 1_000_000;
 /// Maximum size of an encoded call, in bytes.
-const MAX_CALL: usize = 1 << 20;
+const MAX_CALL_BYTES: usize = 1 << 20;
 /// Maximum length of a job key or a recurring job's name, in bytes.
-const MAX_NAME: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 /// Cap on delays, periods and times since the Unix epoch: 1000 years.
 const MAX_TIME: Duration = Duration::from_secs(1000 * 365 * 86_400);
 const MIN_PERIOD: Duration = Duration::from_millis(100);
@@ -54,9 +54,9 @@ impl JobDraft {
         let call = self.call?;
         let encoded = codec::encode_checked(&call, Format::Cbor);
         let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
-        if encoded.len() > MAX_CALL {
+        if encoded.len() > MAX_CALL_BYTES {
             return Err(JobsError::Invalid(format!(
-                "job too large: the call is {} bytes, but the limit is {MAX_CALL}; store \
+                "job too large: the call is {} bytes, but the limit is {MAX_CALL_BYTES}; store \
                  the data elsewhere",
                 encoded.len()
             )));
@@ -84,8 +84,8 @@ pub(crate) fn millis(time: Duration) -> i64 {
 }
 
 fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
-    if name.is_empty() || name.len() > MAX_NAME || name.contains('\0') {
-        let text = format!("{what} must be 1 to {MAX_NAME} bytes long and contain no NUL byte");
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains('\0') {
+        let text = format!("{what} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
         return Err(JobsError::Invalid(text));
     }
     Ok(())

@@ -22,9 +22,9 @@ use crate::error::{JobsError, with_cause};
 use crate::metrics;
 
 /// Timeout for connecting, and for each statement.
-const TIME_LIMIT: Duration = Duration::from_secs(10);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connect timeout per host, unless the URL sets `connect_timeout`.
-const HOST_TIME_LIMIT: Duration = Duration::from_secs(3);
+const HOST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Idle time before a TCP keepalive, unless the URL sets `keepalives_idle`. Firewalls drop idle
 /// connections long before the driver's default of two hours, and a lease would expire while its
 /// renewal hangs.
@@ -78,8 +78,8 @@ impl Database {
         url: &str,
         transport: Box<dyn Transport>,
     ) -> Result<Arc<Self>, JobsError> {
-        let config = config_of(url)?;
-        let place = place_of(url, &config);
+        let config = parse_config(url)?;
+        let place = format_hosts(url, &config);
         Ok(Arc::new(Self { node: node.clone(), config, place, transport }))
     }
 
@@ -99,7 +99,7 @@ impl Database {
     }
 }
 
-fn config_of(url: &str) -> Result<Config, JobsError> {
+fn parse_config(url: &str) -> Result<Config, JobsError> {
     let mut config: Config = url.parse().map_err(|error| {
         // The driver parses a URL with another scheme as an option name and echoes it in the error,
         // password included.
@@ -108,7 +108,7 @@ fn config_of(url: &str) -> Result<Config, JobsError> {
         JobsError::Invalid(format!("{text}; expected `postgres://user:password@host/database`"))
     })?;
     if config.get_connect_timeout().is_none() {
-        config.connect_timeout(HOST_TIME_LIMIT);
+        config.connect_timeout(HOST_CONNECT_TIMEOUT);
     }
     if config.get_keepalives_idle() == Config::new().get_keepalives_idle() {
         config.keepalives_idle(KEEPALIVE);
@@ -120,7 +120,7 @@ fn config_of(url: &str) -> Result<Config, JobsError> {
 }
 
 /// Formats the hosts and ports, such as `db-1:5432, db-2:5432`.
-fn place_of(url: &str, config: &Config) -> String {
+fn format_hosts(url: &str, config: &Config) -> String {
     let name = |host: &Host| match host {
         Host::Tcp(name) if name.contains(':') => format!("[{name}]"),
         Host::Tcp(name) => name.clone(),
@@ -179,9 +179,9 @@ impl Connection {
             let session = self.database.open().boxed().await.map_err(failed)?;
             Ok(Arc::clone(current.insert(Arc::new(session))))
         };
-        let opened = timeout(TIME_LIMIT, open)
+        let opened = timeout(OPERATION_TIMEOUT, open)
             .await
-            .unwrap_or_else(|_| Err(format!("{place}: {}", silence())));
+            .unwrap_or_else(|_| Err(format!("{place}: {}", timeout_message())));
         opened.map_err(JobsError::Unreachable).inspect_err(|_| self.count_error())
     }
 
@@ -190,14 +190,14 @@ impl Connection {
         session: &Arc<Session>,
         statement: BoxFuture<'_, Result<T, Error>>,
     ) -> Result<T, JobsError> {
-        let error = match timeout(TIME_LIMIT, statement).await {
+        let error = match timeout(OPERATION_TIMEOUT, statement).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => JobsError::of_statement(&error),
+            Ok(Err(error)) => JobsError::from_statement_error(&error),
             Err(_) => {
                 // A statement blocked on a lock would otherwise keep its server connection.
                 let cancel = self.database.transport.cancel(session.client.cancel_token());
-                self.database.node.runtime().spawn(timeout(TIME_LIMIT, cancel).map(drop).boxed());
-                JobsError::Unconfirmed(silence())
+                self.database.node.runtime().spawn(timeout(OPERATION_TIMEOUT, cancel).map(drop).boxed());
+                JobsError::Unconfirmed(timeout_message())
             }
         };
         self.count_error();
@@ -216,8 +216,8 @@ impl Connection {
     }
 }
 
-fn silence() -> String {
-    format!("timed out after {TIME_LIMIT:?}")
+fn timeout_message() -> String {
+    format!("timed out after {OPERATION_TIMEOUT:?}")
 }
 
 #[cfg(test)]
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn error_has_no_password_when_the_url_is_invalid() {
-        let error = |url: &str| config_of(url).unwrap_err().to_string();
+        let error = |url: &str| parse_config(url).unwrap_err().to_string();
         for start in ["postgresql+psycopg", "jdbc:postgresql", "\"postgres", " postgres"] {
             let error = error(&format!("{start}://shop:secret@db/shop?sslmode=require"));
             assert!(!error.contains("secret"), "{error}");
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn keepalive_begins_after_a_minute_unless_the_url_sets_it() {
-        let seconds = |url| config_of(url).unwrap().get_keepalives_idle().as_secs();
+        let seconds = |url| parse_config(url).unwrap().get_keepalives_idle().as_secs();
         assert_eq!(["host=db", "host=db keepalives_idle=5"].map(seconds), [60, 5]);
     }
 }

@@ -42,7 +42,7 @@ pub enum JobsError {
 
 impl JobsError {
     /// Classifies the error of a statement that was already sent.
-    pub(crate) fn of_statement(error: &tokio_postgres::Error) -> Self {
+    pub(crate) fn from_statement_error(error: &tokio_postgres::Error) -> Self {
         // A terminated session may have committed first.
         match error.as_db_error().filter(|db| db.parsed_severity() == Some(Severity::Error)) {
             Some(db) => {

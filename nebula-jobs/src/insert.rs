@@ -86,7 +86,7 @@ impl Transaction<'_> {
         match self.0 {
             DriverTransaction::TokioPostgres(client) => {
                 let row = client.query_typed_one(INSERT, &columns.params()).await;
-                let row = row.map_err(|error| JobsError::of_statement(&error))?;
+                let row = row.map_err(|error| JobsError::from_statement_error(&error))?;
                 Ok((row.get(0), row.get(1)))
             }
             #[cfg(feature = "sqlx")]

@@ -36,7 +36,7 @@ pub(crate) fn ended(queue: &Queue, call: &StoredCall, outcome: &'static str) {
     }
 }
 
-pub(crate) fn late_ends(queue: &Queue, ends: usize) {
+pub(crate) fn stale_results(queue: &Queue, ends: usize) {
     #[cfg(feature = "metrics")]
     metrics::counter!("nebula_jobs_late_ends_total", &labels(queue, None)).increment(ends as u64);
 }

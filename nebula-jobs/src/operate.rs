@@ -22,7 +22,7 @@ const STATE: &str = "case
     when attempts > 0 or refused_since is not null then 'retrying'
     else 'scheduled' end";
 
-/// The columns that [`job_of`] reads.
+/// The columns that [`job_from_row`] reads.
 fn job_columns() -> String {
     format!(
         "id, method, {STATE} as state, (array['high', 'normal', 'low'])[priority] as priority, key,
@@ -32,15 +32,15 @@ fn job_columns() -> String {
     )
 }
 
-fn state_of(row: &Row) -> JobState {
+fn state_from_row(row: &Row) -> JobState {
     row.get::<_, &str>("state").parse().expect("the query returns only valid states")
 }
 
-fn job_of(row: &Row) -> Job {
+fn job_from_row(row: &Row) -> Job {
     Job {
         id: row.get("id"),
         method: row.get("method"),
-        state: state_of(row),
+        state: state_from_row(row),
         priority: row.get("priority"),
         key: row.get("key"),
         name: row.get("name"),
@@ -65,7 +65,7 @@ impl Jobs {
         );
         let count = |row: &Row| JobCount {
             method: row.get(0),
-            state: state_of(row),
+            state: state_from_row(row),
             jobs: row.get::<_, i64>(2).unsigned_abs(),
             late_ms: row.get::<_, i64>(3).unsigned_abs(),
         };
@@ -89,7 +89,7 @@ impl Jobs {
             (&filter.after, Type::INT8),
             (&i64::from(limit), Type::INT8),
         ];
-        Ok(self.0.connection.query(&sql, &params).await?.iter().map(job_of).collect())
+        Ok(self.0.connection.query(&sql, &params).await?.iter().map(job_from_row).collect())
     }
 
     /// Returns a job with its arguments and attempt log, or `None` if the job has completed, was
@@ -120,7 +120,7 @@ impl Jobs {
         let trace = headers().find(|(key, _)| *key == "traceparent");
         let trace = trace.and_then(|(_, value)| value.parse::<TraceContext>().ok());
         Ok(Some(JobDetails {
-            job: job_of(first),
+            job: job_from_row(first),
             arguments: match &call {
                 Ok(call) => call.describe_args(),
                 Err(error) => format!("cannot decode the stored call: {error}"),

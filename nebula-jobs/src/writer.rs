@@ -30,7 +30,7 @@ const FULL_BATCH_BYTES: usize = 4 << 20;
 /// polling.
 const MAX_WATCHED: usize = 4096;
 /// Initial and maximum interval for polling open transactions.
-const WATCH_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+const COMMIT_POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// Notifies the runners that a job of this queue may be due earlier than they expect.
 #[event(name = "nebula.jobs", key = queue)]
@@ -115,7 +115,7 @@ impl Shared {
     }
 
     async fn watch(&self) {
-        let (first, longest) = WATCH_PAUSES;
+        let (first, longest) = COMMIT_POLL_INTERVALS;
         let mut pause = first;
         loop {
             let is_idle = self.open.lock().is_empty();
@@ -127,11 +127,11 @@ impl Shared {
                 sleep(first).await;
             }
             pause = if is_new { first } else { longest.min(pause + pause / 4) };
-            self.look_for_commits().await;
+            self.poll_commits().await;
         }
     }
 
-    async fn look_for_commits(&self) {
+    async fn poll_commits(&self) {
         let asked = Vec::from_iter(self.open.lock().iter().copied());
         let sql = "select id from unnest($1) as id
                    where pg_xact_status(id::text::xid8) is distinct from 'in progress'";

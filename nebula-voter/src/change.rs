@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::VoterEngine;
 use crate::exchange::{
-    ChangeRefused, REFUSAL_TIME, VoterChange, knows_new_commands, listed_voters, voter_on,
+    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, supports_new_commands, listed_voters, voter_on,
 };
 
 /// Timeout for new voters to catch up on the log.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A voter counts as live if it has had the whole log within this time.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+const LIVENESS_WINDOW: Duration = Duration::from_secs(1);
 /// Timeout for a membership correction, which is retried later.
 const CORRECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks whether the membership needs correcting.
-const CORRECTION_PERIOD: Duration = Duration::from_secs(1);
+const CORRECTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Voter names by id.
 type VoterNames = BTreeMap<u64, String>;
@@ -50,14 +50,14 @@ pub(crate) async fn change_voters(
     let changed = change.await.unwrap_or(Err(ChangeRefused::NotLeading));
     if changed == Err(ChangeRefused::NotLeading) && !cfg!(mutant = "begun_change_is_refused") {
         // The next leader may find that the change took effect.
-        sleep_until(began + REFUSAL_TIME).await;
+        sleep_until(began + EARLY_REJECTION_WINDOW).await;
     }
     changed
 }
 
 impl VoterEngine {
     async fn change(&self, change: &VoterChange) -> Result<(), ChangeRefused> {
-        let until = Instant::now() + TIMEOUT;
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
         let Ok(_changing) = timeout_at(until, self.changing.lock()).await else {
             return Err(failed("another membership change is in progress"));
         };
@@ -73,7 +73,7 @@ impl VoterEngine {
             return Ok(());
         }
         let is_leaving = !new.contains_key(&self.id) && !cfg!(mutant = "leader_replaces_itself");
-        if is_leaving && self.hand_over(|id| new.contains_key(&id)).await {
+        if is_leaving && self.transfer_leadership(|id| new.contains_key(&id)).await {
             return Err(ChangeRefused::NotLeading);
         }
         let added: VoterNames =
@@ -83,15 +83,15 @@ impl VoterEngine {
             return Err(failed(format!("{name} was expelled in a recovery; start it with an empty data directory")));
         }
         let places = listed_voters(&self.node);
-        let is_old = |id: &u64| !places.get(id).is_some_and(knows_new_commands);
+        let is_old = |id: &u64| !places.get(id).is_some_and(supports_new_commands);
         if self.state.borrow().table.has_new_commands()
             && let Some((_, name)) = added.iter().find(|(id, _)| is_old(id))
         {
             return Err(failed(format!("{name} runs an older release than the current voters")));
         }
-        let taught = timeout_at(until, self.teach(&added)).await.unwrap_or_else(|_| {
+        let taught = timeout_at(until, self.catch_up_learners(&added)).await.unwrap_or_else(|_| {
             let names = Vec::from_iter(added.values().map(String::as_str)).join(", ");
-            Err(failed(format!("{names} did not catch up on the log within {TIMEOUT:?}")))
+            Err(failed(format!("{names} did not catch up on the log within {CATCH_UP_TIMEOUT:?}")))
         });
         if let Err(refused) = taught {
             // If this fails, the leader retries later.
@@ -101,14 +101,14 @@ impl VoterEngine {
         let changed = self.raft.change_membership(new.into_keys().collect::<BTreeSet<_>>(), false);
         changed.await.map_err(refused)?;
         if is_leaving {
-            self.hand_over(|_| true).await;
+            self.transfer_leadership(|_| true).await;
         }
         Ok(())
     }
 
     /// Adds the new voters as learners, and returns when all of them are caught up at the same
     /// time.
-    async fn teach(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
+    async fn catch_up_learners(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
         for (id, name) in added {
             let learner = self.raft.add_learner(*id, name.clone(), false);
             learner.await.map_err(refused)?;
@@ -124,7 +124,7 @@ impl VoterEngine {
                 };
                 added.keys().all(has_log) || cfg!(mutant = "voter_without_log")
             };
-            if timeout(MAX_SILENCE, metrics.wait_for(have_log)).await.is_ok() {
+            if timeout(LIVENESS_WINDOW, metrics.wait_for(have_log)).await.is_ok() {
                 break;
             }
         }
@@ -145,7 +145,7 @@ impl VoterEngine {
                     "cannot correct Raft membership; retrying"
                 );
             }
-            sleep(CORRECTION_PERIOD).await;
+            sleep(CORRECTION_INTERVAL).await;
         }
     }
 
@@ -158,7 +158,7 @@ impl VoterEngine {
         if !voters.contains(&self.id) {
             // This voter briefly remains leader without a vote, or has a vote only if the change
             // completes.
-            return match is_changing && self.hand_over(|id| voters.contains(&id)).await {
+            return match is_changing && self.transfer_leadership(|id| voters.contains(&id)).await {
                 true => Err(ChangeRefused::NotLeading),
                 false => Ok(()),
             };

@@ -11,7 +11,7 @@ use macula::disk;
 
 /// How long to wait for the previous lock holder to close the file.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file operations that a journal needs. Until [`sync`](Self::sync) returns, a crash may lose
 /// appended data.
@@ -100,7 +100,7 @@ fn lock(path: &Path) -> io::Result<File> {
                 "in use by another voter; give each voter its own data directory",
             ));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(LOCK_RETRY_DELAY);
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_with_a_lock_beside_it_keeps_its_content_and_the_lock_when_it_is_replaced() {
+    fn replace_keeps_content_and_separate_lock_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
         let (mut file, _) = DiskFile::open(&path, true).unwrap();

@@ -13,11 +13,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, knows_new_commands, listed_voters};
+use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, supports_new_commands, listed_voters};
 use crate::pre_vote::LastLeaderContact;
 use crate::role::VoterRole;
 use crate::session_times::SessionTimes;
-use crate::store::{AgreedState, LogView, VoterTypes};
+use crate::store::{CommittedState, LogView, VoterTypes};
 use crate::table::{Command, LeaderId, LockTable, Outcome};
 use crate::waiters::LockWaiters;
 use crate::writer::UnsyncedEntries;
@@ -34,7 +34,7 @@ type PendingCommand = (Command, oneshot::Sender<Outcome>);
 pub(crate) struct VoterEngine {
     pub(crate) id: u64,
     pub(crate) raft: Raft<VoterTypes>,
-    pub(crate) state: Arc<watch::Sender<AgreedState>>,
+    pub(crate) state: Arc<watch::Sender<CommittedState>>,
     pub(crate) log: LogView,
     pub(crate) waiters: Arc<LockWaiters>,
     pub(crate) node: Node,
@@ -75,7 +75,7 @@ impl VoterEngine {
     pub(crate) fn new(
         id: u64,
         (raft, log): (Raft<VoterTypes>, LogView),
-        state: Arc<watch::Sender<AgreedState>>,
+        state: Arc<watch::Sender<CommittedState>>,
         waiters: Arc<LockWaiters>,
         unsynced: Arc<UnsyncedEntries>,
         node: &Node,
@@ -91,7 +91,7 @@ impl VoterEngine {
             node: node.clone(),
             contact: LastLeaderContact::default(),
             unsynced,
-            role: watch::Sender::new(VoterRole::Searches),
+            role: watch::Sender::new(VoterRole::NoLeader),
             commands,
             writing: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
@@ -114,12 +114,12 @@ impl VoterEngine {
         tokio::select! {
             () = self.write_commands(queues.commands) => {}
             () = self.confirm_reads(queues.reads) => {}
-            () = self.follow_role() => {}
-            () = self.stand_for_election() => {}
+            () = self.track_role() => {}
+            () = self.run_elections() => {}
             () = self.correct_voters() => {}
             () = self.stopped.cancelled() => {}
         }
-        self.role.send_replace(VoterRole::Searches);
+        self.role.send_replace(VoterRole::NoLeader);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(
                 target: "nebula_voter::engine",
@@ -207,7 +207,7 @@ impl VoterEngine {
         let leader = match self.role.borrow().clone() {
             // Without a majority there is no election, so the role can be stale.
             VoterRole::Follows(leader) => Some(leader).filter(|_| self.hears_leader()),
-            VoterRole::Leads(_) | VoterRole::Searches => None,
+            VoterRole::Leads(_) | VoterRole::NoLeader => None,
         };
         let obstacle = self.obstacle.borrow().clone();
         let reason = obstacle.unwrap_or_else(|| self.missing_voters());
@@ -248,15 +248,15 @@ impl VoterEngine {
     ///
     /// An absent voter is assumed to support them if all voters have done so before. Until then,
     /// running voters that are not members yet also count, because they may join.
-    pub(crate) fn all_know_new_commands(&self) -> bool {
+    pub(crate) fn all_support_new_commands(&self) -> bool {
         let have_known = self.state.borrow().table.has_new_commands();
         let listed = listed_voters(&self.node);
         let membership = self.raft.metrics().borrow().membership_config.clone();
         // This voter may not be listed yet.
         let knows =
-            |id: &u64| *id == self.id || listed.get(id).map_or(have_known, knows_new_commands);
+            |id: &u64| *id == self.id || listed.get(id).map_or(have_known, supports_new_commands);
         let all_know = membership.nodes().all(|(id, _)| knows(id))
-            && (have_known || listed.values().all(knows_new_commands));
+            && (have_known || listed.values().all(supports_new_commands));
         all_know || cfg!(mutant = "old_voter_gets_new_command")
     }
 

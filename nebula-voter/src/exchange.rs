@@ -27,9 +27,9 @@ use crate::writer::UnsyncedEntries;
 /// The service name under which each voter is listed in the service directory.
 pub(crate) const SERVICE: &str = "nebula.votes";
 /// A voter that rejects a membership change in less than this time has not started the change.
-pub(crate) const REFUSAL_TIME: Duration = Duration::from_millis(500);
+pub(crate) const EARLY_REJECTION_WINDOW: Duration = Duration::from_millis(500);
 /// Retry delay for an unreachable voter.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Raft RPCs between voters. Served by each voter.
 #[service(global, name = "nebula.votes")]
@@ -147,12 +147,12 @@ enum RaftAnswer {
 
 /// Encodes the message announcing that the leader has stepped down and naming its successor: see
 /// [`leadership_transfer`](crate::leadership_transfer).
-pub(crate) fn farewell(successor: Vote<u64>) -> Option<Bytes> {
+pub(crate) fn step_down_message(successor: Vote<u64>) -> Option<Bytes> {
     let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());
     Some(postcard::to_stdvec(&message).ok()?.into())
 }
 
-/// Whether this voter is the successor in a [`farewell`].
+/// Whether this voter is the successor in a [`step_down_message`].
 fn is_successor(raft: &Raft<VoterTypes>, vote: &Vote<u64>) -> bool {
     !vote.is_committed() && vote.leader_id().voted_for() == Some(raft.metrics().borrow().id)
 }
@@ -218,7 +218,7 @@ enum ExchangeError {
     #[error("voter {0} not found")]
     NotFound(String),
     #[error("the response does not match the request")]
-    WrongAnswer,
+    MismatchedResponse,
 }
 
 /// Creates connections for `openraft`.
@@ -282,8 +282,8 @@ impl VoterPeer {
 }
 
 /// The error for a response that does not match the request.
-fn wrong_answer<E: std::error::Error>() -> RaftRpcError<E> {
-    NetworkError::new(&ExchangeError::WrongAnswer).into()
+fn mismatched_response<E: std::error::Error>() -> RaftRpcError<E> {
+    NetworkError::new(&ExchangeError::MismatchedResponse).into()
 }
 
 impl RaftNetwork<VoterTypes> for VoterPeer {
@@ -295,7 +295,7 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         request.leader_commit = self.network.unsynced.limit(request.leader_commit);
         match self.send(&RaftRequest::Append(request), option.hard_ttl()).await? {
             RaftAnswer::Append(answer) => Ok(answer),
-            _ => Err(wrong_answer()),
+            _ => Err(mismatched_response()),
         }
     }
 
@@ -306,7 +306,7 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
     ) -> Result<VoteResponse<u64>, RaftRpcError> {
         match self.send(&RaftRequest::Vote(request), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
-            _ => Err(wrong_answer()),
+            _ => Err(mismatched_response()),
         }
     }
 
@@ -324,13 +324,13 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         };
         match sent {
             Ok(RaftAnswer::Snapshot(vote)) => Ok(SnapshotResponse::new(vote)),
-            Ok(_) => Err(NetworkError::new(&ExchangeError::WrongAnswer).into()),
+            Ok(_) => Err(NetworkError::new(&ExchangeError::MismatchedResponse).into()),
             Err(error) => Err(Unreachable::new(&error).into()),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(PAUSE))
+        Backoff::new(std::iter::repeat(RETRY_DELAY))
     }
 }
 
@@ -346,7 +346,7 @@ pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {
 }
 
 /// Whether a voter supports the commands added after 0.1.0-beta.
-pub(crate) fn knows_new_commands(voter: &ServiceInstance) -> bool {
+pub(crate) fn supports_new_commands(voter: &ServiceInstance) -> bool {
     voter.metadata.contains_key(COMMANDS_METADATA)
 }
 

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::engine::VoterEngine;
 use crate::exchange::{SERVICE, VoterExchangeClient, VoterInfo};
 
-/// How often to poll the other voters: before bootstrap, and (`WATCH_PERIOD`) after it.
-const START_PERIOD: Duration = Duration::from_millis(200);
-const WATCH_PERIOD: Duration = Duration::from_secs(5);
+/// How often to poll the other voters: before bootstrap, and (`WATCH_INTERVAL`) after it.
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum wait for the node to join a cluster, because it may be the cluster's first node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before logging what blocks the bootstrap.
@@ -94,7 +94,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
             engine.had_begun.store(has_begun, Ordering::Release);
         }
         tokio::select! {
-            () = sleep(if has_begun { WATCH_PERIOD } else { START_PERIOD }) => {}
+            () = sleep(if has_begun { WATCH_INTERVAL } else { BOOTSTRAP_POLL_INTERVAL }) => {}
             // A newly listed voter may belong to another group.
             Some(_) = listed.changed(), if has_begun => {}
         }
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_that_began_later_stop_when_there_are_others() {
+    fn younger_raft_group_stops() {
         let group = |began| VoterInfo { began, ..info(1, &["a"], &[(1, "a")]) };
         let other = |began| VoterInfo { began, ..info(2, &["b"], &[(2, "b")]) };
         let others = |began| FoundVoters::from([("b".to_owned(), vec![None, Some(other(began))])]);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn first_voter_begins_when_all_are_there_once() {
+    fn first_voter_bootstraps_when_each_voter_is_present_once() {
         let names = ["a", "b", "c"];
         let new = |id| Some(info(id, &names, &[]));
         let step = |name: &str, others: &[(&str, Vec<Option<VoterInfo>>)]| {

@@ -24,7 +24,7 @@ const FORMAT: &[u8] = b"nebvote1";
 /// Marks the start of each record. These bytes are invalid UTF-8, so no string contains them.
 const MARK: &[u8] = &[0xf5, 0x8e, 0xc1, 0xfa];
 /// Smaller files are not compacted.
-const MIN_REWRITE_BYTES: usize = 1 << 20;
+const MIN_COMPACTION_BYTES: usize = 1 << 20;
 const HASH_BYTES: usize = 12;
 
 /// A change of the content.
@@ -109,7 +109,7 @@ impl<D: JournalDisk> Journal<D> {
         if length != bytes.len() || !cfg!(mutant = "unsynced_journal_counts") {
             disk.replace(&[FORMAT, records].concat())?;
         }
-        let rewrite_at = MIN_REWRITE_BYTES.max(2 * length);
+        let rewrite_at = MIN_COMPACTION_BYTES.max(2 * length);
         Ok(Self { disk, length, rewrite_at, content })
     }
 
@@ -144,7 +144,7 @@ impl<D: JournalDisk> Journal<D> {
         let file = [FORMAT, &record].concat();
         self.disk.replace(&file)?;
         self.length = file.len();
-        self.rewrite_at = MIN_REWRITE_BYTES.max(2 * file.len());
+        self.rewrite_at = MIN_COMPACTION_BYTES.max(2 * file.len());
         Ok(())
     }
 }
@@ -173,7 +173,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::tests::forgetful_disk::ForgetfulDisk;
+    use crate::tests::forgetful_disk::SimulatedDisk;
 
     fn changes(number: u64) -> Vec<Change> {
         match number % 5 {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_has_all_that_was_confirmed_wherever_the_file_is_cut_off() {
+    fn acknowledged_writes_survive_truncation_at_any_offset() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
         let mut journal = Journal::open(&path).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_stays_short_when_values_are_replaced() {
+    fn journal_is_compacted_when_values_are_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
         let mut journal = Journal::open(&path).unwrap();
@@ -219,20 +219,20 @@ mod tests {
     }
 
     #[test]
-    fn journal_has_all_that_was_confirmed_when_the_disk_forgets_the_rest() {
-        let disk = ForgetfulDisk::default();
+    fn acknowledged_writes_survive_loss_of_unsynced_data() {
+        let disk = SimulatedDisk::default();
         let mut journal = Journal::read(disk.clone(), &[]).unwrap();
         for number in 0..200 {
             journal.write(changes(number)).unwrap();
             let after_crash =
-                Journal::read(ForgetfulDisk::default(), &disk.after_crash(0)).unwrap();
+                Journal::read(SimulatedDisk::default(), &disk.after_crash(0)).unwrap();
             assert_eq!(after_crash.content(), journal.content());
         }
     }
 
     #[test]
-    fn journal_keeps_what_it_has_read_when_the_disk_forgets_the_rest() {
-        let disk = ForgetfulDisk::default();
+    fn recovered_records_survive_loss_of_unsynced_data() {
+        let disk = SimulatedDisk::default();
         let mut journal = Journal::read(disk.clone(), &[]).unwrap();
         for number in 0..50 {
             journal.write(changes(number)).unwrap();
@@ -242,14 +242,14 @@ mod tests {
             disk.clone().append(&record[..record.len() - number as usize % 3]).unwrap();
             journal = Journal::read(disk.clone(), &disk.after_crash(usize::MAX)).unwrap();
             let after_crash =
-                Journal::read(ForgetfulDisk::default(), &disk.after_crash(0)).unwrap();
+                Journal::read(SimulatedDisk::default(), &disk.after_crash(0)).unwrap();
             assert_eq!(after_crash.content(), journal.content());
         }
     }
 
     #[test]
-    fn journal_refuses_damage_that_no_crash_causes() {
-        let disk = ForgetfulDisk::default();
+    fn journal_rejects_corruption_other_than_a_torn_write() {
+        let disk = SimulatedDisk::default();
         let mut journal = Journal::read(disk.clone(), &[]).unwrap();
         (0..5).for_each(|number| journal.write(changes(number)).unwrap());
         let whole = disk.after_crash(0);
@@ -257,12 +257,12 @@ mod tests {
         for at in 0..last {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;
-            let error = Journal::read(ForgetfulDisk::default(), &damaged).unwrap_err().to_string();
+            let error = Journal::read(SimulatedDisk::default(), &damaged).unwrap_err().to_string();
             let says =
                 if at < FORMAT.len() { "not written by a voter" } else { "it is damaged at byte" };
             assert!(error.contains(says), "{at}: {error}");
         }
-        assert!(Journal::read(ForgetfulDisk::default(), b"unrelated content").is_err());
+        assert!(Journal::read(SimulatedDisk::default(), b"unrelated content").is_err());
     }
 
     #[test]

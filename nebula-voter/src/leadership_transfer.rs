@@ -18,20 +18,20 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::engine::VoterEngine;
-use crate::exchange::{self, VoterExchangeClient, knows_new_commands, listed_voters};
+use crate::exchange::{self, VoterExchangeClient, supports_new_commands, listed_voters};
 
 /// Timeout for each step: finishing in-flight writes, and waiting for the other voters' responses.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl VoterEngine {
     /// If this voter is the leader, transfers leadership to a voter for which `may_lead` is true.
     /// Returns whether a successor was asked to take over.
-    pub(crate) async fn hand_over(&self, may_lead: impl Fn(u64) -> bool) -> bool {
+    pub(crate) async fn transfer_leadership(&self, may_lead: impl Fn(u64) -> bool) -> bool {
         if cfg!(mutant = "leader_leaves_without_successor") {
             return false;
         }
         let listed = listed_voters(&self.node);
-        let is_suitable = |id| listed.get(&id).is_some_and(knows_new_commands) && may_lead(id);
+        let is_suitable = |id| listed.get(&id).is_some_and(supports_new_commands) && may_lead(id);
         // Finds the most up-to-date follower and its last log index. There are no followers unless
         // this voter is the leader.
         let find_successor = |metrics: &RaftMetrics<u64, String>| {
@@ -44,41 +44,41 @@ impl VoterEngine {
         };
         // The other voters reject a successor that lacks an entry, so block writes during the
         // transfer.
-        let _writing = timeout(TIMEOUT, self.writing.lock()).await;
+        let _writing = timeout(STEP_TIMEOUT, self.writing.lock()).await;
         let mut metrics = self.raft.metrics();
         let has_whole_log = |metrics: &RaftMetrics<u64, String>| {
             find_successor(metrics).is_none_or(|(last, _)| last >= metrics.last_log_index)
         };
-        let _ = timeout(TIMEOUT, metrics.wait_for(has_whole_log)).await;
+        let _ = timeout(STEP_TIMEOUT, metrics.wait_for(has_whole_log)).await;
         let (successor, term, voters) = {
             let metrics = metrics.borrow();
             let voters: BTreeSet<_> = metrics.membership_config.voter_ids().collect();
             (find_successor(&metrics), metrics.current_term, voters)
         };
         let Some((_, successor)) = successor else { return false };
-        let Some(farewell) = exchange::farewell(Vote::new(term + 1, successor)) else {
+        let Some(step_down_message) = exchange::step_down_message(Vote::new(term + 1, successor)) else {
             return false;
         };
         let client = VoterExchangeClient::new(&self.node);
         // Spawned because this voter is notified too, and the caller may be cancelled when it loses
         // leadership.
-        let telling = tell_voters(client, farewell, listed, voters, successor);
+        let telling = announce_successor(client, step_down_message, listed, voters, successor);
         self.node.runtime().spawn(telling).await.unwrap_or(false)
     }
 }
 
 /// Announces the successor to all voters, and returns whether the successor was notified.
-async fn tell_voters(
+async fn announce_successor(
     client: VoterExchangeClient,
-    farewell: Bytes,
+    step_down_message: Bytes,
     listed: BTreeMap<u64, ServiceInstance>,
     voters: BTreeSet<u64>,
     successor: u64,
 ) -> bool {
     let tell = |id, place| {
-        let (client, farewell) = (client.clone(), farewell.clone());
+        let (client, step_down_message) = (client.clone(), step_down_message.clone());
         async move {
-            let told = client.send(id, farewell).to(place).no_wait().timeout(TIMEOUT);
+            let told = client.send(id, step_down_message).to(place).no_wait().timeout(STEP_TIMEOUT);
             matches!(told.await, Ok(Some(_)))
         }
     };

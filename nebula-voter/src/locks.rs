@@ -23,7 +23,7 @@ const MAX_NODE_NAME_BYTES: usize = 255;
 const MAX_FREE_LOCKS: usize = 64;
 /// Delay before a call that waits for free locks checks again, after an unrelated lock was
 /// released.
-const FREE_LOCKS_PAUSE: Duration = Duration::from_millis(100);
+const FREE_LOCKS_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// The lock service of a voter.
 pub(crate) struct LockService(pub(crate) Arc<VoterEngine>);
@@ -116,17 +116,17 @@ impl LockVoters for LockService {
 
     async fn keep_run(&self, claim: Claim, name: String, run: JobRun) -> Result<bool, NotLeading> {
         self.0.leader()?;
-        if !self.0.all_know_new_commands() {
+        if !self.0.all_support_new_commands() {
             return Ok(false);
         }
-        let run = KeptRun { run, written: time_of_day_ms(), by: self.0.id };
+        let run = KeptRun { run, written: wall_clock_ms(), by: self.0.id };
         Ok(self.0.apply(Command::KeepRun { claim, name, run }).await? == Outcome::Done)
     }
 
     async fn last_run(&self, name: String) -> Result<Option<JobRun>, NotLeading> {
         let Some(kept) = self.0.read(|table| table.last_run(&name)).await? else { return Ok(None) };
         let (now, state) = (Instant::now().into_std(), self.0.state.borrow());
-        Ok(Some(state.run_times.present(&name, kept, now, time_of_day_ms(), self.0.id)))
+        Ok(Some(state.run_times.present(&name, kept, now, wall_clock_ms(), self.0.id)))
     }
 
     async fn changed_holder(
@@ -151,13 +151,13 @@ impl LockVoters for LockService {
                 if !free.is_empty() {
                     return Ok(free.into_iter().cloned().collect());
                 }
-                sleep(FREE_LOCKS_PAUSE).await;
+                sleep(FREE_LOCKS_RECHECK_DELAY).await;
             }
         };
         timeout(MAX_WAIT, wait).await.unwrap_or(Ok(Vec::new()))
     }
 }
 
-fn time_of_day_ms() -> u64 {
+fn wall_clock_ms() -> u64 {
     u64::try_from(time_of_day().as_millis()).unwrap_or(u64::MAX)
 }

@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 use crate::engine::VoterEngine;
 use crate::exchange::DiskUsage;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Startup grace period, during which it is normal for voters that start together to wait for each
 /// other.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops, even after the voter has stopped voting.
 pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
@@ -26,7 +26,7 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
             if let Ok(usage) = spawn_blocking(move || disk_usage(&file)).await {
                 engine.disk.send_replace(usage);
             }
-            sleep(PERIOD).await;
+            sleep(REPORT_INTERVAL).await;
         }
     };
     let report = async {
@@ -36,12 +36,12 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
             match (engine.failure.get(), obstacle) {
                 (Some(reason), _) => mesh.note_incident(IncidentKind::VoterStopped, "", reason),
                 (None, None) => had_no_obstacle = Instant::now(),
-                (None, Some(_)) if had_no_obstacle.elapsed() < PATIENCE => {}
+                (None, Some(_)) if had_no_obstacle.elapsed() < STARTUP_GRACE_PERIOD => {}
                 (None, Some(reason)) => mesh.note_incident(IncidentKind::VoterWaits, "", &reason),
             }
             #[cfg(feature = "metrics")]
             set_gauges(&engine);
-            sleep(PERIOD).await;
+            sleep(REPORT_INTERVAL).await;
         }
     };
     tokio::select! {

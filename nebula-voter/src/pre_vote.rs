@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::VoterEngine;
-use crate::exchange::{VoterExchangeClient, knows_new_commands, listed_voters};
+use crate::exchange::{VoterExchangeClient, supports_new_commands, listed_voters};
 
 /// A follower considers the leader lost after this long without contact. `openraft` rejects other
 /// candidates for the same duration.
-const MAX_LEADER_SILENCE: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between the pre-vote rounds of a voter without a leader.
-const PERIOD: Duration = Duration::from_millis(100);
+const PRE_VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum duration of an election, unless two candidates compete. The election must then be
 /// retried.
 const ELECTION_TIME: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ impl LastLeaderContact {
 
     fn is_recent(&self) -> bool {
         let last = *self.0.lock();
-        last.is_some_and(|last| last.elapsed() < MAX_LEADER_SILENCE)
+        last.is_some_and(|last| last.elapsed() < LEADER_TIMEOUT)
     }
 }
 
@@ -55,9 +55,9 @@ impl VoterEngine {
     }
 
     /// Starts an election whenever this voter hears from no leader and wins the pre-vote.
-    pub(crate) async fn stand_for_election(&self) {
+    pub(crate) async fn run_elections(&self) {
         loop {
-            sleep(PERIOD).await;
+            sleep(PRE_VOTE_INTERVAL).await;
             let would_win = !self.hears_leader() && self.majority_would_elect().await;
             // This voter may have voted for another candidate in the meantime.
             if would_win && !self.hears_leader() {
@@ -78,7 +78,7 @@ impl VoterEngine {
             if is_other {
                 let client = client.clone();
                 answers.spawn(async move {
-                    let would_elect = match knows_new_commands(&voter) {
+                    let would_elect = match supports_new_commands(&voter) {
                         true => client.would_elect(last_entry).to(voter.node).no_wait().await,
                         false => {
                             let hears = client.hears_leader().to(voter.node).no_wait().await;

@@ -29,11 +29,11 @@ impl LocalVoter for ReadinessService {
 
 /// Starts the service.
 pub(crate) async fn announce(engine: &Arc<VoterEngine>, node: &Node) -> Result<(), ServiceError> {
-    let votes = VotesAgain { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
+    let votes = ReadinessGate { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
     node.serve(Service::new(ReadinessService).plugin(votes)).await.map(drop)
 }
 
-struct VotesAgain {
+struct ReadinessGate {
     engine: Arc<VoterEngine>,
     /// Keeps the node ready if the leader is lost later. Otherwise, all voter nodes would become
     /// unready at the same time.
@@ -41,7 +41,7 @@ struct VotesAgain {
 }
 
 #[plugin]
-impl Plugin for VotesAgain {
+impl Plugin for ReadinessGate {
     async fn ready(&self, _: &Host) -> Result<(), String> {
         let engine = &self.engine;
         if self.has_voted.load(Ordering::Relaxed) || engine.hears_leader() {

@@ -18,11 +18,11 @@ use crate::engine::{VoterEngine, time_of_day};
 use crate::exchange::ChangeRefused;
 
 /// Number of log indexes to skip. No other log is that far ahead.
-const GAP: u64 = 1 << 24;
+const LOG_INDEX_GAP: u64 = 1 << 24;
 /// Placeholder id of the leader that the snapshot appears to come from. No voter has this id.
-const NOBODY: u64 = 0;
+const PLACEHOLDER_LEADER_ID: u64 = 0;
 /// Interval for checking that there is no leader.
-const PERIOD: Duration = Duration::from_millis(100);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl VoterEngine {
     /// Makes `kept` the only voters. This voter must be among them.
@@ -37,7 +37,7 @@ impl VoterEngine {
             if self.hears_leader() {
                 return refuse("the voters have a leader; remove or replace voters as usual");
             }
-            sleep(PERIOD).await;
+            sleep(LEADER_CHECK_INTERVAL).await;
         }
         let (kept, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
             self.voters().into_iter().partition(|(id, _)| kept.contains(id));
@@ -52,7 +52,7 @@ impl VoterEngine {
         let mut table = self.log.whole_table(&self.state.borrow());
         let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
         table.expel(lost.keys().copied(), now);
-        let entry = Some(LogId::new(CommittedLeaderId::new(term, NOBODY), last + GAP));
+        let entry = Some(LogId::new(CommittedLeaderId::new(term, PLACEHOLDER_LEADER_ID), last + LOG_INDEX_GAP));
         let membership = Membership::new(vec![kept.keys().copied().collect()], kept);
         let meta = SnapshotMeta {
             last_log_id: entry,
@@ -61,7 +61,7 @@ impl VoterEngine {
         };
         let snapshot = Snapshot { meta, snapshot: Box::new(table) };
         let installed =
-            self.raft.install_full_snapshot(Vote::new_committed(term, NOBODY), snapshot);
+            self.raft.install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);
         if installed.await.is_err() || self.state.borrow().applied < entry {
             return refuse("the voter has stopped, or has just learned of an election");
         }

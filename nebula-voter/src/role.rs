@@ -17,11 +17,11 @@ use crate::writer::DISK_FULL;
 pub(crate) const NEW_COMMANDS_AFTER: Duration = Duration::from_secs(60);
 
 /// How often the leader checks for unresponsive sessions.
-const CHECK_PERIOD: Duration = Duration::from_millis(250);
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader stops serving requests after this long without contact with a majority.
-const MAX_SILENCE: Duration = Duration::from_millis(1500);
+const MAJORITY_CONTACT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for a new leader's first entry.
-const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The Raft role of this voter.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -29,13 +29,13 @@ pub(crate) enum VoterRole {
     Leads(LeaderId),
     Follows(String),
     /// No leader is known.
-    Searches,
+    NoLeader,
 }
 
 impl VoterEngine {
     /// Tracks leadership changes. While this voter is the leader, also expires unresponsive
     /// sessions.
-    pub(crate) async fn follow_role(&self) {
+    pub(crate) async fn track_role(&self) {
         let mut changes = self.raft.server_metrics();
         let mut began = Instant::now();
         loop {
@@ -46,8 +46,8 @@ impl VoterEngine {
                 let has_led = *self.role.borrow() == role
                     && (self.state.borrow().table.has_new_commands()
                         || began.elapsed() < NEW_COMMANDS_AFTER
-                        || !self.all_know_new_commands());
-                match has_led || self.begin_to_lead().await {
+                        || !self.all_support_new_commands());
+                match has_led || self.start_leading().await {
                     true => {
                         if !has_led {
                             began = Instant::now();
@@ -55,7 +55,7 @@ impl VoterEngine {
                         self.note_up_to_date();
                         self.expire_sessions(leader);
                     }
-                    false => role = VoterRole::Searches,
+                    false => role = VoterRole::NoLeader,
                 }
             }
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
@@ -69,7 +69,7 @@ impl VoterEngine {
                         leader,
                         "following Raft leader"
                     ),
-                    VoterRole::Searches => {
+                    VoterRole::NoLeader => {
                         tracing::warn!(
                             target: "nebula_voter::leading",
                             "no Raft leader: {}",
@@ -79,7 +79,7 @@ impl VoterEngine {
                 }
             }
             self.waiters.remove_closed();
-            let has_stopped = matches!(timeout(CHECK_PERIOD, changes.changed()).await, Ok(Err(_)));
+            let has_stopped = matches!(timeout(SESSION_CHECK_INTERVAL, changes.changed()).await, Ok(Err(_)));
             let state = self.raft.metrics().borrow().running_state.clone();
             if has_stopped || state.is_err() {
                 // For example, the disk is full. The voter's persisted Raft state is then unknown.
@@ -100,7 +100,7 @@ impl VoterEngine {
 
     /// Commits an initial entry before serving. After a restart, `openraft` may resume leadership
     /// without knowing the commit index; once this entry is applied, all earlier entries are too.
-    async fn begin_to_lead(&self) -> bool {
+    async fn start_leading(&self) -> bool {
         let now = time_of_day();
         // Greater than the fencing tokens issued by voters that have lost all or part of their
         // files.
@@ -112,13 +112,13 @@ impl VoterEngine {
         // token.
         let is_first_start = self.state.borrow().table.began() == token;
         is_first_start
-            || !self.all_know_new_commands()
+            || !self.all_support_new_commands()
             || self.write_first(Command::RaiseToken { above: token }).await
     }
 
     async fn write_first(&self, command: Command) -> bool {
         let written = self.raft.client_write(vec![command]);
-        matches!(timeout(BEGIN_TIMEOUT, written).await, Ok(Ok(_)))
+        matches!(timeout(FIRST_ENTRY_TIMEOUT, written).await, Ok(Ok(_)))
     }
 
     fn current_role(&self) -> VoterRole {
@@ -126,23 +126,23 @@ impl VoterEngine {
         let metrics = metrics.borrow();
         let silence = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         match metrics.current_leader {
-            Some(leader) if leader == self.id && self.unsynced.has_stopped() => VoterRole::Searches,
+            Some(leader) if leader == self.id && self.unsynced.has_stopped() => VoterRole::NoLeader,
             Some(leader) if leader == self.id => {
-                let is_heard = silence.is_some_and(|silence| silence < MAX_SILENCE);
+                let is_heard = silence.is_some_and(|silence| silence < MAJORITY_CONTACT_TIMEOUT);
                 match metrics.state == ServerState::Leader && is_heard {
                     true => {
                         VoterRole::Leads(LeaderId { term: metrics.current_term, voter: self.id })
                     }
-                    false => VoterRole::Searches,
+                    false => VoterRole::NoLeader,
                 }
             }
             Some(leader) => {
                 let membership = metrics.membership_config.membership();
                 membership
                     .get_node(&leader)
-                    .map_or(VoterRole::Searches, |name| VoterRole::Follows(name.clone()))
+                    .map_or(VoterRole::NoLeader, |name| VoterRole::Follows(name.clone()))
             }
-            None => VoterRole::Searches,
+            None => VoterRole::NoLeader,
         }
     }
 

@@ -119,7 +119,7 @@ mod tests {
 
     enum Step {
         /// The voter learns that the log is committed up to this index.
-        Told(u64),
+        Committed(u64),
         Applies(u64),
     }
 
@@ -130,7 +130,7 @@ mod tests {
         for (seconds, step) in steps {
             let now = start + Duration::from_secs(seconds);
             match step {
-                Step::Told(agreed) => times.note_agreed(agreed, applied, now),
+                Step::Committed(agreed) => times.note_agreed(agreed, applied, now),
                 Step::Applies(entry) => {
                     applied = entry;
                     if entry == 5 {
@@ -143,32 +143,32 @@ mod tests {
     }
 
     #[test]
-    fn run_is_new_only_if_the_voter_was_up_to_date() {
-        use Step::{Applies, Told};
-        assert!(was_new([(10, Told(4)), (12, Applies(5)), (13, Told(5)), (14, Told(5))]));
+    fn run_is_new_only_if_the_voter_was_caught_up() {
+        use Step::{Applies, Committed};
+        assert!(was_new([(10, Committed(4)), (12, Applies(5)), (13, Committed(5)), (14, Committed(5))]));
         // The voter replays its log after a restart, and then catches up.
-        assert!(!was_new([(9, Applies(5)), (10, Told(5)), (11, Told(5))]));
-        assert!(!was_new([(9, Told(5)), (10, Applies(5)), (11, Told(5))]));
+        assert!(!was_new([(9, Applies(5)), (10, Committed(5)), (11, Committed(5))]));
+        assert!(!was_new([(9, Committed(5)), (10, Applies(5)), (11, Committed(5))]));
         // The run is written as soon as the voter has caught up.
-        assert!(was_new([(9, Told(4)), (10, Applies(5)), (11, Told(5))]));
+        assert!(was_new([(9, Committed(4)), (10, Applies(5)), (11, Committed(5))]));
         // The voter was offline when the run was written, or before, or after.
-        assert!(!was_new([(10, Told(4)), (69_999, Applies(5)), (70_000, Told(5))]));
+        assert!(!was_new([(10, Committed(4)), (69_999, Applies(5)), (70_000, Committed(5))]));
         assert!(!was_new([
-            (10, Told(4)),
-            (70_000, Told(5)),
+            (10, Committed(4)),
+            (70_000, Committed(5)),
             (70_000, Applies(5)),
-            (70_001, Told(5))
+            (70_001, Committed(5))
         ]));
         assert!(was_new([
-            (10, Told(4)),
-            (70_000, Told(4)),
+            (10, Committed(4)),
+            (70_000, Committed(4)),
             (70_002, Applies(5)),
-            (70_003, Told(5))
+            (70_003, Committed(5))
         ]));
-        assert!(was_new([(10, Told(4)), (11, Applies(5)), (12, Told(5)), (70_000, Told(5))]));
+        assert!(was_new([(10, Committed(4)), (11, Applies(5)), (12, Committed(5)), (70_000, Committed(5))]));
         // Writes are continuous, so the voter always lags slightly.
-        let load = (5..50).flat_map(|entry| [(entry, Told(entry)), (entry, Applies(entry))]);
-        assert!(was_new([(4, Told(4))].into_iter().chain(load)));
+        let load = (5..50).flat_map(|entry| [(entry, Committed(entry)), (entry, Applies(entry))]);
+        assert!(was_new([(4, Committed(4))].into_iter().chain(load)));
     }
 
     #[test]

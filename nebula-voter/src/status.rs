@@ -92,7 +92,7 @@ pub(crate) struct ListedVoter {
 
 /// Returns the most authoritative view of the membership: from the oldest group, and within it the
 /// latest change.
-pub(crate) fn best_informed(listed: &[ListedVoter]) -> Option<&VoterInfo> {
+pub(crate) fn most_authoritative(listed: &[ListedVoter]) -> Option<&VoterInfo> {
     let infos = listed.iter().filter_map(|voter| voter.info.as_ref());
     let is_expelled = |id| infos.clone().any(|info| info.expelled.contains(&id));
     let members = infos.clone().filter(|info| !info.voters.is_empty() && !is_expelled(info.id));
@@ -103,7 +103,7 @@ pub(crate) fn best_informed(listed: &[ListedVoter]) -> Option<&VoterInfo> {
 
 /// Returns the status of all voters, sorted by name.
 pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
-    let voters = best_informed(listed).map(|info| info.voters.clone()).unwrap_or_default();
+    let voters = most_authoritative(listed).map(|info| info.voters.clone()).unwrap_or_default();
     let members = listed.iter().filter(|voter| voters.contains_key(&voter.id));
     let longest = members.filter_map(|voter| voter.info.as_ref()?.last_entry()).max();
     let is_listed = |id: &u64| listed.iter().any(|voter| voter.id == *id);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn each_voter_has_the_state_that_its_answer_shows() {
+    fn voter_state_is_derived_from_its_response() {
         let leader = voter(1, "a", |_, health| health.leads = true);
         let late = voter(2, "b", |_, health| (health.follows, health.last_entry) = (true, (1, 7)));
         assert_eq!(

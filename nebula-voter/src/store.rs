@@ -46,7 +46,7 @@ type VoterMembership = StoredMembership<u64, String>;
 
 /// The state of the Raft state machine.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AgreedState {
+pub(crate) struct CommittedState {
     /// The last applied log entry.
     pub(crate) applied: Option<LogId<u64>>,
     /// The voters.
@@ -77,7 +77,7 @@ struct InMemoryLog {
 #[derive(Clone, Debug)]
 pub(crate) struct TableStore {
     /// Updated with each applied entry.
-    pub(crate) state: Arc<watch::Sender<AgreedState>>,
+    pub(crate) state: Arc<watch::Sender<CommittedState>>,
     pub(crate) waiters: Arc<LockWaiters>,
     snapshot: Arc<Mutex<Option<Snapshot<VoterTypes>>>>,
     unsynced: Arc<UnsyncedEntries>,
@@ -128,11 +128,11 @@ pub(crate) fn read<D: JournalDisk>(
     for (index, entry) in &content.entries {
         entries.insert(*index, decode(entry)?);
     }
-    let (mut state, mut snapshot) = (AgreedState::default(), None);
+    let (mut state, mut snapshot) = (CommittedState::default(), None);
     if let Some(bytes) = value("snapshot") {
         let (meta, table): (SnapshotMeta<u64, String>, LockTable) = decode(bytes)?;
         let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
-        state = AgreedState { applied, membership, table: table.clone(), ..AgreedState::default() };
+        state = CommittedState { applied, membership, table: table.clone(), ..CommittedState::default() };
         snapshot = Some(Snapshot { meta, snapshot: Box::new(table) });
     }
     let memory = InMemoryLog { entries, purged, vote };
@@ -142,13 +142,13 @@ pub(crate) fn read<D: JournalDisk>(
 
 /// Creates the stores of a voter that persists nothing.
 pub(crate) fn in_memory(id: u64) -> (VoterLogStore, TableStore) {
-    stores(id, InMemoryLog::default(), AgreedState::default(), None, JournalWriter::in_memory())
+    stores(id, InMemoryLog::default(), CommittedState::default(), None, JournalWriter::in_memory())
 }
 
 fn stores(
     id: u64,
     memory: InMemoryLog,
-    state: AgreedState,
+    state: CommittedState,
     snapshot: Option<Snapshot<VoterTypes>>,
     disk: JournalWriter,
 ) -> (VoterLogStore, TableStore) {
@@ -175,7 +175,7 @@ impl VoterLogStore {
 
 impl LogView {
     /// Returns the lock table as it would be if the whole log were committed.
-    pub(crate) fn whole_table(&self, state: &AgreedState) -> LockTable {
+    pub(crate) fn whole_table(&self, state: &CommittedState) -> LockTable {
         let (mut table, next) =
             (state.table.clone(), state.applied.map_or(0, |last| last.index + 1));
         for (_, Entry { log_id, payload }) in self.0.lock().entries.range(next..) {
@@ -309,7 +309,7 @@ impl TableStore {
 
 impl RaftSnapshotBuilder<VoterTypes> for TableStore {
     async fn build_snapshot(&mut self) -> Result<Snapshot<VoterTypes>, StoreError> {
-        let AgreedState { applied, membership, table, .. } = self.state.borrow().clone();
+        let CommittedState { applied, membership, table, .. } = self.state.borrow().clone();
         let snapshot_id = applied.map_or_else(String::new, |id| id.to_string());
         let meta = SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id };
         let snapshot = Snapshot { meta, snapshot: Box::new(table) };
@@ -342,7 +342,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
                 let leader = leader_of(&log_id);
                 let outcomes = match payload {
                     EntryPayload::Normal(commands) => {
-                        let AgreedState { table, run_times, .. } = state;
+                        let CommittedState { table, run_times, .. } = state;
                         let apply = |command| {
                             let outcome = table.apply(leader, command, &mut changed);
                             if let (Command::KeepRun { name, .. }, Outcome::Done) =
@@ -383,7 +383,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
     ) -> Result<(), StoreError> {
         self.store(Snapshot { meta: meta.clone(), snapshot: table.clone() }).await?;
         let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
-        let state = AgreedState { applied, membership, table: *table, ..AgreedState::default() };
+        let state = CommittedState { applied, membership, table: *table, ..CommittedState::default() };
         self.state.send_replace(state);
         self.waiters.notify_all();
         Ok(())
@@ -403,13 +403,13 @@ mod tests {
     use openraft::testing::{StoreBuilder, Suite};
 
     use super::*;
-    use crate::tests::forgetful_disk::ForgetfulDisk;
+    use crate::tests::forgetful_disk::SimulatedDisk;
 
     fn open(path: &Path, new_id: u64) -> Result<(u64, VoterLogStore, TableStore), StoreError> {
         read(Journal::open(path).unwrap(), new_id, JournalWriter::start)
     }
 
-    fn read_disk(disk: &ForgetfulDisk, new_id: u64) -> (u64, VoterLogStore, TableStore) {
+    fn read_disk(disk: &SimulatedDisk, new_id: u64) -> (u64, VoterLogStore, TableStore) {
         let journal = Journal::read(disk.clone(), &disk.after_crash(0)).unwrap();
         read(journal, new_id, JournalWriter::start).unwrap()
     }
@@ -435,7 +435,7 @@ mod tests {
     fn newer_snapshot_stays_when_an_older_one_is_stored_later() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         for order in [[1, 2, 3], [1, 3, 2], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
-            let disk = ForgetfulDisk::default();
+            let disk = SimulatedDisk::default();
             let (_, _, mut table) = read_disk(&disk, 7);
             for index in order {
                 let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 7), index));
@@ -452,9 +452,9 @@ mod tests {
     }
 
     #[test]
-    fn voter_keeps_each_vote_when_the_disk_forgets_what_was_not_synced() {
+    fn votes_survive_loss_of_unsynced_data() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let disk = ForgetfulDisk::default();
+        let disk = SimulatedDisk::default();
         let (id, mut log, _) = read_disk(&disk, 7);
         for term in 1..50 {
             runtime.block_on(log.save_vote(&Vote::new(term, term % 3))).unwrap();

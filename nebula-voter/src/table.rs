@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::runs::KeptRun;
 
 /// Maximum number of waiting nodes listed by name for a lock.
-const MAX_NAMED: usize = 16;
+const MAX_NAMED_WAITERS: usize = 16;
 
 /// Identifies a Raft leader. The term alone is not enough, because `openraft` 0.9 may elect two
 /// leaders in one term.
@@ -291,7 +291,7 @@ impl LockTable {
         self.locks.iter().filter_map(|(name, lock)| {
             let (holder, waiting) = (self.holder(name)?, lock.waiting.len() as u64);
             let node = |claim: &Claim| Some(self.sessions.get(&claim.session)?.node.clone());
-            let waiting_nodes = lock.waiting.iter().filter_map(node).take(MAX_NAMED).collect();
+            let waiting_nodes = lock.waiting.iter().filter_map(node).take(MAX_NAMED_WAITERS).collect();
             Some(HeldLockInfo { name: name.clone(), holder, waiting, waiting_nodes })
         })
     }
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn table_refuses_what_exceeds_its_limits() {
+    fn table_rejects_commands_beyond_its_limits() {
         let mut table = table(&(0..MAX_COUNT as u64).collect::<Vec<_>>());
         let open = Command::Open { session: u64::MAX, node: String::new() };
         assert_eq!(apply(&mut table, LEADER, &open), Outcome::Full);
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn table_forgets_the_oldest_runs() {
+    fn table_evicts_the_oldest_runs() {
         let mut table = table(&[1]);
         for number in 0..2 * MAX_COUNT as u64 {
             let (claim, name) = (Claim { session: 1, ticket: number }, number.to_string());

@@ -59,7 +59,7 @@ pub(crate) enum VoterStorage {
     Directory(PathBuf),
     #[cfg(test)]
     Simulated {
-        disk: crate::tests::forgetful_disk::ForgetfulDisk,
+        disk: crate::tests::forgetful_disk::SimulatedDisk,
         /// Whether the voter announces itself as 0.1.0-beta does.
         is_old: bool,
     },
@@ -219,7 +219,7 @@ struct StopVoting(Arc<VoterEngine>);
 #[plugin]
 impl Plugin for StopVoting {
     async fn stop(&self, _: &Host) -> nebula::Result<()> {
-        self.0.hand_over(|_| true).await;
+        self.0.transfer_leadership(|_| true).await;
         self.0.stopped.cancel();
         Ok(())
     }

@@ -13,20 +13,20 @@ use tokio::time::{Instant, sleep};
 use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::exchange::{
-    ChangeRefused, REFUSAL_TIME, SERVICE, VoterChange, VoterExchangeClient, VoterInfo,
+    ChangeRefused, EARLY_REJECTION_WINDOW, SERVICE, VoterChange, VoterExchangeClient, VoterInfo,
     listed_voters,
 };
-use crate::status::{ListedVoter, VoterState, VoterStatus, best_informed, summarize};
+use crate::status::{ListedVoter, VoterState, VoterStatus, most_authoritative, summarize};
 
 /// Maximum number of voters.
 const MAX_VOTERS: usize = 7;
 /// Delay before retrying a request to the voters.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for a voter's status response.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeouts of a membership change: for finding the leader, and (`CHANGE_TIMEOUT`) for all attempts
 /// together.
-const FIND_LEADER: Duration = Duration::from_secs(10);
+const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Admin handle for the Raft voters of a cluster, as used by the `nebula voters` command. The node
@@ -61,7 +61,7 @@ impl Voters {
     /// The result is sorted by name, and includes missing voters and voters that run without a
     /// vote. It is empty if no voter is running.
     pub async fn status(&self) -> Vec<VoterStatus> {
-        summarize(&self.ask_all().await)
+        summarize(&self.query_all().await)
     }
 
     /// Replaces the voter `old` with the node `new`, while the cluster keeps running.
@@ -110,7 +110,7 @@ impl Voters {
     /// Returns [`VoterError::NotChanged`] if there is a leader, or if no surviving voter runs a
     /// release newer than 0.1.0-beta. Returns [`VoterError::Unconfirmed`] if the response is lost.
     pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
-        let listed = self.ask_all().await;
+        let listed = self.query_all().await;
         let mut status = summarize(&listed).into_iter();
         if let Some(leader) = status.find(|voter| voter.state == VoterState::Leads) {
             let reason = format!(
@@ -119,7 +119,7 @@ impl Voters {
             );
             return Err(VoterError::NotChanged(reason));
         }
-        let voters = best_informed(&listed).map(|info| info.voters.clone()).unwrap_or_default();
+        let voters = most_authoritative(&listed).map(|info| info.voters.clone()).unwrap_or_default();
         let works = |info: &&VoterInfo| {
             let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
             voters.contains_key(&info.id) && !has_stopped
@@ -145,13 +145,13 @@ impl Voters {
         }
     }
 
-    async fn ask_all(&self) -> Vec<ListedVoter> {
+    async fn query_all(&self) -> Vec<ListedVoter> {
         let client = VoterExchangeClient::new(&self.node);
         let mut answers = JoinSet::new();
         for (id, voter) in listed_voters(&self.node) {
             let client = client.clone();
             let ask = async move {
-                let info = client.describe().to(voter.node).no_wait().timeout(ANSWER_TIMEOUT);
+                let info = client.describe().to(voter.node).no_wait().timeout(STATUS_TIMEOUT);
                 ListedVoter { id, name: voter.node_name, info: info.await.ok() }
             };
             answers.spawn_on(ask, self.node.runtime());
@@ -168,7 +168,7 @@ impl Voters {
         let until = Instant::now() + CHANGE_TIMEOUT;
         let (mut without_leader, mut reason) = (Instant::now(), "no Raft leader".to_owned());
         let mut may_have_run = false;
-        while without_leader.elapsed() < FIND_LEADER && Instant::now() < until {
+        while without_leader.elapsed() < FIND_LEADER_TIMEOUT && Instant::now() < until {
             // Only the leader acts on the request.
             for voter in self.node.cluster().instances(SERVICE) {
                 let asked = Instant::now();
@@ -176,7 +176,7 @@ impl Voters {
                 match client.change(change.clone()).to(voter.node).no_wait().timeout(left).await {
                     Ok(()) => return Ok(client.describe().to(voter.node).no_wait().await.ok()),
                     Err(CallError::App(ChangeRefused::NotLeading)) => {
-                        if asked.elapsed() >= REFUSAL_TIME {
+                        if asked.elapsed() >= EARLY_REJECTION_WINDOW {
                             (without_leader, may_have_run) = (Instant::now(), true);
                         }
                     }
@@ -193,7 +193,7 @@ impl Voters {
                     }
                 }
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         Err(match may_have_run {
             true => VoterError::Unconfirmed(reason),
@@ -203,7 +203,7 @@ impl Voters {
 }
 
 /// Interval for polling the state of the voters.
-const READY_PERIOD: Duration = Duration::from_millis(100);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Handle to a voter on a node of this process. Dropping the handle does not stop the voter, which
 /// runs until its node stops.
@@ -254,7 +254,7 @@ impl RunningVoter {
             if began.elapsed() >= timeout {
                 return Err(VoterError::NotReady(reason));
             }
-            sleep(READY_PERIOD).await;
+            sleep(READY_POLL_INTERVAL).await;
         }
     }
 
@@ -355,7 +355,7 @@ mod tests {
 
     /// All voters are lost just after one of them has started the change.
     #[test]
-    fn change_that_was_begun_is_not_said_to_be_refused() {
+    fn started_change_is_not_reported_as_rejected() {
         for (seed, step) in [(1, 0), (2, 1), (3, 2)] {
             testing::run(seed, async |mut cluster| {
                 let (mut nodes, mut voters) = (Vec::new(), Vec::new());

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn virtual_time_stands_still_while_a_slow_disk_writes() {
+    async fn virtual_time_is_frozen_while_a_slow_disk_writes() {
         let writer = JournalWriter::start(Journal::read(SlowDisk, &[]).unwrap());
         for number in 0..3 {
             let written = writer.written(vec![Change::Entry(number, Vec::new())]);

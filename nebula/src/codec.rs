@@ -138,13 +138,13 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
     if format == Format::Cbor {
         return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::new(unreadable(it)));
     }
-    let by_position = comes_back::<T>(bytes, format);
+    let by_position = round_trips::<T>(bytes, format);
     if by_position == Ok(true) {
         return Ok(());
     }
     let mut named = Vec::new();
     let by_name = encode_into(value, Format::Cbor, &mut named)
-        .and_then(|()| comes_back::<T>(&named, Format::Cbor));
+        .and_then(|()| round_trips::<T>(&named, Format::Cbor));
     let (reason, needs_names) = match (by_position, by_name) {
         (Ok(_), Ok(true)) => ("without field names it would decode to a different value".to_owned(), true),
         // The type changes what it reads in each format.
@@ -158,7 +158,7 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
 
 /// Whether re-encoding the value in `bytes` yields the same bytes in any order, since the iteration
 /// order of a `HashMap` varies.
-fn comes_back<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
+fn round_trips<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
     let mut again = Vec::with_capacity(bytes.len());
     encode_into(&decode::<T>(bytes, format)?, format, &mut again)?;
     Ok(again == bytes || count_bytes(&again) == count_bytes(bytes))
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn codec_refuses_a_value_that_nests_too_deep() {
+    fn codec_rejects_a_value_that_nests_too_deep() {
         #[derive(Deserialize, Serialize)]
         struct Deep(Option<Box<Deep>>);
         let value = (0..100_000).fold(Deep(None), |inner, _| Deep(Some(Box::new(inner))));
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn encode_checked_takes_a_value_when_it_comes_back_in_another_order_or_form() {
+    fn encode_checked_accepts_a_value_that_round_trips_in_another_order_or_form() {
         #[derive(Deserialize, Serialize)]
         #[serde(from = "String")]
         struct Lower(String);

@@ -115,7 +115,7 @@ impl Context {
 
     /// The trace headers that calls made inside the handler inherit.
     #[inline]
-    pub(crate) fn handed(&self) -> Headers {
+    pub(crate) fn inherited_headers(&self) -> Headers {
         match self.span() {
             None => self.headers.clone(),
             Some(span) => trace::below(&self.headers, span),
@@ -468,12 +468,12 @@ mod tests {
             None,
             Headers::new(),
         );
-        let elsewhere = |cx: &Context| {
+        let not_hosted_here = |cx: &Context| {
             std::thread::scope(|scope| scope.spawn(|| cx.extend(SECOND)).join().unwrap())
         };
-        assert_eq!(elsewhere(&cx), Err(ExtendError::Elsewhere));
+        assert_eq!(not_hosted_here(&cx), Err(ExtendError::Elsewhere));
         let mut scope = cx.scope();
-        assert_eq!(elsewhere(&scope.enter(|| cx.clone()).unwrap()), Ok(SECOND));
+        assert_eq!(not_hosted_here(&scope.enter(|| cx.clone()).unwrap()), Ok(SECOND));
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,9 +20,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// attempt log. To handle errors by kind, match on the original error:
 /// [`CallError`](crate::call::CallError) and the other call errors all convert into this type with
 /// `?`, and keep the message of a method's own error.
-pub struct Error(Box<ErrorTexts>);
+pub struct Error(Box<ErrorInner>);
 
-struct ErrorTexts {
+struct ErrorInner {
     sentence: String,
     /// The sentence, followed by the log of attempts.
     full: String,
@@ -37,13 +37,13 @@ impl Error {
     /// Creates an error from a message.
     pub fn msg(sentence: impl Into<String>) -> Self {
         let sentence = sentence.into();
-        Self(Box::new(ErrorTexts { full: sentence.clone(), sentence, source: None, origin: None }))
+        Self(Box::new(ErrorInner { full: sentence.clone(), sentence, source: None, origin: None }))
     }
 
     /// Creates an error with the short and the alternate (`{:#}`) message of `error`.
-    pub(crate) fn of(error: &impl fmt::Display) -> Self {
+    pub(crate) fn from_display(error: &impl fmt::Display) -> Self {
         let (sentence, full) = (error.to_string(), format!("{error:#}"));
-        Self(Box::new(ErrorTexts { sentence, full, source: None, origin: None }))
+        Self(Box::new(ErrorInner { sentence, full, source: None, origin: None }))
     }
 
     /// Sets the source.

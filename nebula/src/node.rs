@@ -64,7 +64,7 @@ impl Node {
         &self.shared.server
     }
 
-    pub(crate) fn of(shared: SharedNodeState) -> Self {
+    pub(crate) fn from_shared(shared: SharedNodeState) -> Self {
         shared.extensions.insert(shared.registry.clone());
         let shared = Arc::new(shared);
         let node: Weak<SharedNodeState> = Arc::downgrade(&shared);

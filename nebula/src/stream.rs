@@ -37,7 +37,7 @@ pub use crate::client::streams::streaming::Streaming;
 pub use crate::payload::streams::incoming::{Incoming, InputItem, InputStream};
 
 /// File chunk size in bytes.
-const FILE_PIECE: usize = 64 << 10;
+const FILE_CHUNK_SIZE: usize = 64 << 10;
 
 /// Opens a file as a stream of chunks of up to 64 KiB:
 ///
@@ -73,7 +73,7 @@ pub async fn file_from(path: impl AsRef<Path>, first_byte: u64) -> io::Result<Fi
     if first_byte > 0 {
         file.seek(SeekFrom::Start(first_byte)).await?;
     }
-    Ok(FileStream(ReaderStream::with_capacity(file, FILE_PIECE)))
+    Ok(FileStream(ReaderStream::with_capacity(file, FILE_CHUNK_SIZE)))
 }
 
 /// The content of a file: see [`file()`].

@@ -10,11 +10,11 @@ use crate::candidates::Candidate;
 use crate::workload::Workload;
 
 /// Timeout for all processes to discover each other.
-const FIND: Duration = Duration::from_secs(10);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle time after which missing events count as lost.
-const QUIET: Duration = Duration::from_secs(1);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Polling interval for the counts.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A publisher and its subscribers, all connected.
 #[derive(Debug)]
@@ -68,15 +68,15 @@ impl Group {
             subscribers.push(subscriber);
         }
         let mut group = Self { publisher, subscribers, meter: Meter::with(&processes) };
-        group.find_each_other()?;
+        group.wait_for_discovery()?;
         Ok(group)
     }
 
-    fn find_each_other(&mut self) -> Result<(), Failure> {
+    fn wait_for_discovery(&mut self) -> Result<(), Failure> {
         let began = Instant::now();
-        while began.elapsed() < FIND {
+        while began.elapsed() < DISCOVERY_TIMEOUT {
             let [_] = self.publisher.order("one")?;
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             if self.counts()?.iter().all(|count| count.in_order > 0.0) {
                 return Ok(());
             }
@@ -110,10 +110,10 @@ impl Group {
                 (last, changed) = (all, Instant::now());
             }
             let complete = counts.iter().all(|count| count.first + count.all() >= published);
-            if complete || changed.elapsed() > QUIET {
+            if complete || changed.elapsed() > LOSS_TIMEOUT {
                 return Ok(counts);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

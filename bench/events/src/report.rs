@@ -36,9 +36,9 @@ fn target(results: &Results) -> Option<TargetRow> {
         TargetLimit::PerSecond(_) => thousands(rate(samples)),
         TargetLimit::Micros(_) => {
             let times = [median(samples, |one| one.p50), median(samples, |one| one.p99)];
-            times.map(|time| format!("{} µs", figure(time))).join(", ")
+            times.map(|time| format!("{} µs", format_number(time))).join(", ")
         }
-        TargetLimit::Times(_) => format!("{:.1} ×", times_beside(samples)),
+        TargetLimit::Times(_) => format!("{:.1} ×", p99_slowdown(samples)),
     };
     let (_, samples) = results.rows.iter().find(|(one, _)| one.id == "nebula")?;
     let (what, limit, met) = match results.workload.limit {
@@ -52,7 +52,7 @@ fn target(results: &Results) -> Option<TargetRow> {
             ("half of a round trip, p50, p99", format!("≤ {p50} µs, {p99} µs"), met)
         }
         TargetLimit::Times(most) => {
-            ("call p99", format!("≤ {most} × alone"), times_beside(samples) <= most)
+            ("call p99", format!("≤ {most} × alone"), p99_slowdown(samples) <= most)
         }
     };
     let others = results.rows.iter().filter(|(one, _)| one.id != "nebula");
@@ -66,7 +66,7 @@ fn target(results: &Results) -> Option<TargetRow> {
 }
 
 /// The ratio of call p99 with concurrent events to call p99 without events.
-fn times_beside(samples: &[Sample]) -> f64 {
+fn p99_slowdown(samples: &[Sample]) -> f64 {
     median(samples, |one| one.p99_beside) / median(samples, |one| one.p99)
 }
 
@@ -113,21 +113,21 @@ fn columns(workload: &Workload) -> Vec<Column> {
                     format!("{:.0}", median(all, |one| one.delivered) * bytes / 1e6)
                 }));
             }
-            columns.push(column("CPU µs", |all| figure(median(all, |one| one.cpu))));
+            columns.push(column("CPU µs", |all| format_number(median(all, |one| one.cpu))));
             columns.push(column("lost", |all| share(all, |one| one.lost)));
             columns.push(column("out of order", |all| share(all, |one| one.out_of_order)));
             columns
         }
         Measure::Latency => vec![
-            column("p50 µs", |all| figure(median(all, |one| one.p50))),
-            column("p99 µs", |all| figure(median(all, |one| one.p99))),
-            column("CPU µs", |all| figure(median(all, |one| one.cpu))),
+            column("p50 µs", |all| format_number(median(all, |one| one.p50))),
+            column("p99 µs", |all| format_number(median(all, |one| one.p99))),
+            column("CPU µs", |all| format_number(median(all, |one| one.cpu))),
         ],
         Measure::Calls => vec![
-            column("p50 alone, µs", |all| figure(median(all, |one| one.p50))),
-            column("p99 alone, µs", |all| figure(median(all, |one| one.p99))),
-            column("p99 during events, µs", |all| figure(median(all, |one| one.p99_beside))),
-            column("ratio", |all| format!("{:.2}", times_beside(all))),
+            column("p50 alone, µs", |all| format_number(median(all, |one| one.p50))),
+            column("p99 alone, µs", |all| format_number(median(all, |one| one.p99))),
+            column("p99 during events, µs", |all| format_number(median(all, |one| one.p99_beside))),
+            column("ratio", |all| format!("{:.2}", p99_slowdown(all))),
             column("events/s", |all| thousands(median(all, |one| one.delivered))),
         ],
     }
@@ -148,7 +148,7 @@ fn share(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> String {
 }
 
 /// Formats with three digits, or the whole integer part if that is longer.
-fn figure(value: f64) -> String {
+fn format_number(value: f64) -> String {
     match value {
         ..10.0 => format!("{value:.2}"),
         10.0..100.0 => format!("{value:.1}"),
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn numbers_are_short() {
-        assert_eq!([1.234, 12.34, 1234.5].map(figure), ["1.23", "12.3", "1234"]);
+        assert_eq!([1.234, 12.34, 1234.5].map(format_number), ["1.23", "12.3", "1234"]);
         assert_eq!([0.0, 999.0, 1234567.0].map(thousands), ["0", "999", "1,234,567"]);
     }
 

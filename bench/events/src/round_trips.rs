@@ -6,11 +6,11 @@ use harness::Failure;
 use tokio::time::timeout;
 
 /// Timeout of one attempt to get the first reply. The other process may not be listening yet.
-const FIRST: Duration = Duration::from_millis(100);
+const FIRST_REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of attempts to get the first reply.
 const ATTEMPTS: usize = 100;
 /// Timeout after which a measurement without a reply fails.
-const STUCK: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request/reply exchange with another process.
 pub trait RoundTrip: Send + 'static {
@@ -42,7 +42,7 @@ pub async fn measure(
 ) -> Result<Measured, Failure> {
     let mut attempts = 0;
     loop {
-        match timeout(FIRST, round_trip.run()).await {
+        match timeout(FIRST_REPLY_TIMEOUT, round_trip.run()).await {
             Ok(done) => break done?,
             Err(_) if attempts == ATTEMPTS => return Err("no reply from the subscriber".into()),
             Err(_) => attempts += 1,
@@ -61,7 +61,7 @@ pub async fn measure(
             p99: percentile(&times, 99),
         })
     };
-    timeout(warm_up + slice + STUCK, all).await.map_err(|_| "timed out waiting for a reply")?
+    timeout(warm_up + slice + REPLY_TIMEOUT, all).await.map_err(|_| "timed out waiting for a reply")?
 }
 
 async fn repeat(

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn median_and_spread_are_of_one_value() {
+    fn median_and_spread_use_the_selected_metric() {
         let samples = [4.0, 1.0, 2.0].map(|cpu| Sample { cpu, ..Sample::default() });
         assert_eq!(median(&samples, |sample| sample.cpu), 2.0);
         assert_eq!(spread(&samples, |sample| sample.cpu), 1.0);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::Failure;
 
 /// Grace period for a child process to exit, in steps of 10 ms.
-const STEPS: usize = 200;
+const EXIT_POLLS: usize = 200;
 
 /// A child process, terminated on drop.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         drop(self.orders.take());
-        for _ in 0..STEPS {
+        for _ in 0..EXIT_POLLS {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return;
             }

@@ -14,7 +14,7 @@ use harness::targets::TargetRow;
 use test_support::postgres::Postgres;
 
 use self::of_apalis::Setting;
-use self::of_nebula::Way;
+use self::of_nebula::EnqueueMode;
 
 /// With small batches, apalis would take minutes for all jobs.
 const MAX_BATCHES: u64 = 200;
@@ -97,9 +97,9 @@ async fn main() -> Result<(), Failure> {
     ];
     let samples = (jobs / 25).max(20);
     for (way, what, target) in [
-        (Way::SameNode, "from `add` to the start of the handler", Some(5.0)),
-        (Way::OtherNode, "the same, when another node enqueues", Some(5.0)),
-        (Way::Transaction, "from `commit` to the start of the handler, with `within`", None),
+        (EnqueueMode::SameNode, "from `add` to the start of the handler", Some(5.0)),
+        (EnqueueMode::OtherNode, "the same, when another node enqueues", Some(5.0)),
+        (EnqueueMode::Transaction, "from `commit` to the start of the handler, with `within`", None),
     ] {
         rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?, target));
     }

@@ -65,24 +65,24 @@ pub async fn adding(url: &str, jobs: u64) -> Result<f64, Failure> {
 
 /// How a job is enqueued.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Way {
+pub enum EnqueueMode {
     SameNode,
     OtherNode,
     Transaction,
 }
 
-pub async fn delays(url: &str, samples: u64, way: Way) -> Result<[f64; 2], Failure> {
+pub async fn delays(url: &str, samples: u64, way: EnqueueMode) -> Result<[f64; 2], Failure> {
     let probe = Probe::new(0);
     let runner = builder("runner").serve(probe.clone()).start().await?;
     Jobs::connect(&runner, url).await?.run().await?;
     let web = builder("web").seed(runner.local_addr().to_string()).start().await?;
     web.wait_for_services(["Mail"], Duration::from_secs(60)).await?;
-    let adder = if way == Way::OtherNode { &web } else { &runner };
+    let adder = if way == EnqueueMode::OtherNode { &web } else { &runner };
     let (queue, mail) = (Jobs::connect(adder, url).await?, MailClient::new(adder));
     let mut db = connect(url).await?;
     let add = async |number| {
         let (began, job) = (Instant::now(), queue.add(mail.send(text(number))));
-        if way != Way::Transaction {
+        if way != EnqueueMode::Transaction {
             return Ok(job.await.map(|_| began)?);
         }
         let transaction = db.transaction().await?;

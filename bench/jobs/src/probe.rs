@@ -11,10 +11,10 @@ use tokio_postgres::{Client, NoTls};
 /// The number of callers that enqueue concurrently.
 pub const CALLERS: u64 = 16;
 /// The interval between latency samples, which lets the candidate become idle.
-const GAP: Duration = Duration::from_millis(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 /// The number of initial samples that are discarded, because they open connections.
 const WARM_UP: u64 = 10;
-const PATIENCE: Duration = Duration::from_secs(600);
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The arguments of each job.
 pub fn text(number: u64) -> String {
@@ -50,7 +50,7 @@ impl Probe {
     async fn wanted(&self) -> Result<Instant, Failure> {
         let mut progress = self.0.subscribe();
         let reached = progress.wait_for(|progress| progress.begun >= progress.wanted);
-        Ok(timeout(PATIENCE, reached).await??.at)
+        Ok(timeout(RUN_TIMEOUT, reached).await??.at)
     }
 
     /// Jobs per second, from `began` until all jobs have run and the `unfinished` query returns no
@@ -68,7 +68,7 @@ impl Probe {
             if db.query(unfinished, &[]).await?.is_empty() {
                 return Ok(self.0.borrow().wanted as f64 / took.as_secs_f64());
             }
-            if took > PATIENCE {
+            if took > RUN_TIMEOUT {
                 return Err("timed out waiting for the job results to be stored".into());
             }
             sleep(Duration::from_millis(2)).await;
@@ -84,7 +84,7 @@ impl Probe {
     ) -> Result<[f64; 2], Failure> {
         let mut delays = Vec::new();
         for number in 1..=WARM_UP + samples {
-            sleep(GAP).await;
+            sleep(SAMPLE_INTERVAL).await;
             self.0.send_modify(|progress| progress.wanted = number);
             let began = add(number).await?;
             delays.push((self.wanted().await? - began).as_secs_f64() * 1000.0);

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 /// The names of the voters.
 pub const NAMES: [&str; 3] = ["voter-1", "voter-2", "voter-3"];
 /// Timeout for the voters to become ready to grant locks.
-const READY: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Grace period for in-flight calls when the process exits.
 const GRACE: Duration = Duration::from_millis(500);
 
@@ -53,7 +53,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     orders::ready(&node.local_addr().to_string(), &[])?;
     orders::carry_out(|order, _| match order {
         "ready" => {
-            runtime.block_on(voter.ready(READY))?;
+            runtime.block_on(voter.ready(READY_TIMEOUT))?;
             Ok(Vec::new())
         }
         "leads" => Ok(vec![f64::from(u8::from(voter.leads()))]),

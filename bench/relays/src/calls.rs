@@ -59,29 +59,29 @@ pub type Turns = [Vec<Turn>; 4];
 
 /// A metric of a turn, and its formatting.
 #[derive(Clone, Copy, Debug)]
-struct Figure {
+struct Metric {
     name: &'static str,
     of: fn(&Turn) -> f64,
     decimals: usize,
     unit: &'static str,
 }
 
-const FIRST_REPLY: Figure = figure("first reply", |turn| turn.first_reply_seconds, 2, "s");
-const SMALL_P50: Figure = figure("64 B, p50", |turn| turn.small_p50_micros, 0, "µs");
-const SMALL_P99: Figure = figure("64 B, p99", |turn| turn.small_p99_micros, 0, "µs");
-const LARGE_P50: Figure = figure("1 MiB, p50", |turn| turn.large_p50_millis, 1, "ms");
-const RATE: Figure = figure("32 callers", |turn| turn.calls_per_second, 0, "calls/s");
+const FIRST_REPLY: Metric = figure("first reply", |turn| turn.first_reply_seconds, 2, "s");
+const SMALL_P50: Metric = figure("64 B, p50", |turn| turn.small_p50_micros, 0, "µs");
+const SMALL_P99: Metric = figure("64 B, p99", |turn| turn.small_p99_micros, 0, "µs");
+const LARGE_P50: Metric = figure("1 MiB, p50", |turn| turn.large_p50_millis, 1, "ms");
+const RATE: Metric = figure("32 callers", |turn| turn.calls_per_second, 0, "calls/s");
 
 const fn figure(
     name: &'static str,
     of: fn(&Turn) -> f64,
     decimals: usize,
     unit: &'static str,
-) -> Figure {
-    Figure { name, of, decimals, unit }
+) -> Metric {
+    Metric { name, of, decimals, unit }
 }
 
-impl Figure {
+impl Metric {
     fn median(&self, turns: &[Turn]) -> Option<f64> {
         (!turns.is_empty()).then(|| p50_p99(turns.iter().map(self.of).collect())[0])
     }
@@ -141,12 +141,12 @@ pub fn targets([udp, one_side, both_sides, iroh]: &Turns) -> Vec<TargetRow> {
     let mut rows = Vec::new();
     for (sides, tcp, iroh) in [("one side", one_side, None), ("both sides", both_sides, Some(iroh))]
     {
-        let row = |figure: Figure, limit: String, measured: String, met| {
+        let row = |figure: Metric, limit: String, measured: String, met| {
             let iroh = iroh.map(|turns| format!("; iroh: {}", figure.text(turns)));
             let what = format!("only TCP 443 on {sides}: {}", figure.name);
             TargetRow { what, limit, measured: measured + &iroh.unwrap_or_default(), met }
         };
-        let beside_udp = |figure: Figure| format!("{}, UDP {}", figure.text(tcp), figure.text(udp));
+        let beside_udp = |figure: Metric| format!("{}, UDP {}", figure.text(tcp), figure.text(udp));
         let met = FIRST_REPLY.median(tcp).map(|seconds| seconds <= MAX_FIRST_REPLY_SECONDS);
         let limit = format!("≤ {MAX_FIRST_REPLY_SECONDS} s");
         rows.push(row(FIRST_REPLY, limit, FIRST_REPLY.text(tcp), met));
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_compare_medians_and_judge_nothing_when_all_turns_failed() {
+    fn targets_compare_medians_and_have_no_verdict_when_all_turns_failed() {
         let turns = |micros: [f64; 3]| {
             micros.map(|small_p50_micros| Turn { small_p50_micros, ..Turn::default() }).to_vec()
         };

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn target_is_not_judged_as_met_when_fewer_nodes_ran() {
+    fn target_is_not_met_when_fewer_nodes_ran() {
         let met = |nodes, resident_mib| {
             let stages = vec![Stage { nodes, resident_mib, busy_cores: 0.0 }];
             target(&Growth { stages, failure: None }, &Growth::default()).met

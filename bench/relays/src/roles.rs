@@ -15,7 +15,7 @@ use crate::candidates::iroh::Iroh;
 use crate::candidates::nebula::Nebula;
 
 /// Timeout for startup, and for the last calls of a workload.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of idle nodes that start concurrently.
 const GROUP: usize = 25;
 
@@ -31,18 +31,18 @@ const GROUP: usize = 25;
 /// An argument is invalid, or startup fails.
 pub fn run(role: &str, mut args: Args) -> Result<(), Failure> {
     match args.next().as_deref() {
-        Some("nebula") => play::<Nebula>(role, args),
-        Some("iroh") => play::<Iroh>(role, args),
+        Some("nebula") => run_role::<Nebula>(role, args),
+        Some("iroh") => run_role::<Iroh>(role, args),
         other => Err(format!("unknown product {other:?}").into()),
     }
 }
 
-fn play<P: Product>(role: &str, mut args: Args) -> Result<(), Failure> {
+fn run_role<P: Product>(role: &str, mut args: Args) -> Result<(), Failure> {
     let runtime = Runtime::new()?;
     let [relay, server] = [(); 2].map(|()| args.next().unwrap_or_default());
     match role {
-        "relay" => keep(finish(&runtime, PATIENCE, P::relay())?),
-        "server" => keep(finish(&runtime, PATIENCE, P::server(&relay))?),
+        "relay" => keep(finish(&runtime, WAIT_TIMEOUT, P::relay())?),
+        "server" => keep(finish(&runtime, WAIT_TIMEOUT, P::server(&relay))?),
         "caller" => caller::<P>(&runtime, &relay, &server),
         "idle" => idle_nodes::<P>(&runtime, &relay),
         _ => Err(format!("unknown role `{role}`").into()),
@@ -74,7 +74,7 @@ fn caller<P: Product>(runtime: &Runtime, relay: &str, server: &str) -> Result<()
         P::echo(&client, Bytes::from_static(&[7; 64])).await?;
         Ok(Arc::new(client))
     };
-    let client = finish(runtime, PATIENCE, first_call)?;
+    let client = finish(runtime, WAIT_TIMEOUT, first_call)?;
     orders::ready("", &[])?;
     orders::carry_out(|order, mut args| {
         if order != "calls" {
@@ -86,7 +86,7 @@ fn caller<P: Product>(runtime: &Runtime, relay: &str, server: &str) -> Result<()
         let began = Instant::now();
         let start = |_| runtime.spawn(call_until::<P>(began + time, client.clone(), body.clone()));
         let all = try_join_all((0..callers).map(start));
-        let all = finish(runtime, time + PATIENCE, async { Ok(all.await?) })?;
+        let all = finish(runtime, time + WAIT_TIMEOUT, async { Ok(all.await?) })?;
         let seconds = began.elapsed().as_secs_f64();
         let micros = all.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         let rate = micros.len() as f64 / seconds;
@@ -122,7 +122,7 @@ fn idle_nodes<P: Product>(runtime: &Runtime, relay: &str) -> Result<(), Failure>
             while nodes.len() < count {
                 let group = nodes.len()..count.min(nodes.len() + GROUP);
                 let group = try_join_all(group.map(|number| connected_node::<P>(relay, number)));
-                let started = finish(runtime, PATIENCE, group);
+                let started = finish(runtime, WAIT_TIMEOUT, group);
                 nodes.extend(started.map_err(|why| format!("after {} nodes: {why}", nodes.len()))?);
             }
             Ok(Vec::new())

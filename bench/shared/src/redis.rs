@@ -119,12 +119,12 @@ fn subscribe(addr: SocketAddr) -> Result<Receiver<f64>, Failure> {
     let mut messages = BufReader::new(connection);
     last_of(&mut messages, SUBSCRIBED_LINES)?;
     let (sender, receiver) = channel();
-    std::thread::spawn(move || hear(messages, &sender));
+    std::thread::spawn(move || receive_messages(messages, &sender));
     Ok(receiver)
 }
 
 /// Receives messages until the connection closes.
-fn hear(mut messages: impl BufRead, delays: &Sender<f64>) -> Result<(), Failure> {
+fn receive_messages(mut messages: impl BufRead, delays: &Sender<f64>) -> Result<(), Failure> {
     loop {
         let published = last_of(&mut messages, MESSAGE_LINES)?.parse()?;
         delays.send(since(published)?)?;

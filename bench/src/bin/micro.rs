@@ -5,7 +5,7 @@ use std::alloc::System;
 use std::hint::black_box;
 
 use bench::local::{
-    Counter, CounterClient, SELECTORS, Up, best, chained, nanoseconds, node, thousand,
+    Counter, CounterClient, SELECTORS, Incrementer, best, chained, nanoseconds, node, thousand_nodes,
 };
 use harness::Failure;
 use nebula::prelude::*;
@@ -19,7 +19,7 @@ type Boxed = std::pin::Pin<Box<dyn Future<Output = u64> + Send>>;
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    let alone = CounterClient::local(Up);
+    let alone = CounterClient::local(Incrementer);
     if std::env::args().nth(1).is_some_and(|word| word == "allocations") {
         println!("{}", allocations(async |n| alone.next(n).await.unwrap_or(0)).await);
         return Ok(());
@@ -36,8 +36,8 @@ async fn main() -> Result<(), Failure> {
     println!("| snapshot read, `node.nodes()` | {read:?} | 0 | ≤ 25 ns |");
 
     let boxed: Box<dyn Fn(u64) -> Boxed> =
-        Box::new(|after| Box::pin(async move { Up.next(after).await }));
-    row("the method itself", async |n| Up.next(n).await).await;
+        Box::new(|after| Box::pin(async move { Incrementer.next(after).await }));
+    row("the method itself", async |n| Incrementer.next(n).await).await;
     row("the method itself, boxed", async |n| boxed(n).await).await;
     row("`CounterClient::local(..)`, a ready method", async |n| alone.next(n).await.unwrap_or(0))
         .await;
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Failure> {
 
 /// Measures selectors on a snapshot of a thousand nodes.
 fn selectors() {
-    let nodes = thousand();
+    let nodes = thousand_nodes();
     for text in SELECTORS {
         let selector: Selector = text.parse().unwrap_or_else(|_| Selector::any());
         let took = best(200, || {

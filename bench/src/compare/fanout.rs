@@ -13,7 +13,7 @@ use nebula::prelude::at_least;
 use super::{Plan, Results};
 use crate::load::{self, Load, Times};
 use crate::peers::nebula::Nebula;
-use crate::peers::{Peer, Place, Served};
+use crate::peers::{Peer, ServerOptions, Served};
 use crate::process::{Client, Server};
 use crate::sample::{Sample, Series};
 
@@ -47,7 +47,7 @@ pub fn run(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     }
     let pids: Vec<_> = servers.iter().flat_map(|server| server.pids.clone()).collect();
     let seed = servers.first().map(|first| first.addr.clone()).unwrap_or_default();
-    let mut client = Client::of("nebula", &seed, &pids, None)?;
+    let mut client = Client::start_for("nebula", &seed, &pids, None)?;
     let mut fanout = Fanout::default();
     for _ in 0..plan.rounds {
         let ways = [
@@ -78,7 +78,7 @@ pub async fn order(addr: &str, servers: &[u32], mut words: Args) -> Result<Strin
     let warm_up = Load { lasts: lasts / 5, ..load };
     let meter = Meter::with(servers);
     let (times, used) = match way.as_str() {
-        "one" => measure(&One::of(&client)?, &meter, warm_up, load).await?,
+        "one" => measure(&One::new(&client)?, &meter, warm_up, load).await?,
         "spread" => measure(&client, &meter, warm_up, load).await?,
         "all" => measure(&All(client.clone()), &meter, warm_up, load).await?,
         _ => measure(&Quorum(client.clone()), &meter, warm_up, load).await?,
@@ -113,7 +113,7 @@ async fn measure<P: Peer>(
 pub struct One(Nebula, NodeId);
 
 impl One {
-    fn of(client: &Nebula) -> Result<Self, Failure> {
+    fn new(client: &Nebula) -> Result<Self, Failure> {
         let servers = client.echoer.echo(Bytes::new()).available_nodes();
         let first = servers.first().ok_or("no server was discovered")?;
         Ok(Self(client.clone(), first.id))
@@ -121,7 +121,7 @@ impl One {
 }
 
 impl Peer for One {
-    async fn serve(place: Place) -> Result<Served, Failure> {
+    async fn serve(place: ServerOptions) -> Result<Served, Failure> {
         Nebula::serve(place).await
     }
 
@@ -139,7 +139,7 @@ impl Peer for One {
 struct All(Nebula);
 
 impl Peer for All {
-    async fn serve(place: Place) -> Result<Served, Failure> {
+    async fn serve(place: ServerOptions) -> Result<Served, Failure> {
         Nebula::serve(place).await
     }
 
@@ -161,7 +161,7 @@ impl Peer for All {
 struct Quorum(Nebula);
 
 impl Peer for Quorum {
-    async fn serve(place: Place) -> Result<Served, Failure> {
+    async fn serve(place: ServerOptions) -> Result<Served, Failure> {
         Nebula::serve(place).await
     }
 

@@ -23,7 +23,7 @@ const ONE_WAY: Duration = Duration::from_millis(10);
 /// The random seeds of the networks; the results are medians over all seeds.
 const SEEDS: std::ops::Range<u64> = 1..6;
 /// The duration of each measurement, in virtual time.
-const LASTS: Duration = Duration::from_secs(10);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(10);
 
 /// Latencies of calls in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,9 +76,9 @@ fn tail(measure: impl AsyncFn(MemoryNetwork) -> Result<Times, Failure>) -> Resul
 async fn call<P: Peer>(network: &MemoryNetwork, peer: P) -> Result<Times, Failure> {
     network.loss(LOSS);
     network.delay(ONE_WAY);
-    let load = Load { callers: 64, bytes: 64, lasts: LASTS };
+    let load = Load { callers: 64, bytes: 64, lasts: MEASUREMENT_TIME };
     // Warm-up, so that the connection adapts to the link.
-    load::run(&peer, Load { lasts: LASTS / 5, ..load }).await?;
+    load::run(&peer, Load { lasts: MEASUREMENT_TIME / 5, ..load }).await?;
     load::run(&peer, load).await
 }
 

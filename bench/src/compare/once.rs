@@ -3,7 +3,7 @@
 use harness::Failure;
 
 use super::{Plan, Results};
-use crate::peers::macula::MANY;
+use crate::peers::macula::CONNECT_NODES;
 use crate::process::{Client, Process, Server};
 use crate::sample::median;
 
@@ -15,7 +15,7 @@ const STARTS: usize = 9;
 /// # Errors
 /// Never fails. If a candidate fails, the error is printed and its results are omitted.
 pub fn connect(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
-    let nodes = MANY.to_string();
+    let nodes = CONNECT_NODES.to_string();
     let pair = |id| {
         let server = Server::start(&[id, &nodes], None)?;
         Ok::<_, Failure>((id, Client::start(id, &server, None)?, server))
@@ -47,7 +47,7 @@ pub fn idle(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     for candidate in plan.candidates.iter().filter(|one| one.many) {
         let peers = if candidate.nodes { plan.idle_nodes } else { plan.idle };
         eprintln!("        {peers} idle peers: {}", candidate.id);
-        match grown(candidate.id, peers) {
+        match memory_per_peer(candidate.id, peers) {
             Ok(kib) => {
                 results.idle.insert(candidate.id, (kib, peers));
             }
@@ -57,7 +57,7 @@ pub fn idle(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     Ok(())
 }
 
-fn grown(id: &str, peers: usize) -> Result<f64, Failure> {
+fn memory_per_peer(id: &str, peers: usize) -> Result<f64, Failure> {
     let server = Server::start(&[id], None)?;
     let mut client = Client::start(id, &server, None)?;
     Ok(client.order(&format!("idle {peers}"))?.parse()?)

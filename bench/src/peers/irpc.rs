@@ -14,7 +14,7 @@ use noq::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use noq::{ClientConfig, Endpoint, ServerConfig, TransportConfig};
 use serde::{Deserialize, Serialize};
 
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 const STREAMS: u32 = 256;
 const WINDOW: u32 = 24 << 20;
@@ -48,7 +48,7 @@ fn transport() -> Arc<TransportConfig> {
 }
 
 impl Peer for Irpc {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let crypto = QuicServerConfig::try_from(tls::server()?)?;
         let mut config = ServerConfig::with_crypto(Arc::new(crypto));
         config.transport_config(transport());

@@ -11,7 +11,7 @@ use nebula::prelude::*;
 use nebula::{NodeBuilder, Policy, Service};
 
 use super::nebula::{EchoerClient, Parrot};
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 const COOKIE: &str = "for measurements on loopback only";
 
@@ -78,7 +78,7 @@ impl<const IS_KEYED: bool, const KEYS: usize> Keys<IS_KEYED, KEYS> {
 }
 
 impl<const IS_KEYED: bool, const KEYS: usize> Peer for Keys<IS_KEYED, KEYS> {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let node = server().start().await?;
         Ok(Served::at(node.local_addr(), node))
     }

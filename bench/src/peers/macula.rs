@@ -14,11 +14,11 @@ use macula::rpc::{
 use macula::{Mesh, MeshBuilder};
 
 use super::connects::PAYLOAD;
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 use crate::load::Times;
 
 /// The number of nodes that a server runs for measurements of connections.
-pub const MANY: usize = 16;
+pub const CONNECT_NODES: usize = 16;
 
 const COOKIE: &str = "for measurements on loopback only";
 const METHOD: u64 = 0x6563_686f;
@@ -27,7 +27,7 @@ const KEY: [u8; 8] = *b"payload!";
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed for a joining node's record to reach the other nodes, before its connections
 /// are measured.
-pub const SETTLES: Duration = Duration::from_millis(200);
+pub const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// The timeout for the discovery of all nodes.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,9 +38,9 @@ pub struct Macula {
     server: NodeId,
 }
 
-struct Parrot;
+struct EchoServer;
 
-impl Handler for Parrot {
+impl Handler for EchoServer {
     fn handle(
         &self,
         call: Incoming,
@@ -54,7 +54,7 @@ fn mesh(name: String) -> Result<MeshBuilder, Failure> {
 }
 
 /// The services of a node. All methods behave identically; the last method is `METHOD`.
-fn services(place: &Place) -> impl Iterator<Item = Service> {
+fn services(place: &ServerOptions) -> impl Iterator<Item = Service> {
     // The same limits as for a service of nebula.
     let gate = Gate::new(1024, 1024);
     let (services, methods) = (place.services, place.methods);
@@ -66,7 +66,7 @@ fn services(place: &Place) -> impl Iterator<Item = Service> {
             Method::new(format!("echo-{at}"), id, KEY, gate.clone())
         };
         let methods = (0..methods).map(method);
-        Service::new(format!("Echoer-{service}"), methods, Arc::new(Parrot)).version("1")
+        Service::new(format!("Echoer-{service}"), methods, Arc::new(EchoServer)).version("1")
     })
 }
 
@@ -104,7 +104,7 @@ impl Macula {
 }
 
 impl Peer for Macula {
-    async fn serve(place: Place) -> Result<Served, Failure> {
+    async fn serve(place: ServerOptions) -> Result<Served, Failure> {
         let mut nodes: Vec<Mesh> = Vec::new();
         for n in 0..place.nodes {
             let node = mesh(format!("server-{n}"))?;
@@ -139,8 +139,8 @@ impl Peer for Macula {
         let mut times = Vec::new();
         while began.elapsed() < lasts {
             let client = Self::connect(addr).await?;
-            let servers = Self::servers(&client.mesh, MANY).await?;
-            tokio::time::sleep(SETTLES).await;
+            let servers = Self::servers(&client.mesh, CONNECT_NODES).await?;
+            tokio::time::sleep(SETTLE_TIME).await;
             for server in servers {
                 if client.mesh.peer(&server).connected {
                     continue;

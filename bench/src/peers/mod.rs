@@ -26,7 +26,7 @@ use crate::load::Times;
 /// A client of one candidate; clones share its connection.
 pub trait Peer: Clone + Send + Sync + 'static {
     /// Starts a server in this process. The server stops when the returned value is dropped.
-    fn serve(place: Place) -> impl Future<Output = Result<Served, Failure>> + Send;
+    fn serve(place: ServerOptions) -> impl Future<Output = Result<Served, Failure>> + Send;
 
     /// Connects to a server, with one connection for all callers.
     fn connect(addr: &str) -> impl Future<Output = Result<Self, Failure>> + Send;
@@ -51,7 +51,7 @@ pub trait Peer: Clone + Send + Sync + 'static {
 
 /// The settings of a server.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct ServerOptions {
     /// The number of nodes in this process, for candidates with nodes.
     pub nodes: usize,
     /// The address of a node to join, for candidates with nodes.

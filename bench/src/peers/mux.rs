@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_whatever_the_pieces() {
+    fn frames_are_reassembled_from_chunks_of_any_size() {
         let mut batch = Batch::default();
         let payloads = [0, 1, 64, 5000, 3].map(|length| Bytes::from(vec![length as u8; length]));
         for (id, payload) in payloads.iter().enumerate() {

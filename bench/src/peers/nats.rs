@@ -9,7 +9,7 @@ use harness::Failure;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 const SUBJECT: &str = "echo";
 /// The prefix of the address in the broker's log.
@@ -51,7 +51,7 @@ async fn broker() -> Result<(Child, String), Failure> {
 }
 
 impl Peer for Nats {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let (child, addr) = broker().await?;
         let client = async_nats::connect(&addr).await?;
         let mut requests = client.subscribe(SUBJECT).await?;

@@ -9,8 +9,8 @@ use nebula::prelude::*;
 use tokio::time::Instant;
 
 use super::connects::PAYLOAD;
-use super::macula::{MANY, SETTLES};
-use super::{Peer, Place, Served};
+use super::macula::{CONNECT_NODES, SETTLE_TIME};
+use super::{Peer, ServerOptions, Served};
 use crate::load::Times;
 
 const COOKIE: &str = "for measurements on loopback only";
@@ -95,7 +95,7 @@ impl Nebula {
         Ok(())
     }
 
-    async fn serve_on(io: Io, place: Place) -> Result<Served, Failure> {
+    async fn serve_on(io: Io, place: ServerOptions) -> Result<Served, Failure> {
         let mut nodes: Vec<Node> = Vec::new();
         for n in 0..place.nodes {
             let mut node = Node::builder(format!("server-{}-{n}", std::process::id()));
@@ -120,7 +120,7 @@ impl Nebula {
 }
 
 impl Peer for Nebula {
-    async fn serve(place: Place) -> Result<Served, Failure> {
+    async fn serve(place: ServerOptions) -> Result<Served, Failure> {
         Self::serve_on(Io::Shared, place).await
     }
 
@@ -143,8 +143,8 @@ impl Peer for Nebula {
         let mut times = Vec::new();
         while began.elapsed() < lasts {
             let client = Self::connect(addr).await?;
-            client.knows(MANY).await?;
-            tokio::time::sleep(SETTLES).await;
+            client.knows(CONNECT_NODES).await?;
+            tokio::time::sleep(SETTLE_TIME).await;
             for server in client.echoer.echo(PAYLOAD).available_nodes() {
                 if client.node.mesh().peer(&server.id).connected {
                     continue;
@@ -165,7 +165,7 @@ impl Peer for Nebula {
 pub struct NebulaOnThread<const BOTH: bool>(Nebula);
 
 impl<const BOTH: bool> Peer for NebulaOnThread<BOTH> {
-    async fn serve(place: Place) -> Result<Served, Failure> {
+    async fn serve(place: ServerOptions) -> Result<Served, Failure> {
         Nebula::serve_on(Io::Thread, place).await
     }
 

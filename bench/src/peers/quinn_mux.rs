@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 
 use super::mux::{Batch, Caller, Sink, Source, answer};
 use super::quic::{On, endpoint};
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 /// The maximum number of concurrent streams of a peer; one is used.
 const STREAMS: u32 = 64;
@@ -49,7 +49,7 @@ impl QuinnMux {
 }
 
 impl Peer for QuinnMux {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let endpoint = endpoint(&On::Loopback, STREAMS)?;
         let addr = endpoint.local_addr()?;
         Self::accept(endpoint.clone());

@@ -8,7 +8,7 @@ use quinn::{Connection, Endpoint};
 use tokio::sync::OnceCell;
 
 use super::quic::{On, endpoint};
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 /// The maximum number of concurrent streams of a peer, which is the number of callers.
 const STREAMS: u32 = 256;
@@ -60,7 +60,7 @@ impl QuinnStreams {
 }
 
 impl Peer for QuinnStreams {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let endpoint = Self::endpoint(&On::Loopback)?;
         let addr = endpoint.local_addr()?;
         Self::accept(endpoint.clone());

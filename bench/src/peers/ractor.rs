@@ -9,7 +9,7 @@ use ractor::rpc::CallResult;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, pg};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect};
 
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 const COOKIE: &str = "for measurements on loopback only";
 const GROUP: &str = "echo";
@@ -27,9 +27,9 @@ enum EchoMessage {
     Echo(Vec<u8>, RpcReplyPort<Vec<u8>>),
 }
 
-struct Parrot;
+struct EchoActor;
 
-impl Actor for Parrot {
+impl Actor for EchoActor {
     type Msg = EchoMessage;
     type State = ();
     type Arguments = ();
@@ -69,11 +69,11 @@ async fn node_server(name: &str, port: u16) -> Result<ActorRef<NodeServerMessage
 }
 
 impl Peer for Ractor {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         // The node server does not report its port, so pick a free port for it.
         let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         let server = node_server("server", free.port()).await?;
-        let (parrot, _) = Actor::spawn(None, Parrot, ()).await?;
+        let (parrot, _) = Actor::spawn(None, EchoActor, ()).await?;
         Ok(Served::at(free, (server, parrot)))
     }
 

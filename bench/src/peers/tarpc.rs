@@ -9,7 +9,7 @@ use tarpc::serde_transport::tcp;
 use tarpc::server::{BaseChannel, Channel};
 use tarpc::tokio_serde::formats::Bincode;
 
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 /// The maximum size of a frame; the default is 8 MiB.
 const FRAME: usize = 32 << 20;
@@ -22,9 +22,9 @@ pub trait Echoer {
 }
 
 #[derive(Clone)]
-struct Parrot;
+struct EchoService;
 
-impl Echoer for Parrot {
+impl Echoer for EchoService {
     async fn echo(self, _: Context, payload: Bytes) -> Bytes {
         payload
     }
@@ -35,14 +35,14 @@ impl Echoer for Parrot {
 pub struct Tarpc(EchoerClient);
 
 impl Peer for Tarpc {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let mut listener = tcp::listen("127.0.0.1:0", Bincode::default).await?;
         listener.config_mut().max_frame_length(FRAME);
         let addr = listener.local_addr();
         let accepting = tokio::spawn(async move {
             let connections = listener.filter_map(|connection| future::ready(connection.ok()));
             let served = connections.for_each(async |connection| {
-                let calls = BaseChannel::with_defaults(connection).execute(Parrot.serve());
+                let calls = BaseChannel::with_defaults(connection).execute(EchoService.serve());
                 tokio::spawn(calls.for_each(async |call| {
                     tokio::spawn(call);
                 }));

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::mux::{Batch, Caller, Sink, Source, answer};
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 
 /// The maximum size of a read.
 const READ: usize = 64 << 10;
@@ -35,7 +35,7 @@ fn halves(stream: TlsStream<TcpStream>) -> (Writer, Reader) {
 }
 
 impl Peer for TlsMux {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let addr = listener.local_addr()?;
         let acceptor = TlsAcceptor::from(Arc::new(tls::server()?));

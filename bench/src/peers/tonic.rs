@@ -7,7 +7,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status};
 
-use super::{Peer, Place, Served};
+use super::{Peer, ServerOptions, Served};
 use generated::echoer_client::EchoerClient;
 use generated::echoer_server::{Echoer, EchoerServer};
 use harness::Failure;
@@ -29,10 +29,10 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/bench.Echoer.rs"));
 }
 
-struct Parrot;
+struct EchoService;
 
 #[tonic::async_trait]
-impl Echoer for Parrot {
+impl Echoer for EchoService {
     async fn echo(&self, request: Request<Body>) -> Result<Response<Body>, Status> {
         Ok(Response::new(request.into_inner()))
     }
@@ -43,10 +43,10 @@ impl Echoer for Parrot {
 pub struct Tonic(EchoerClient<Channel>);
 
 impl Peer for Tonic {
-    async fn serve(_: Place) -> Result<Served, Failure> {
+    async fn serve(_: ServerOptions) -> Result<Served, Failure> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let addr = listener.local_addr()?;
-        let service = EchoerServer::new(Parrot)
+        let service = EchoerServer::new(EchoService)
             .max_decoding_message_size(LARGEST)
             .max_encoding_message_size(LARGEST);
         let serving = Server::builder()

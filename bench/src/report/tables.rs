@@ -66,14 +66,14 @@ fn columns(workload: &Workload) -> Vec<Column> {
         let rate = move |row: &Row| format!("{:.0}", row.sample.per_second * bytes / 1e6);
         columns.push(column("MB/s", rate));
     }
-    columns.push(column("p50 µs", |row| figure(row.sample.p50)));
-    columns.push(column("p99 µs", |row| figure(row.sample.p99)));
+    columns.push(column("p50 µs", |row| format_number(row.sample.p50)));
+    columns.push(column("p99 µs", |row| format_number(row.sample.p99)));
     if workload.beside.is_some() {
         columns.push(column("transfer MB/s", |row| format!("{:.0}", row.sample.beside)));
         columns.push(column("p99, × first row", |row| over(row.sample.p99, row.first.p99)));
         return columns;
     }
-    columns.push(column("CPU µs", |row| figure(row.sample.cpu)));
+    columns.push(column("CPU µs", |row| format_number(row.sample.cpu)));
     columns.push(column("±", |row| format!("{:.0} %", row.spread * 100.0)));
     columns.push(column("server, client MiB", |row| {
         format!("{:.0}, {:.0}", row.sample.server_memory, row.sample.client_memory)
@@ -110,8 +110,8 @@ fn connections(text: &mut String, results: &Results) {
             "| {} | {} | {} | {} | {} | {} |",
             candidate.name,
             candidate.over,
-            figure(sample.p50),
-            figure(sample.p99),
+            format_number(sample.p50),
+            format_number(sample.p99),
             over(sample.p50, first.p50),
             idle.map_or("–".to_owned(), |(kib, peers)| format!("{kib:.1} ({peers} peers)")),
         );
@@ -135,9 +135,9 @@ fn nodes(text: &mut String, results: &Results) {
             let figures = format!(
                 "{} calls/s, p50 {} µs, p99 {} µs, CPU {} µs ({} × one)",
                 thousands(sample.per_second),
-                figure(sample.p50),
-                figure(sample.p99),
-                figure(sample.cpu),
+                format_number(sample.p50),
+                format_number(sample.p99),
+                format_number(sample.cpu),
                 over(sample.cpu, one.cpu),
             );
             rows.push((format!("{what}, 16 callers"), figures));
@@ -175,7 +175,7 @@ fn nodes(text: &mut String, results: &Results) {
 }
 
 /// Formats a number with three significant digits.
-fn figure(value: f64) -> String {
+fn format_number(value: f64) -> String {
     let digits = match value {
         v if v < 10.0 => 2,
         v if v < 100.0 => 1,
@@ -200,8 +200,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_readable() {
-        assert_eq!([0.5, 12.34, 123.4].map(figure), ["0.50", "12.3", "123"]);
+    fn numbers_are_formatted_for_reading() {
+        assert_eq!([0.5, 12.34, 123.4].map(format_number), ["0.50", "12.3", "123"]);
         assert_eq!(
             [1.0, 999.0, 1000.0, 1234567.0].map(thousands),
             ["1", "999", "1,000", "1,234,567"]

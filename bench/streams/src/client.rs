@@ -14,7 +14,7 @@ use self::busy_stream::BusyStream;
 use crate::candidates::{Items, Peer, ReadItems, with_peer};
 
 /// Timeout for a command.
-const LIMIT: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// `client CANDIDATE ADDRESS`: connects to a server and executes commands from stdin. Sizes are in
 /// bytes, times in ms.
@@ -33,17 +33,17 @@ const LIMIT: Duration = Duration::from_secs(120);
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().unwrap_or_default();
     let addr = args.next().ok_or("missing the server address")?;
-    with_peer!(&*id, P => carry_out_orders::<P>(&addr))
+    with_peer!(&*id, P => run_commands::<P>(&addr))
 }
 
-fn carry_out_orders<P: Peer>(addr: &str) -> Result<(), Failure> {
+fn run_commands<P: Peer>(addr: &str) -> Result<(), Failure> {
     let runtime = Runtime::new()?;
     let peer = runtime.block_on(P::connect(addr))?;
     orders::ready("", &[])?;
     orders::carry_out(|order, words| {
         let (peer, order) = (peer.clone(), order.to_owned());
         // Spawned, because a runtime task wakes other tasks faster than this thread does.
-        let work = async move { timeout(LIMIT, carry_out(peer, order, words)).await };
+        let work = async move { timeout(COMMAND_TIMEOUT, carry_out(peer, order, words)).await };
         let ended = runtime.block_on(runtime.spawn(work))?;
         ended.unwrap_or_else(|_| Err("timed out".into()))
     })?;

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use harness::targets::TargetRow;
 
-use crate::workloads::{Figure, TargetLimit, Workload};
+use crate::workloads::{Metric, TargetLimit, Workload};
 
 /// The versions of the other candidates.
 pub fn versions() -> String {
@@ -49,7 +49,7 @@ fn median(turns: &[Vec<f64>], row: usize) -> Option<f64> {
 }
 
 /// The target of a metric, and whether it is met.
-fn target(workload: &Workload, figure: &Figure, medians: &[Option<f64>]) -> Option<TargetRow> {
+fn target(workload: &Workload, figure: &Metric, medians: &[Option<f64>]) -> Option<TargetRow> {
     let [measured, reference] = workload.compared.map(|name| {
         let at = workload.columns.iter().position(|column| column.name == name);
         at.and_then(|at| medians.get(at).copied().flatten())

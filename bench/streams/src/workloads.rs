@@ -42,7 +42,7 @@ pub struct Workload {
     /// The columns of the table.
     pub columns: Vec<Column>,
     /// The metrics in each column.
-    pub figures: &'static [Figure],
+    pub figures: &'static [Metric],
     /// The names of the column that has targets, and of its baseline column.
     pub compared: [&'static str; 2],
 }
@@ -63,7 +63,7 @@ pub struct Column {
 
 /// A row of a table.
 #[derive(Clone, Copy, Debug)]
-pub struct Figure {
+pub struct Metric {
     /// The name of the metric, with its unit.
     pub name: &'static str,
     /// `None` if the metric is only informational.
@@ -81,27 +81,27 @@ pub enum TargetLimit {
     AtMostTimes(f64),
 }
 
-const fn figure(name: &'static str) -> Figure {
-    Figure { name, limit: None }
+const fn figure(name: &'static str) -> Metric {
+    Metric { name, limit: None }
 }
 
-const fn limited(name: &'static str, limit: TargetLimit) -> Figure {
-    Figure { name, limit: Some(limit) }
+const fn limited(name: &'static str, limit: TargetLimit) -> Metric {
+    Metric { name, limit: Some(limit) }
 }
 
-const TRANSFER: &[Figure] = &[
+const TRANSFER: &[Metric] = &[
     limited("MB/s", TargetLimit::AtLeastTimes(0.9)),
     figure("CPU time of the server for 1 GiB, s"),
     figure("CPU time of the client for 1 GiB, s"),
 ];
-const SMALL_ITEMS: &[Figure] = &[
+const SMALL_ITEMS: &[Metric] = &[
     limited("items/s", TargetLimit::AtLeast(1e6)),
     figure("CPU time of the server for an item, ns"),
     figure("CPU time of the client for an item, ns"),
 ];
-const FIRST_ITEM: &[Figure] =
+const FIRST_ITEM: &[Metric] =
     &[limited("p50, µs", TargetLimit::AtMostTimes(1.3)), figure("p99, µs")];
-const MIXED: &[Figure] = &[
+const MIXED: &[Metric] = &[
     limited("a call, p50, µs", TargetLimit::AtMostTimes(1.2)),
     limited("a call, p99, µs", TargetLimit::AtMostTimes(1.2)),
     limited("the busy stream, MB/s", TargetLimit::AtLeastTimes(0.8)),

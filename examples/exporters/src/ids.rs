@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_of_the_fields() {
+    fn span_ids_come_from_the_fields() {
         let fields = [
             ("method", "left"),
             ("trace_id", TRACE),

@@ -8,19 +8,19 @@ use tokio::runtime::Handle;
 /// Runs the exporter thread's requests on the runtime where this client was created, because
 /// `hyper` needs a runtime.
 #[derive(Debug)]
-pub(crate) struct Post {
+pub(crate) struct RuntimeHttpClient {
     client: HyperClient,
     runtime: Handle,
 }
 
-impl Post {
+impl RuntimeHttpClient {
     pub(crate) fn new(client: HyperClient) -> Self {
         Self { client, runtime: Handle::current() }
     }
 }
 
 #[async_trait]
-impl HttpClient for Post {
+impl HttpClient for RuntimeHttpClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         self.runtime.spawn(async move { client.send_bytes(request).await }).await?

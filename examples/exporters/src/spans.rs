@@ -26,7 +26,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::ids::{Ids, NebulaTracer};
-use crate::post::Post;
+use crate::post::RuntimeHttpClient;
 
 /// The timeout of a request to the collector.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ impl Spans {
     pub fn to(endpoint: &str) -> Result<Self, ExporterBuildError> {
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(Post::new(HyperClient::with_default_connector(REQUEST_TIMEOUT, None)))
+            .with_http_client(RuntimeHttpClient::new(HyperClient::with_default_connector(REQUEST_TIMEOUT, None)))
             .with_endpoint(format!("{}/v1/traces", endpoint.trim_end_matches('/')))
             .build()?;
         let provider = SdkTracerProvider::builder()

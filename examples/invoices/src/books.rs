@@ -46,7 +46,7 @@ pub struct Draft {
 #[derive(Debug, thiserror::Error)]
 pub enum BooksError {
     #[error("stale fencing token: another node has taken over the invoices")]
-    OldToken,
+    StaleToken,
     #[error("database error: {0}")]
     Database(#[from] rusqlite::Error),
     #[error("blocking task failed: {0}")]
@@ -100,5 +100,5 @@ impl Books {
 fn begin(db: &mut Connection, token: i64) -> Result<Transaction<'_>, BooksError> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let claim = "UPDATE lock_tokens SET token = ?1 WHERE lock = 'invoices' AND token <= ?1";
-    if tx.execute(claim, [token])? == 0 { Err(BooksError::OldToken) } else { Ok(tx) }
+    if tx.execute(claim, [token])? == 0 { Err(BooksError::StaleToken) } else { Ok(tx) }
 }

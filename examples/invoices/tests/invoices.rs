@@ -30,7 +30,7 @@ fn invoices(db: &Connection) -> Vec<(i64, String, i64)> {
 }
 
 #[test]
-fn holder_that_stood_still_cannot_write_when_the_next_one_has_read() {
+fn stalled_holder_cannot_write_after_the_next_holder_has_read() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("books.db");
     let db = database(&path);
@@ -46,7 +46,7 @@ fn holder_that_stood_still_cannot_write_when_the_next_one_has_read() {
 }
 
 #[test]
-fn charge_stays_open_when_it_comes_between_draft_and_invoice() {
+fn charge_stays_open_when_it_arrives_between_draft_and_invoice() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("books.db");
     let db = database(&path);
@@ -63,7 +63,7 @@ fn charge_stays_open_when_it_comes_between_draft_and_invoice() {
 
 #[test]
 #[ignore = "slow"]
-fn another_process_bills_the_rest_when_the_one_with_the_job_is_killed() {
+fn another_process_bills_the_rest_when_the_lock_holder_is_killed() {
     let home = tempfile::tempdir().unwrap();
     let db = database(&home.path().join("books.db"));
     charge(&db, PAST, 300);

@@ -60,7 +60,7 @@ fn user_reads_only_own_notes_and_only_with_a_valid_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn server_believes_the_header_only_when_the_caller_has_the_id_of_a_gateway() {
+async fn server_trusts_the_header_only_from_a_gateway_node_id() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let start = || {

@@ -9,7 +9,7 @@ pub enum Outcome {
     /// The order has this number.
     Placed(i64),
     /// The order was rejected. A retry gets the same response.
-    Refused(OrderError),
+    Rejected(OrderError),
     /// This call had no effect and never will. An earlier call with the same id may have placed the
     /// order.
     NotRun(CallError<OrderError>),
@@ -22,7 +22,7 @@ pub async fn place(orders: &OrdersClient, order: &Order) -> Outcome {
     match orders.place(order.clone()).await {
         Ok(number) => Outcome::Placed(number),
         Err(CallError::App(why @ (OrderError::SoldOut | OrderError::IdTaken))) => {
-            Outcome::Refused(why)
+            Outcome::Rejected(why)
         }
         Err(error) => match error.executed() {
             Executed::No => Outcome::NotRun(error),

@@ -56,7 +56,7 @@ async fn place(order: Order) -> nebula::Result<ExitCode> {
     let node = node("caller").start().await?;
     let (status, text) = match caller::place(&OrdersClient::new(&node), &order).await {
         Outcome::Placed(number) => (0, format!("placed as order {number}")),
-        Outcome::Refused(why) => (2, format!("rejected: {why}")),
+        Outcome::Rejected(why) => (2, format!("rejected: {why}")),
         Outcome::NotRun(error) => (3, format!("this attempt did not place the order: {error}")),
         Outcome::Unknown(error) => (4, format!("outcome unknown: {error}; retry with the same id")),
     };

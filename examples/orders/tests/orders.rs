@@ -17,7 +17,7 @@ fn tea(request_id: &str, count: u32) -> Order {
 }
 
 #[tokio::test(start_paused = true)]
-async fn order_is_placed_once_when_its_reply_is_lost_and_it_is_repeated() {
+async fn order_is_placed_once_when_retried_after_a_lost_reply() {
     let store = Store::open(":memory:").unwrap();
     let mut cluster = Cluster::new(1);
     let server = cluster.node("server").serve(store.clone()).start().await;
@@ -46,7 +46,7 @@ async fn caller_knows_that_nothing_ran_when_there_is_no_server() {
 }
 
 #[tokio::test]
-async fn refusal_stays_when_the_stock_is_filled_before_a_repetition() {
+async fn retry_is_still_rejected_after_a_restock() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("orders.db");
     let store = Store::open(&path).unwrap();

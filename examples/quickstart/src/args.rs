@@ -61,7 +61,7 @@ pub enum ArgsError {
     NoValue(&'static str),
     /// An option is repeated.
     #[error("{0} must be given only once; try --help")]
-    Twice(&'static str),
+    Repeated(&'static str),
     /// A role was given without its options, or with an invalid name.
     #[error("--role is for internal use; try --help")]
     BadRole,
@@ -87,7 +87,7 @@ impl Args {
             };
             let given = args.next().ok_or(ArgsError::NoValue(option))?;
             if value.replace(given).is_some() {
-                return Err(ArgsError::Twice(option));
+                return Err(ArgsError::Repeated(option));
             }
         }
         let [data, role, name, realm, logs] = values;
@@ -148,25 +148,25 @@ mod tests {
     }
 
     #[test]
-    fn a_user_may_give_a_file() {
+    fn data_option_is_parsed() {
         assert_eq!(parse(""), Ok(Args::Launch { data: None }));
         assert_eq!(parse("--data x.tab"), Ok(Args::Launch { data: Some("x.tab".into()) }));
         assert_eq!(parse("--data x.tab --help"), Ok(Args::Help));
     }
 
     #[test]
-    fn roles_survive_the_way_to_a_child() {
+    fn role_arguments_round_trip() {
         assert_eq!(Args::parse(role().client_args()), Ok(Args::Client(role())));
         let server = Args::Server { name: "s1".into(), role: role() };
         assert_eq!(Args::parse(role().server_args("s1")), Ok(server));
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_arguments_are_rejected() {
         assert_eq!(parse("--date x"), Err(ArgsError::Unknown("--date".into())));
         assert_eq!(parse("x.tab"), Err(ArgsError::Unknown("x.tab".into())));
         assert_eq!(parse("--data"), Err(ArgsError::NoValue("--data")));
-        assert_eq!(parse("--data a --data b"), Err(ArgsError::Twice("--data")));
+        assert_eq!(parse("--data a --data b"), Err(ArgsError::Repeated("--data")));
         for line in ["--role client", "--realm r", "--role king --realm r --data d --logs l"] {
             assert_eq!(parse(line), Err(ArgsError::BadRole), "{line}");
         }

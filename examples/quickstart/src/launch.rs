@@ -54,7 +54,7 @@ impl LaunchError {
 /// # Errors
 /// See [`LaunchError`]. All processes and files of the run are removed in this case too.
 pub async fn run(data: Option<&Path>) -> Result<(), LaunchError> {
-    let stage = Stage::set(&checked(data)?).map_err(system("create a temporary directory"))?;
+    let stage = Stage::new(&read_and_validate(data)?).map_err(system("create a temporary directory"))?;
     let mut client = client(&stage).map_err(system("start the client"))?;
     // Taken out of the child, since waiting for a child closes its standard input.
     let lifeline = client.stdin.take();
@@ -71,7 +71,7 @@ pub async fn run(data: Option<&Path>) -> Result<(), LaunchError> {
     if ended.success() { Ok(()) } else { Err(LaunchError::Broken) }
 }
 
-fn checked(data: Option<&Path>) -> Result<String, LoadError> {
+fn read_and_validate(data: Option<&Path>) -> Result<String, LoadError> {
     let (text, file) = match data {
         Some(path) => (load::text(path)?, path.display().to_string()),
         None => (BUNDLED.to_owned(), "the bundled table".to_owned()),

@@ -39,7 +39,7 @@ use std::process::ExitCode;
 use args::{Args, HELP, Role};
 use lifeline::Lifeline;
 use servers::Servers;
-use story::{Mishap, Story};
+use story::{DemoError, StepRunner};
 
 /// Runs the program with the arguments of this process.
 #[tokio::main]
@@ -56,30 +56,30 @@ pub async fn main() -> ExitCode {
         Ok(Args::Client(role)) => end(client(role).await),
         Ok(Args::Server { name, role }) => {
             let ended = server(&name, &role).await;
-            end(ended.map_err(|mishap| Mishap::new(format!("{name}: {mishap}"))))
+            end(ended.map_err(|mishap| DemoError::new(format!("{name}: {mishap}"))))
         }
         Err(error) => refuse(&error.to_string(), 2),
     }
 }
 
-async fn client(role: Role) -> Result<(), Mishap> {
+async fn client(role: Role) -> Result<(), DemoError> {
     let mut lifeline = Lifeline::hold()?;
     let mut servers = Servers::new(role.clone())?;
-    let mut story = Story::new(stdout());
+    let mut story = StepRunner::new(stdout());
     tokio::select! {
         played = scenes::play(&mut story, &mut servers, &role) => played?,
-        () = lifeline.closed() => return Err(Mishap::new("the launcher has exited")),
+        () = lifeline.closed() => return Err(DemoError::new("the launcher has exited")),
     }
     story.end();
     Ok(())
 }
 
-async fn server(name: &str, role: &Role) -> Result<(), Mishap> {
+async fn server(name: &str, role: &Role) -> Result<(), DemoError> {
     let mut lifeline = Lifeline::hold()?;
     serving::serve(name, role, &mut lifeline).await
 }
 
-fn end(outcome: Result<(), Mishap>) -> ExitCode {
+fn end(outcome: Result<(), DemoError>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(mishap) => refuse(&mishap.to_string(), 1),

@@ -14,10 +14,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::lifeline::GRACE;
 
 /// Timeout for a server to become ready.
-pub const READY_WITHIN: Duration = Duration::from_secs(20);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The longest first line a server may write, in bytes.
-const LONGEST_LINE: u64 = 256;
+const MAX_LINE_BYTES: u64 = 256;
 
 /// A server that is ready. It is killed with SIGKILL when dropped.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub enum ProcessError {
     },
     /// The process exited before it was ready.
     #[error("server {name} exited before it was ready ({status}); its log: {log}")]
-    Ended {
+    Exited {
         /// The name of the server.
         name: String,
         /// The exit status.
@@ -56,8 +56,8 @@ pub enum ProcessError {
         log: String,
     },
     /// The process was not ready in time, and was killed.
-    #[error("server {name} was not ready within {} s; its log: {log}", READY_WITHIN.as_secs())]
-    Late {
+    #[error("server {name} was not ready within {} s; its log: {log}", READY_TIMEOUT.as_secs())]
+    TimedOut {
         /// The name of the server.
         name: String,
         /// The tail of the server's log.
@@ -65,7 +65,7 @@ pub enum ProcessError {
     },
     /// The process printed a first line other than `ready <address>`, and was killed.
     #[error("unexpected output from server {name}: expected `ready <address>`, got {line:?}")]
-    Unclear {
+    UnexpectedOutput {
         /// The name of the server.
         name: String,
         /// The first line of its output.
@@ -80,14 +80,14 @@ impl ServerProcess {
     /// Starts `command` and waits until it is ready. Its standard error is appended to `log`.
     ///
     /// # Errors
-    /// The process cannot be started, exits early, is not ready within [`READY_WITHIN`] or prints
+    /// The process cannot be started, exits early, is not ready within [`READY_TIMEOUT`] or prints
     /// an unexpected line. No process is left behind.
     pub async fn start(
         name: &str,
         mut command: Command,
         log: PathBuf,
     ) -> Result<Self, ProcessError> {
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + READY_TIMEOUT;
         let system = |error| system(name, "start", error);
         let errors = File::options().create(true).append(true).open(&log).map_err(system)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors).kill_on_drop(true);
@@ -99,7 +99,7 @@ impl ServerProcess {
 
         let line = match timeout_at(deadline, first_line(stdout)).await {
             Ok(line) => line.map_err(system)?,
-            Err(_) => return Err(ProcessError::Late { name: name.to_owned(), log: tail(&log) }),
+            Err(_) => return Err(ProcessError::TimedOut { name: name.to_owned(), log: tail(&log) }),
         };
         if let Some(addr) = line.strip_prefix("ready ").and_then(|addr| addr.trim().parse().ok()) {
             return Ok(Self { name: name.to_owned(), pid, addr, child, lifeline });
@@ -108,9 +108,9 @@ impl ServerProcess {
             && let Ok(status) = timeout_at(deadline, child.wait()).await
         {
             let status = status.map_err(system)?;
-            return Err(ProcessError::Ended { name: name.to_owned(), status, log: tail(&log) });
+            return Err(ProcessError::Exited { name: name.to_owned(), status, log: tail(&log) });
         }
-        Err(ProcessError::Unclear { name: name.to_owned(), line })
+        Err(ProcessError::UnexpectedOutput { name: name.to_owned(), line })
     }
 
     /// The server's listen address.
@@ -154,7 +154,7 @@ impl ServerProcess {
 /// Reads the first line, which is empty at EOF. Later output is read and discarded, so that the
 /// child never blocks on a full pipe.
 async fn first_line(stdout: ChildStdout) -> io::Result<String> {
-    let mut limited = BufReader::new(stdout.take(LONGEST_LINE));
+    let mut limited = BufReader::new(stdout.take(MAX_LINE_BYTES));
     let mut line = String::new();
     limited.read_line(&mut line).await?;
     let mut rest = limited.into_inner().into_inner();
@@ -191,17 +191,17 @@ mod tests {
         ServerProcess::start("s1", command, dir.path().join("s1.log")).await
     }
 
-    const OBEDIENT: &str = "echo ready 127.0.0.1:9; cat >/dev/null; exit 7";
+    const EXITS_AT_EOF: &str = "echo ready 127.0.0.1:9; cat >/dev/null; exit 7";
 
     #[tokio::test]
-    async fn a_server_leaves_when_its_lifeline_closes() {
-        let server = start(OBEDIENT).await.unwrap();
+    async fn server_exits_when_its_stdin_closes() {
+        let server = start(EXITS_AT_EOF).await.unwrap();
         assert_eq!(server.addr(), "127.0.0.1:9".parse().unwrap());
         assert_eq!(server.stop().await.unwrap().code(), Some(7));
     }
 
     #[tokio::test]
-    async fn killed_server_ends_by_sigkill() {
+    async fn killed_server_exits_with_sigkill() {
         let server = start("trap '' TERM INT HUP; echo ready 127.0.0.1:9; exec cat").await.unwrap();
         assert_eq!(server.kill().await.unwrap().signal(), Some(9));
     }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_ends_is_quoted() {
+    async fn early_exit_error_includes_the_log() {
         let Err(error) = start("echo no such table >&2; exit 2").await else { panic!() };
         let message = error.to_string();
         assert!(message.contains("exit status: 2"), "{message}");
@@ -221,16 +221,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_must_say_where_it_is() {
+    async fn ready_line_without_an_address_is_rejected() {
         for line in ["ready", "ready here", "hello", &"x".repeat(10_000)] {
             let Err(error) = start(&format!("echo {line}; cat >/dev/null")).await else { panic!() };
-            assert!(matches!(error, ProcessError::Unclear { .. }), "{error}");
+            assert!(matches!(error, ProcessError::UnexpectedOutput { .. }), "{error}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_server_is_given_up() {
+    async fn unresponsive_server_times_out() {
         let Err(error) = start("exec cat").await else { panic!() };
-        assert!(matches!(error, ProcessError::Late { .. }), "{error}");
+        assert!(matches!(error, ProcessError::TimedOut { .. }), "{error}");
     }
 }

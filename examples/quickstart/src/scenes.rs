@@ -14,7 +14,7 @@ use crate::contract::TimeZonesClient;
 use crate::process::ServerProcess;
 use crate::servers::{NAMES, Servers};
 use crate::serving::TAG;
-use crate::story::{Broken, Mishap, Story, Told};
+use crate::story::{Broken, DemoError, StepRunner, StepOutput};
 use crate::traffic::Traffic;
 use crate::zones::{Table, Zone};
 
@@ -32,7 +32,7 @@ const MIN_SUCCESSES: u64 = 200;
 
 /// The maximum time to reject a call without sending a request: far less than a request to a failed
 /// node takes.
-const MAX_REFUSAL_TIME: Duration = Duration::from_millis(100);
+const MAX_REJECTION_TIME: Duration = Duration::from_millis(100);
 
 #[cfg(unix)]
 const KILL_TITLE: &str = "Failover: no call fails when a server is killed with SIGKILL";
@@ -44,13 +44,13 @@ const KILL_TITLE: &str = "Failover: no call fails when a server is killed with T
 /// # Errors
 /// The first step that failed.
 pub async fn play<W: Write>(
-    story: &mut Story<W>,
+    story: &mut StepRunner<W>,
     servers: &mut Servers,
     role: &Role,
 ) -> Result<(), Broken> {
     story.step("Startup: three servers start as separate processes", start(servers)).await?;
     let stage = story.step("Discovery: the client finds the servers by itself", join(role)).await?;
-    story.step("RPC: typed calls query a table of time zones", stage.ask()).await?;
+    story.step("RPC: typed calls query a table of time zones", stage.query()).await?;
     story.step("Routing: a closure picks the least loaded server", stage.place()).await?;
     story.step("Fan-out: one call reloads the table on all servers", stage.reload(role)).await?;
     story.step("Quorum: a write succeeds on a majority", stage.correct("first")).await?;
@@ -64,16 +64,16 @@ pub async fn play<W: Write>(
     story.step("Shutdown: all nodes leave the cluster gracefully", stage.leave(servers)).await
 }
 
-async fn start(servers: &mut Servers) -> Result<Told, Mishap> {
+async fn start(servers: &mut Servers) -> Result<StepOutput, DemoError> {
     servers.start_all().await?;
     let line = |(name, server): (&str, &ServerProcess)| {
         format!("{name} is listening on {} (pid {})", server.addr(), server.pid())
     };
-    Ok(Told::lines(servers.running().map(line)))
+    Ok(StepOutput::lines(servers.running().map(line)))
 }
 
 /// Starts the client's node, without the address of any server.
-async fn join(role: &Role) -> Result<Told<Stage>, Mishap> {
+async fn join(role: &Role) -> Result<StepOutput<Stage>, DemoError> {
     let mut topology = Topology::new();
     for name in NAMES {
         topology = topology.node(name, [TAG])?;
@@ -82,11 +82,11 @@ async fn join(role: &Role) -> Result<Told<Stage>, Mishap> {
     let table = Table::load(&role.data)?;
     // The zone for the queries; other files may not contain this one.
     let subject = table.zone("Europe/Berlin").or_else(|| table.zones().first().cloned());
-    let subject = subject.ok_or_else(|| Mishap::new("the table is empty"))?;
+    let subject = subject.ok_or_else(|| DemoError::new("the table is empty"))?;
     let stage = Stage { zones: TimeZonesClient::new(&node), node, table, subject };
-    let nodes = stage.until_live(&NAMES).await?;
+    let nodes = stage.wait_until_live(&NAMES).await?;
     let line = |node: NodeInfo| format!("found {}, node id {}", node.name(), node.id());
-    Ok(Told::with(nodes.with_tag(TAG).map(line).collect::<Vec<_>>(), stage))
+    Ok(StepOutput::with(nodes.with_tag(TAG).map(line).collect::<Vec<_>>(), stage))
 }
 
 /// The client's node and the expected data.
@@ -98,98 +98,98 @@ struct Stage {
 }
 
 impl Stage {
-    async fn ask(&self) -> Result<Told, Mishap> {
+    async fn query(&self) -> Result<StepOutput, DemoError> {
         let Zone { name, lat, lon, .. } = &self.subject;
         let country = self.country();
         let zones = self.zones.zones_of(country.clone()).await?;
         let expected = self.table.zones_of(&country);
-        Mishap::unless(zones == expected, format!("expected {expected:?}, got {zones:?}"))?;
+        DemoError::unless(zones == expected, format!("expected {expected:?}, got {zones:?}"))?;
         let nearest = self.zones.nearest(*lat, *lon).await?;
         let expected = self.table.nearest(*lat, *lon);
-        Mishap::unless(Some(&nearest) == expected.as_ref(), format!("got {nearest:?} for {name}"))?;
+        DemoError::unless(Some(&nearest) == expected.as_ref(), format!("got {nearest:?} for {name}"))?;
         let nowhere = self.zones.nearest(91.0, 0.0).await;
         let Err(CallError::App(error)) = nowhere else {
-            return Err(Mishap::new(format!("expected an error for latitude 91, got {nowhere:?}")));
+            return Err(DemoError::new(format!("expected an error for latitude 91, got {nowhere:?}")));
         };
         let names: Vec<_> = zones.iter().map(|zone| zone.name.as_str()).collect();
-        Ok(Told::lines([
+        Ok(StepOutput::lines([
             format!("zones_of({country}) -> {}", names.join(", ")),
             format!("nearest({lat:.2}, {lon:.2}) -> {}", nearest.name),
             format!("nearest(91, 0) -> typed error: {error}"),
         ]))
     }
 
-    async fn place(&self) -> Result<Told, Mishap> {
+    async fn place(&self) -> Result<StepOutput, DemoError> {
         let measured = |nodes: &Nodes| live(nodes).all(|node| node.runtime().is_some());
         self.until("load metrics from every server", measured).await?;
         let mut lines = Vec::new();
         let mut chosen = None;
         let (lat, lon) = (self.subject.lat, self.subject.lon);
         let least_loaded = |nodes: Nodes| {
-            lines.extend(live(&nodes).map(|node| figures(&node)));
+            lines.extend(live(&nodes).map(|node| describe_load(&node)));
             let load = |node: &NodeInfo| (node.cpu_permille(), node.memory_permille(), node.load());
             chosen = live(&nodes).min_by_key(load);
             chosen.clone()
         };
         let reply = self.zones.nearest(lat, lon).pick(least_loaded).first().await?;
-        let chosen = chosen.ok_or_else(|| Mishap::new("no server is eligible"))?;
+        let chosen = chosen.ok_or_else(|| DemoError::new("no server is eligible"))?;
         let kept = reply.node.id == chosen.id();
-        Mishap::unless(kept, format!("{} replied instead of {}", reply.node, chosen.name()))?;
+        DemoError::unless(kept, format!("{} replied instead of {}", reply.node, chosen.name()))?;
         lines.push(format!("{} was picked and handled the call", reply.node));
-        Ok(Told::lines(lines))
+        Ok(StepOutput::lines(lines))
     }
 
-    async fn reload(&self, role: &Role) -> Result<Told, Mishap> {
+    async fn reload(&self, role: &Role) -> Result<StepOutput, DemoError> {
         let mut file = File::options().append(true).open(&role.data)?;
-        file.write_all(added(&self.table).as_bytes())?;
+        file.write_all(new_row(&self.table).as_bytes())?;
         let expected = self.table.len() as u64 + 1;
         let replies = self.zones.reload().on(tag(TAG)).all().await?;
-        Mishap::unless(replies.len() == NAMES.len(), format!("got {} replies", replies.len()))?;
+        DemoError::unless(replies.len() == NAMES.len(), format!("got {} replies", replies.len()))?;
         let mut lines = vec![format!("added 1 zone to the {} in the data file", self.table.len())];
         for entry in replies {
             let zones = entry.result?;
             let kept = zones == expected;
-            Mishap::unless(kept, format!("{} has {zones} zones, expected {expected}", entry.node))?;
+            DemoError::unless(kept, format!("{} has {zones} zones, expected {expected}", entry.node))?;
             lines.push(format!("{} now has {zones} zones", entry.node));
         }
-        Ok(Told::lines(lines))
+        Ok(StepOutput::lines(lines))
     }
 
-    async fn correct(&self, which: &str) -> Result<Told, Mishap> {
+    async fn correct(&self, which: &str) -> Result<StepOutput, DemoError> {
         let comment = format!("{which} correction");
         let call = self.zones.correct(self.subject.name.clone(), comment.clone());
         let votes = call.on(tag(TAG)).quorum(majority()).await?;
         let (required, successes) = (votes.required(), votes.successes().len());
         let kept = required == 2 && successes >= required;
-        Mishap::unless(kept, format!("{successes} servers acknowledged, {required} required"))?;
+        DemoError::unless(kept, format!("{successes} servers acknowledged, {required} required"))?;
         let holders = self.holders(&comment).await?;
         let kept = holders.len() >= required;
-        Mishap::unless(kept, format!("only {holders:?} have the new value"))?;
-        Ok(Told::lines([
+        DemoError::unless(kept, format!("only {holders:?} have the new value"))?;
+        Ok(StepOutput::lines([
             format!("{successes} of {} servers acknowledged, {required} required", NAMES.len()),
             format!("read back: {} have the new value", holders.join(", ")),
         ]))
     }
 
-    async fn lose(&self, servers: &mut Servers, name: &str) -> Result<Told, Mishap> {
+    async fn lose(&self, servers: &mut Servers, name: &str) -> Result<StepOutput, DemoError> {
         let (lat, lon) = (self.subject.lat, self.subject.lon);
         let zones = self.zones.clone();
         let traffic = Traffic::start(CALLERS, move || {
             let zones = zones.clone();
             async move { zones.nearest(lat, lon).timeout(CALL_TIMEOUT).await.map(drop) }
         });
-        self.until_tally(&traffic, MIN_SUCCESSES).await?;
+        self.wait_for_successes(&traffic, MIN_SUCCESSES).await?;
         let status = servers.kill(name).await?;
         let before = traffic.tally().succeeded;
         let killed = Instant::now();
         let left: Vec<_> = NAMES.into_iter().filter(|other| *other != name).collect();
-        self.until_live(&left).await?;
+        self.wait_until_live(&left).await?;
         let noticed = killed.elapsed();
-        self.until_tally(&traffic, before + MIN_SUCCESSES).await?;
+        self.wait_for_successes(&traffic, before + MIN_SUCCESSES).await?;
         let tally = traffic.stop().await?;
         let told = format!("{} calls failed: {:?}", tally.failed, tally.failures);
-        Mishap::unless(tally.failed == 0, told)?;
-        Ok(Told::lines([
+        DemoError::unless(tally.failed == 0, told)?;
+        Ok(StepOutput::lines([
             format!("killed {name} ({status}); failure detected after {noticed:.1?}"),
             format!("{} calls from {CALLERS} concurrent callers, 0 failed", tally.succeeded),
             format!("longest gap between replies: {:.0?}", tally.longest_gap),
@@ -197,37 +197,37 @@ impl Stage {
         ]))
     }
 
-    async fn refuse(&self, servers: &mut Servers, name: &str) -> Result<Told, Mishap> {
+    async fn refuse(&self, servers: &mut Servers, name: &str) -> Result<StepOutput, DemoError> {
         servers.kill(name).await?;
-        let nodes = self.until_live(&NAMES[2..]).await?;
+        let nodes = self.wait_until_live(&NAMES[2..]).await?;
         let comment = "rejected correction";
         let from = Instant::now();
         let call = self.zones.correct(self.subject.name.clone(), comment.to_owned());
         let outcome = call.on(tag(TAG)).quorum(majority()).await;
         let took = from.elapsed();
         let Err(QuorumError::Unreachable { workers, required }) = outcome else {
-            return Err(Mishap::new(format!("expected an unreachable quorum, got {outcome:?}")));
+            return Err(DemoError::new(format!("expected an unreachable quorum, got {outcome:?}")));
         };
         let kept = (workers, required) == (1, 2);
-        Mishap::unless(kept, format!("{workers} servers available, {required} required"))?;
-        Mishap::unless(took < MAX_REFUSAL_TIME, format!("the rejection took {took:.0?}"))?;
+        DemoError::unless(kept, format!("{workers} servers available, {required} required"))?;
+        DemoError::unless(took < MAX_REJECTION_TIME, format!("the rejection took {took:.0?}"))?;
         let holders = self.holders(comment).await?;
-        Mishap::unless(holders.is_empty(), format!("{holders:?} applied the rejected write"))?;
+        DemoError::unless(holders.is_empty(), format!("{holders:?} applied the rejected write"))?;
         let left: Vec<_> = live(&nodes).map(|node| node.name().to_owned()).collect();
-        Ok(Told::lines([
+        Ok(StepOutput::lines([
             format!("killed {name}; only {} is left", left.join(", ")),
             format!("{workers} server up, {required} required: rejected in {took:.0?}, never sent"),
             format!("read back: {} did not apply the write", left.join(", ")),
         ]))
     }
 
-    async fn heal(&self, servers: &mut Servers, names: &[&str]) -> Result<Told, Mishap> {
+    async fn heal(&self, servers: &mut Servers, names: &[&str]) -> Result<StepOutput, DemoError> {
         let mut lines = Vec::new();
         for name in names {
             let server = servers.start(name).await?;
             lines.push(format!("{name} restarted on {} (pid {})", server.addr(), server.pid()));
         }
-        self.until_live(&NAMES).await?;
+        self.wait_until_live(&NAMES).await?;
         let comment = "last correction";
         let call = self.zones.correct(self.subject.name.clone(), comment.to_owned());
         let replies = call.on(tag(TAG)).all().await?;
@@ -236,18 +236,18 @@ impl Stage {
         }
         let holders = self.holders(comment).await?;
         let kept = holders.len() == NAMES.len();
-        Mishap::unless(kept, format!("only {holders:?} have the new value"))?;
+        DemoError::unless(kept, format!("only {holders:?} have the new value"))?;
         lines.push(format!("wrote to all servers: {} have the new value", holders.join(", ")));
-        Ok(Told::lines(lines))
+        Ok(StepOutput::lines(lines))
     }
 
-    async fn leave(&self, servers: &mut Servers) -> Result<Told, Mishap> {
+    async fn leave(&self, servers: &mut Servers) -> Result<StepOutput, DemoError> {
         let ended = servers.stop_all().await?;
         for (name, status) in &ended {
-            Mishap::unless(status.success(), format!("{name} did not exit cleanly ({status})"))?;
+            DemoError::unless(status.success(), format!("{name} did not exit cleanly ({status})"))?;
         }
         self.node.shutdown().await?;
-        Ok(Told::lines([format!("{} servers and the client shut down", ended.len())]))
+        Ok(StepOutput::lines([format!("{} servers and the client shut down", ended.len())]))
     }
 
     fn country(&self) -> String {
@@ -255,7 +255,7 @@ impl Stage {
     }
 
     /// The servers on which the zone has this comment. All live servers must respond.
-    async fn holders(&self, comment: &str) -> Result<Vec<String>, Mishap> {
+    async fn holders(&self, comment: &str) -> Result<Vec<String>, DemoError> {
         let mut holders = Vec::new();
         for entry in self.zones.zones_of(self.country()).on(tag(TAG)).all().await? {
             let has = |zone: &Zone| {
@@ -269,7 +269,7 @@ impl Stage {
     }
 
     /// Waits until exactly these servers are live in the client's view.
-    async fn until_live(&self, names: &[&str]) -> Result<Nodes, Mishap> {
+    async fn wait_until_live(&self, names: &[&str]) -> Result<Nodes, DemoError> {
         let same = |nodes: &Nodes| {
             let mut seen: Vec<_> = live(nodes).map(|node| node.name().to_owned()).collect();
             seen.sort();
@@ -278,7 +278,7 @@ impl Stage {
         self.until(&format!("exactly {} to be live", names.join(", ")), same).await
     }
 
-    async fn until(&self, what: &str, met: impl Fn(&Nodes) -> bool) -> Result<Nodes, Mishap> {
+    async fn until(&self, what: &str, met: impl Fn(&Nodes) -> bool) -> Result<Nodes, DemoError> {
         let deadline = Instant::now() + DETECTION_TIMEOUT;
         loop {
             let nodes = self.node.nodes();
@@ -287,18 +287,18 @@ impl Stage {
             }
             if Instant::now() >= deadline {
                 let within = DETECTION_TIMEOUT.as_secs();
-                return Err(Mishap::new(format!("timed out after {within} s waiting for {what}: {nodes:?}")));
+                return Err(DemoError::new(format!("timed out after {within} s waiting for {what}: {nodes:?}")));
             }
             sleep(Duration::from_millis(10)).await;
         }
     }
 
-    async fn until_tally(&self, traffic: &Traffic, succeeded: u64) -> Result<(), Mishap> {
+    async fn wait_for_successes(&self, traffic: &Traffic, succeeded: u64) -> Result<(), DemoError> {
         let deadline = Instant::now() + DETECTION_TIMEOUT;
         while traffic.tally().succeeded < succeeded {
             let tally = traffic.tally();
             let on = tally.failed == 0 && Instant::now() < deadline;
-            Mishap::unless(on, format!("calls failed or stalled: {tally:?}"))?;
+            DemoError::unless(on, format!("calls failed or stalled: {tally:?}"))?;
             sleep(Duration::from_millis(5)).await;
         }
         Ok(())
@@ -311,7 +311,7 @@ fn live(nodes: &Nodes) -> impl Iterator<Item = NodeInfo> + use<> {
     nodes.with_tag(TAG).filter(|node| !node.draining() && node.services().next().is_some())
 }
 
-fn figures(node: &NodeInfo) -> String {
+fn describe_load(node: &NodeInfo) -> String {
     let share = |permille: u32| f64::from(permille) / 10.0;
     let (cpu, memory) = (share(node.cpu_permille()), share(node.memory_permille()));
     let load = node.load().unwrap_or_default();
@@ -319,7 +319,7 @@ fn figures(node: &NodeInfo) -> String {
 }
 
 /// A row for a zone that `table` does not contain.
-fn added(table: &Table) -> String {
+fn new_row(table: &Table) -> String {
     let free = (0_usize..)
         .map(|n| format!("Quickstart/Added_{n}"))
         .find(|name| table.zone(name).is_none());

@@ -9,7 +9,7 @@ use tracing_subscriber::prelude::*;
 use crate::args::Role;
 use crate::lifeline::Lifeline;
 use crate::store::Store;
-use crate::story::Mishap;
+use crate::story::DemoError;
 
 /// The tag of every server.
 pub const TAG: &str = "zones";
@@ -19,7 +19,7 @@ pub const TAG: &str = "zones";
 ///
 /// # Errors
 /// The table is invalid, or the node cannot start or shut down.
-pub async fn serve(name: &str, role: &Role, lifeline: &mut Lifeline) -> Result<(), Mishap> {
+pub async fn serve(name: &str, role: &Role, lifeline: &mut Lifeline) -> Result<(), DemoError> {
     let filter = std::env::var("RUST_LOG").ok().and_then(|filter| filter.parse().ok());
     let filter = filter.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
     let log = tracing_subscriber::fmt::layer().with_writer(stderr).with_filter(filter);

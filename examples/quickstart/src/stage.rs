@@ -24,7 +24,7 @@ impl Stage {
     ///
     /// # Errors
     /// The temporary directory cannot be created or written.
-    pub fn set(table: &str) -> io::Result<Self> {
+    pub fn new(table: &str) -> io::Result<Self> {
         let realm = format!("quickstart-{}", hex(&rand::random::<[u8; 8]>()));
         let dir = std::env::temp_dir().join(&realm);
         private_dir(&dir)?;
@@ -77,16 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_runs_share_a_realm_or_a_cookie() {
-        let (a, b) = (Stage::set("table").unwrap(), Stage::set("table").unwrap());
+    fn runs_have_distinct_realms_and_cluster_secrets() {
+        let (a, b) = (Stage::new("table").unwrap(), Stage::new("table").unwrap());
         assert_ne!(a.role.realm, b.role.realm);
         assert_ne!(a.cookie, b.cookie);
         assert_eq!((a.cookie.len(), a.role.realm.len()), (64, "quickstart-".len() + 16));
     }
 
     #[test]
-    fn the_directory_goes_with_the_stage() {
-        let stage = Stage::set("table").unwrap();
+    fn directory_is_removed_on_drop() {
+        let stage = Stage::new("table").unwrap();
         let (data, logs) = (stage.role.data.clone(), stage.role.logs.clone());
         assert_eq!(std::fs::read_to_string(&data).unwrap(), "table\n");
         drop(stage);
@@ -95,9 +95,9 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn only_the_user_may_look_into_the_runtime_directory() {
+    fn runtime_directory_is_private() {
         use std::os::unix::fs::PermissionsExt;
-        let stage = Stage::set("table").unwrap();
+        let stage = Stage::new("table").unwrap();
         for dir in [stage.dir.clone(), stage.dir.join(RUNTIME)] {
             assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o777, 0o700);
         }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn questions_are_answered_from_the_table() {
+    async fn queries_read_the_table() {
         let (_dir, store) = store();
         assert_eq!(store.zones_of("fr".into()).await, store.table().zones_of("FR"));
         assert_eq!(store.nearest(52.0, 13.0).await.unwrap().name, "Europe/Berlin");
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_same_correction_twice_is_one() {
+    async fn correction_is_idempotent() {
         let (_dir, store) = store();
         let before = store.table();
         assert_eq!(store.correct("Europe/Berlin".into(), "here".into()).await, Ok(2));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reload_reads_the_file_or_changes_nothing() {
+    async fn reload_is_atomic() {
         let (dir, store) = store();
         let data = dir.path().join("data.tab");
         std::fs::write(&data, &TWO[..TWO.find('F').unwrap()]).unwrap();

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// The timeout of a step.
-pub const STEP_LIMIT: Duration = Duration::from_secs(45);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Runs steps and prints their results to `out`. Write errors are ignored, so that a closed output
 /// does not change the result.
 #[derive(Debug)]
-pub struct Story<W> {
+pub struct StepRunner<W> {
     out: W,
     begun: Instant,
     steps: u32,
@@ -21,7 +21,7 @@ pub struct Story<W> {
 
 /// The result of a step: lines to print, and a value for later steps.
 #[derive(Clone, Debug)]
-pub struct Told<T = ()> {
+pub struct StepOutput<T = ()> {
     /// The lines.
     pub lines: Vec<String>,
     /// The value.
@@ -30,7 +30,7 @@ pub struct Told<T = ()> {
 
 /// Describes why a step failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Mishap(String);
+pub struct DemoError(String);
 
 /// A step failed. The reason has already been printed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -42,7 +42,7 @@ pub struct Broken {
     pub mishap: String,
 }
 
-impl<W: Write> Story<W> {
+impl<W: Write> StepRunner<W> {
     /// Starts the clock, without any step.
     pub fn new(out: W) -> Self {
         Self { out, begun: Instant::now(), steps: 0 }
@@ -52,32 +52,32 @@ impl<W: Write> Story<W> {
     /// behavior, without a full stop.
     ///
     /// # Errors
-    /// The step failed or took longer than [`STEP_LIMIT`].
+    /// The step failed or took longer than [`STEP_TIMEOUT`].
     pub async fn step<T>(
         &mut self,
         promise: &str,
-        scene: impl Future<Output = Result<Told<T>, Mishap>>,
+        scene: impl Future<Output = Result<StepOutput<T>, DemoError>>,
     ) -> Result<T, Broken> {
         self.steps += 1;
         let step = self.steps;
-        self.say(&format!("{step:2}. {promise}"));
+        self.print_line(&format!("{step:2}. {promise}"));
         let from = Instant::now();
-        let outcome = timeout(STEP_LIMIT, scene).await.unwrap_or_else(|_| {
-            Err(Mishap::new(format!("timed out after {} s", STEP_LIMIT.as_secs())))
+        let outcome = timeout(STEP_TIMEOUT, scene).await.unwrap_or_else(|_| {
+            Err(DemoError::new(format!("timed out after {} s", STEP_TIMEOUT.as_secs())))
         });
         let took = from.elapsed().as_millis();
         match outcome {
-            Ok(Told { lines, value }) => {
+            Ok(StepOutput { lines, value }) => {
                 for line in lines {
-                    self.say(&format!("    {line}"));
+                    self.print_line(&format!("    {line}"));
                 }
-                self.say(&format!("    ok ({took} ms)\n"));
+                self.print_line(&format!("    ok ({took} ms)\n"));
                 Ok(value)
             }
-            Err(Mishap(mishap)) => {
-                self.say(&format!("    FAILED ({took} ms)"));
-                self.say(&format!("    expected: {promise}"));
-                self.say(&format!("    actual:   {}\n", mishap.replace('\n', "\n              ")));
+            Err(DemoError(mishap)) => {
+                self.print_line(&format!("    FAILED ({took} ms)"));
+                self.print_line(&format!("    expected: {promise}"));
+                self.print_line(&format!("    actual:   {}\n", mishap.replace('\n', "\n              ")));
                 Err(Broken { step, mishap })
             }
         }
@@ -86,29 +86,29 @@ impl<W: Write> Story<W> {
     /// Prints the summary.
     pub fn end(mut self) {
         let took = self.begun.elapsed().as_secs_f64();
-        self.say(&format!("All {} steps passed in {took:.1} s.", self.steps));
+        self.print_line(&format!("All {} steps passed in {took:.1} s.", self.steps));
     }
 
-    fn say(&mut self, line: &str) {
+    fn print_line(&mut self, line: &str) {
         let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
     }
 }
 
-impl<T> Told<T> {
+impl<T> StepOutput<T> {
     /// Creates a result with lines and a value.
     pub fn with(lines: impl IntoIterator<Item = impl Into<String>>, value: T) -> Self {
         Self { lines: lines.into_iter().map(Into::into).collect(), value }
     }
 }
 
-impl Told {
+impl StepOutput {
     /// Creates a result with lines only.
     pub fn lines(lines: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self::with(lines, ())
     }
 }
 
-impl Mishap {
+impl DemoError {
     /// Creates an error with this message.
     pub fn new(what: impl Into<String>) -> Self {
         Self(what.into())
@@ -123,14 +123,14 @@ impl Mishap {
     }
 }
 
-impl Display for Mishap {
+impl Display for DemoError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-/// `Mishap` does not implement `Error` itself, so that `?` can convert all errors into it.
-impl<E: Error> From<E> for Mishap {
+/// `DemoError` does not implement `Error` itself, so that `?` can convert all errors into it.
+impl<E: Error> From<E> for DemoError {
     fn from(error: E) -> Self {
         // The alternate form of a failed call lists its attempts.
         Self(format!("{error:#}"))
@@ -148,12 +148,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn steps_are_numbered_and_timed() {
         let mut out = Vec::new();
-        let mut story = Story::new(&mut out);
-        let value = story.step("Three is found", async { Ok(Told::with(["it is 3"], 3)) }).await;
+        let mut story = StepRunner::new(&mut out);
+        let value = story.step("Three is found", async { Ok(StepOutput::with(["it is 3"], 3)) }).await;
         assert_eq!(value, Ok(3));
         let slow = async {
             tokio::time::sleep(Duration::from_millis(1500)).await;
-            Ok(Told::lines(["one", "two"]))
+            Ok(StepOutput::lines(["one", "two"]))
         };
         story.step("Time passes", slow).await.unwrap();
         story.end();
@@ -166,12 +166,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_broken_step_says_what_was_promised_and_what_happened() {
+    async fn failed_step_prints_expected_and_actual() {
         let mut out = Vec::new();
-        let mut story = Story::new(&mut out);
+        let mut story = StepRunner::new(&mut out);
         let scene = async {
-            Mishap::unless(1 + 1 == 3, "1 + 1 gave 2")?;
-            Ok(Told::lines(["never printed"]))
+            DemoError::unless(1 + 1 == 3, "1 + 1 gave 2")?;
+            Ok(StepOutput::lines(["never printed"]))
         };
         let broken = story.step("1 + 1 is 3", scene).await.unwrap_err();
         assert_eq!((broken.step, broken.mishap.as_str()), (1, "1 + 1 gave 2"));
@@ -183,9 +183,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_step_without_end_is_broken() {
-        let scene = std::future::pending::<Result<Told, Mishap>>();
-        let broken = Story::new(Vec::new()).step("The step finishes", scene).await.unwrap_err();
+    async fn hanging_step_times_out() {
+        let scene = std::future::pending::<Result<StepOutput, DemoError>>();
+        let broken = StepRunner::new(Vec::new()).step("The step finishes", scene).await.unwrap_err();
         assert_eq!(broken.mishap, "timed out after 45 s");
     }
 }

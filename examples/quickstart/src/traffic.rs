@@ -8,22 +8,22 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
 
 /// A caller's delay between two calls.
-const PAUSE: Duration = Duration::from_millis(1);
+const CALL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The maximum number of stored error messages.
-const KEPT: usize = 3;
+const MAX_STORED_ERRORS: usize = 3;
 
 /// Callers that make calls until [`Traffic::stop`]. They are aborted on drop.
 #[derive(Debug)]
 pub struct Traffic {
     callers: JoinSet<()>,
     stopping: Arc<AtomicBool>,
-    tally: Arc<Mutex<Tally>>,
+    tally: Arc<Mutex<CallStats>>,
 }
 
 /// Statistics about the calls so far.
 #[derive(Clone, Debug)]
-pub struct Tally {
+pub struct CallStats {
     /// The number of successful calls.
     pub succeeded: u64,
     /// The number of failed calls.
@@ -45,7 +45,7 @@ impl Traffic {
         E: ToString + Send,
     {
         let stopping = Arc::new(AtomicBool::new(false));
-        let tally = Arc::new(Mutex::new(Tally::new(Instant::now())));
+        let tally = Arc::new(Mutex::new(CallStats::new(Instant::now())));
         let mut tasks = JoinSet::new();
         for _ in 0..callers {
             let (stopping, tally) = (Arc::clone(&stopping), Arc::clone(&tally));
@@ -55,7 +55,7 @@ impl Traffic {
                     let from = Instant::now();
                     let outcome = call().await.map_err(|error| error.to_string());
                     lock(&tally).count(outcome, from, Instant::now());
-                    sleep(PAUSE).await;
+                    sleep(CALL_INTERVAL).await;
                 }
             });
         }
@@ -63,7 +63,7 @@ impl Traffic {
     }
 
     /// Statistics about the calls so far.
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self) -> CallStats {
         lock(&self.tally).clone()
     }
 
@@ -71,7 +71,7 @@ impl Traffic {
     ///
     /// # Errors
     /// A call panicked.
-    pub async fn stop(mut self) -> Result<Tally, JoinError> {
+    pub async fn stop(mut self) -> Result<CallStats, JoinError> {
         self.stopping.store(true, Ordering::Relaxed);
         while let Some(ended) = self.callers.join_next().await {
             ended?;
@@ -80,7 +80,7 @@ impl Traffic {
     }
 }
 
-impl Tally {
+impl CallStats {
     fn new(now: Instant) -> Self {
         Self {
             succeeded: 0,
@@ -102,7 +102,7 @@ impl Tally {
             }
             Err(error) => {
                 self.failed += 1;
-                if self.failures.len() < KEPT {
+                if self.failures.len() < MAX_STORED_ERRORS {
                     self.failures.push(error);
                 }
             }
@@ -110,7 +110,7 @@ impl Tally {
     }
 }
 
-fn lock(tally: &Mutex<Tally>) -> std::sync::MutexGuard<'_, Tally> {
+fn lock(tally: &Mutex<CallStats>) -> std::sync::MutexGuard<'_, CallStats> {
     tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -131,7 +131,7 @@ mod tests {
             }
         });
         while traffic.tally().succeeded < 20 {
-            sleep(PAUSE).await;
+            sleep(CALL_INTERVAL).await;
         }
         let tally = traffic.stop().await.unwrap();
         assert_eq!((tally.failed, tally.failures), (1, vec!["call 4 failed".to_owned()]));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stop_waits_for_the_calls_under_way() {
+    async fn stop_waits_for_in_flight_calls() {
         let traffic = Traffic::start(4, || async {
             sleep(Duration::from_secs(1)).await;
             Ok::<_, String>(())

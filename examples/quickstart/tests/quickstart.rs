@@ -62,14 +62,14 @@ fn help_lists_the_data_option_but_not_the_role_option() {
 }
 
 #[test]
-fn unknown_argument_is_refused_with_a_hint_to_the_help() {
+fn unknown_argument_is_rejected_with_a_hint() {
     let output = run(&["--date", "x"]);
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(text(&output.stderr), "quickstart: unknown argument `--date`; try --help\n");
 }
 
 #[test]
-fn malformed_data_file_is_refused_with_its_path_and_line() {
+fn malformed_data_file_is_rejected_with_its_path_and_line() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"# mine\nDE\t+5230+01322\tEurope/Berlin\nFR\t+9952+00220\tEurope/Paris\n")
         .unwrap();
@@ -83,7 +83,7 @@ fn malformed_data_file_is_refused_with_its_path_and_line() {
 }
 
 #[test]
-fn missing_data_file_is_refused_with_its_path() {
+fn missing_data_file_is_rejected_with_its_path() {
     let output = run(&["--data", "/nowhere/zones.tab"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("cannot read /nowhere/zones.tab"));

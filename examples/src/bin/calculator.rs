@@ -48,9 +48,9 @@ trait Calculator {
 }
 
 /// Implements only division; the other methods are answered by plugins.
-struct Bare;
+struct DivisionOnly;
 
-impl Calculator for Bare {
+impl Calculator for DivisionOnly {
     async fn add(&self, _: Number, _: Number) -> Result<Number, Unknown> {
         Err(Unknown)
     }
@@ -65,9 +65,9 @@ impl Calculator for Bare {
 }
 
 /// A plugin that answers the calls of one method.
-struct Knows(&'static str, fn(i64, i64) -> i64, fn(f64, f64) -> f64);
+struct Operation(&'static str, fn(i64, i64) -> i64, fn(f64, f64) -> f64);
 
-impl Plugin for Knows {
+impl Plugin for Operation {
     const HOOKS: Hooks = Hooks::BEFORE;
 
     fn name(&self) -> std::borrow::Cow<'static, str> {
@@ -157,12 +157,12 @@ async fn main() -> nebula::Result<()> {
     let node = Node::builder("desk").realm("calculator").start().await?;
     let service = node
         .serve(
-            Service::new(Bare)
+            Service::new(DivisionOnly)
                 .plugin(Guard)
                 .plugin(Float)
                 .plugin(Round)
-                .plugin(Knows("add", |a, b| a + b, |a, b| a + b))
-                .plugin(Knows("multiply", |a, b| a * b, |a, b| a * b)),
+                .plugin(Operation("add", |a, b| a + b, |a, b| a + b))
+                .plugin(Operation("multiply", |a, b| a * b, |a, b| a * b)),
         )
         .await?;
     println!("plugins, outermost first: {}", service.plugins().join(", "));

@@ -31,7 +31,7 @@ struct ShoppingCart {
 
 impl ShoppingCart {
     async fn load(user: Key) -> io::Result<Self> {
-        let file = CartFile::of(&user);
+        let file = CartFile::for_user(&user);
         let items = spawn_blocking(move || file.read()).await??;
         Ok(Self { user, items })
     }
@@ -42,7 +42,7 @@ impl Cart for ShoppingCart {
         if item.contains('\n') {
             return Err(Status::bad_request("an item must not contain a line break"));
         }
-        let (file, version, line) = (CartFile::of(&self.user), self.items.len(), item.clone());
+        let (file, version, line) = (CartFile::for_user(&self.user), self.items.len(), item.clone());
         let saved = spawn_blocking(move || file.append(version, &line)).await;
         if let Err(error) = saved.map_err(io::Error::from).flatten() {
             // The file may be ahead of this actor's state. The next call reloads it.
@@ -71,7 +71,7 @@ impl CartFile {
     }
 
     /// A key is an arbitrary string from a caller, so it is not used as a path.
-    fn of(user: &Key) -> Self {
+    fn for_user(user: &Key) -> Self {
         Self(Self::folder().join(blake3::hash(user.as_str().as_bytes()).to_hex()))
     }
 

@@ -47,9 +47,9 @@ impl Storage for Store {
 }
 
 /// Cleans the table periodically, in a task that is restarted if it fails.
-struct Keeper;
+struct Cleanup;
 
-impl Plugin for Keeper {
+impl Plugin for Cleanup {
     const HOOKS: Hooks = Hooks::START;
 
     async fn start(&self, host: &Host) -> nebula::Result<Children> {
@@ -73,7 +73,7 @@ async fn serve(node: &Node, version: &str) -> nebula::Result<ServiceHandle> {
     let service = Service::build::<StorageClient, _>(|host| {
         Store::new(&host.extensions().unwrap_or_default())
     });
-    Ok(node.serve(service.version(version).plugin(Keeper)).await?)
+    Ok(node.serve(service.version(version).plugin(Cleanup)).await?)
 }
 
 #[tokio::main]

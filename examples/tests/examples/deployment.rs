@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// A timeout that only a failure reaches.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const COOKIE: &str = "test cluster secret";
 
 /// A command that only connects to nodes of its own test.
@@ -36,7 +36,7 @@ fn program(path: &str, home: &Path) -> Command {
 
 #[tokio::test]
 #[ignore = "needs user namespaces"]
-async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_start() {
+async fn pid_1_shuts_down_on_a_signal_during_startup() {
     const CONTAINER: [&str; 4] = ["--map-root-user", "--pid", "--fork", "--kill-child"];
     let made = Command::new("unshare").args(CONTAINER).arg("true").output().await.unwrap();
     assert!(made.status.success(), "cannot create a PID namespace: {made:?}");
@@ -48,11 +48,11 @@ async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_
         command.args(CONTAINER).arg(path).args(args).env("PROBES", "127.0.0.1:0");
         command.env("MACULA_SEEDS", seed.local_addr().unwrap().to_string());
         let container = command.spawn().unwrap();
-        timeout(PATIENCE, seed.recv(&mut [0; 2048])).await.unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, seed.recv(&mut [0; 2048])).await.unwrap().unwrap();
         let outer = container.id().unwrap();
         let first = std::fs::read_to_string(format!("/proc/{outer}/task/{outer}/children"));
         signal(first.unwrap().trim().parse().unwrap(), stop);
-        let ended = timeout(PATIENCE, container.wait_with_output()).await;
+        let ended = timeout(WAIT_TIMEOUT, container.wait_with_output()).await;
         let ended = ended.expect("the process ignored the signal").unwrap();
         assert_eq!(ended.status.code(), Some(0), "{path}: {ended:?}");
     };
@@ -66,7 +66,7 @@ async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_
 async fn start(path: &str, home: &Path, at: SocketAddr) -> Child {
     let mut child = program(path, home).arg(at.port().to_string()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-    while !timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().unwrap().starts_with("open")
+    while !timeout(WAIT_TIMEOUT, lines.next_line()).await.unwrap().unwrap().unwrap().starts_with("open")
     {
     }
     child
@@ -113,7 +113,7 @@ async fn restart_under_load(name: &str, path: &str, home: &Path, (target, body):
     };
     tokio::select! {
         lost = clients.join_next() => panic!("a request was lost: {lost:?}\n{}", nginx.log()),
-        ended = timeout(3 * PATIENCE, restarts) => ended.unwrap(),
+        ended = timeout(3 * WAIT_TIMEOUT, restarts) => ended.unwrap(),
     }
 }
 

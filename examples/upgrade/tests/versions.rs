@@ -5,7 +5,7 @@ use test_support::process::{Process, program};
 use upgrade::{v1, v2};
 
 #[test]
-fn version_2_fits_the_contract_that_is_in_production() {
+fn version_2_is_compatible_with_the_production_contract() {
     // Writes the file if it is missing.
     assert_contract(v1::Tariff, "contracts/shipping.toml");
     assert_contract(v2::Tariff, "contracts/shipping.toml");

@@ -18,7 +18,7 @@ pub const ARRAY: u8 = 4;
 /// The major type of maps.
 pub const MAP: u8 = 5;
 const TAG: u8 = 6;
-const OTHER: u8 = 7;
+const SIMPLE_OR_FLOAT: u8 = 7;
 
 pub(crate) const FALSE: u8 = 0xf4;
 pub(crate) const TRUE: u8 = 0xf5;
@@ -29,8 +29,8 @@ pub(crate) const FLOAT_64: u8 = 0xfb;
 /// The end of a list or a map of indefinite length.
 pub const BREAK: u8 = 0xff;
 /// The start of a list and of a map of indefinite length.
-pub(crate) const ARRAY_OPEN: u8 = 0x9f;
-pub(crate) const MAP_OPEN: u8 = 0xbf;
+pub(crate) const ARRAY_INDEFINITE: u8 = 0x9f;
+pub(crate) const MAP_INDEFINITE: u8 = 0xbf;
 /// The bignum tags, for integers wider than 64 bits.
 pub(crate) const BIG: u8 = 0xc2;
 pub(crate) const BIG_NEGATIVE: u8 = 0xc3;
@@ -90,7 +90,7 @@ pub enum CborToken<'de> {
 pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
     let first = take_array::<1>(bytes)?[0];
     let (kind, short) = (first >> 5, first & 31);
-    if kind == OTHER {
+    if kind == SIMPLE_OR_FLOAT {
         return Ok(match first {
             FALSE => CborToken::Bool(false),
             TRUE => CborToken::Bool(true),
@@ -146,7 +146,7 @@ pub(crate) fn tokens(all: &[u8]) -> impl Iterator<Item = (usize, CborToken<'_>)>
 
 /// Whether the values contain a NaN or an infinite number.
 #[cfg(feature = "json")]
-pub(crate) fn has_infinite(bytes: &[u8]) -> bool {
+pub(crate) fn has_non_finite(bytes: &[u8]) -> bool {
     tokens(bytes).any(|(_, token)| match token {
         CborToken::Float32(number) => !number.is_finite(),
         CborToken::Float64(number) => !number.is_finite(),

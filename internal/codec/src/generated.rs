@@ -226,7 +226,7 @@ fn changed(value: &RandomValue, from: &RandomType, to: &RandomType) -> Option<Ra
 
 proptest! {
     #[test]
-    fn value_is_decoded_as_serde_guarantees_or_refused_when_its_type_changed(draws in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn value_is_decoded_as_serde_guarantees_or_rejected_when_its_type_changed(draws in prop::collection::vec(any::<u8>(), 0..80)) {
         let mut draws = TypeGenerator(draws.into_iter(), 0);
         let old = draws.next_type(3);
         let new = draws.change(&old);

@@ -17,7 +17,7 @@ const MAX_LEVELS: usize = 64;
 /// The check that rejected a sample, so that the next pass tries another sample: either a visitor's
 /// own check, or a check that runs after the visitor at some position.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum SampleRefuser {
+enum RejectingCheck {
     Visitor(&'static str),
     Position(TypePosition),
 }
@@ -25,7 +25,7 @@ enum SampleRefuser {
 /// The last sample that was supplied.
 #[derive(Clone, Copy)]
 struct LastSample {
-    key: SampleRefuser,
+    key: RejectingCheck,
     /// The number of samples of this kind.
     samples: usize,
     kind: TypeKind,
@@ -37,7 +37,7 @@ pub(super) struct TypeProbe {
     /// The stack of values being read, outermost first.
     frames: Vec<ProbeFrame>,
     /// The number of samples that each check has rejected.
-    refused: BTreeMap<SampleRefuser, usize>,
+    refused: BTreeMap<RejectingCheck, usize>,
     last: Option<LastSample>,
     /// The reason why the shape cannot be determined.
     failure: Option<String>,
@@ -191,9 +191,9 @@ impl TypeProbe {
         visitor: &'static str,
     ) -> Result<&'static [u8], ReadError> {
         let (_, position) = self.add_child(kind, (visitor, ""), &[], (0, 0))?;
-        let key = SampleRefuser::Visitor(visitor);
+        let key = RejectingCheck::Visitor(visitor);
         let refused = |key| self.refused.get(&key).copied().unwrap_or(0);
-        let number = refused(SampleRefuser::Position(position)) + refused(key);
+        let number = refused(RejectingCheck::Position(position)) + refused(key);
         let (_, samples) = sample(kind, number);
         let (bytes, _) = sample(kind, number + self.draw_other_sample(number > 0, samples));
         self.last = Some(LastSample { key, samples, kind, position });
@@ -204,7 +204,7 @@ impl TypeProbe {
     #[cold]
     pub(super) fn accept(&mut self) {
         if let Some(last) = &mut self.last {
-            last.key = SampleRefuser::Position(last.position);
+            last.key = RejectingCheck::Position(last.position);
         }
     }
 

@@ -38,7 +38,7 @@ pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
         &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
     let name = type_name::<T>();
     let (hash, probe) = find_shape(name, read)?;
-    random_values_come_back(probe, read).then_some(hash).ok_or(asymmetric(name))
+    random_values_round_trip(probe, read).then_some(hash).ok_or(asymmetric(name))
 }
 
 /// Returns CBOR-encoded values of `T`, covering as many of its forms as can be found.
@@ -122,7 +122,7 @@ fn find_shape(
 }
 
 /// Whether random values of the type also round-trip.
-fn random_values_come_back(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'_>) -> bool {
+fn random_values_round_trip(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'_>) -> bool {
     probe.randomize();
     for _ in 0..RANDOM_VALUES {
         let Some((returned, result)) = run_pass(probe, read) else { break };

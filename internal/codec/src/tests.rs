@@ -93,14 +93,14 @@ proptest! {
 }
 
 /// Encodes the length of a list without its elements.
-fn announced(elements: u64) -> Vec<u8> {
+fn length_prefix(elements: u64) -> Vec<u8> {
     postcard::to_stdvec(&elements).unwrap()
 }
 
 #[test]
-fn list_is_refused_when_its_announced_length_far_exceeds_its_bytes() {
+fn list_is_rejected_when_its_declared_length_far_exceeds_its_bytes() {
     for elements in [1_u64 << 32, 1 << 40, u64::MAX] {
-        let bytes = announced(elements);
+        let bytes = length_prefix(elements);
         assert!(read::<Vec<()>>(&bytes).is_err());
         assert!(read::<(Vec<UnitStruct>,)>(&bytes).is_err());
         assert!(read::<Vec<WithoutFields>>(&bytes).is_err());
@@ -113,21 +113,21 @@ fn list_is_refused_when_its_announced_length_far_exceeds_its_bytes() {
 #[test]
 fn nested_lists_of_zero_size_elements_share_one_limit() {
     // Each list alone is no longer than the bytes that follow it.
-    let list = announced(4000);
+    let list = length_prefix(4000);
     let lists = 20_000;
-    let bytes = [announced(lists), list.repeat(lists as usize)].concat();
+    let bytes = [length_prefix(lists), list.repeat(lists as usize)].concat();
     assert!(read::<Vec<Vec<()>>>(&bytes).is_err());
-    let inner = [announced(lists), list.repeat(lists as usize)].concat();
+    let inner = [length_prefix(lists), list.repeat(lists as usize)].concat();
     assert!(read::<Vec<BTreeMap<(), ()>>>(&inner).is_err());
 }
 
 #[test]
 fn list_of_zero_size_elements_is_read_only_up_to_its_limit() {
     for elements in [0, 1, 4096] {
-        let bytes = announced(elements);
+        let bytes = length_prefix(elements);
         assert_eq!(read::<Vec<()>>(&bytes).map(|(list, _)| list.len() as u64), Ok(elements));
     }
-    assert!(read::<Vec<()>>(&announced(4099)).is_err());
+    assert!(read::<Vec<()>>(&length_prefix(4099)).is_err());
 }
 
 /// Encodes a value with names, and decodes it as another type.
@@ -147,7 +147,7 @@ fn nested_options_round_trip_in_cbor() {
 }
 
 #[test]
-fn number_is_converted_exactly_or_refused_when_its_type_changed() {
+fn number_is_converted_exactly_or_rejected_when_its_type_changed() {
     assert_eq!(changed::<_, u64>(&7_u32), Ok(7));
     assert_eq!(changed::<_, u8>(&255_u64), Ok(255));
     assert!(changed::<_, u8>(&256_u64).is_err());
@@ -198,7 +198,7 @@ fn decode_error_names_the_path_of_a_field_whose_type_changed() {
 }
 
 #[test]
-fn decode_error_stays_short_when_names_and_texts_are_long() {
+fn decode_error_stays_short_when_names_and_strings_are_long() {
     let long = "x".repeat(1 << 20);
     let nested = (0..200).fold(BTreeMap::new(), |_, _| BTreeMap::from([(long.clone(), 1_u8)]));
     let error = changed::<_, BTreeMap<String, String>>(&nested).unwrap_err();
@@ -266,7 +266,7 @@ fn nested(levels: usize) -> Nested {
 }
 
 #[test]
-fn value_is_refused_when_it_nests_too_deep() {
+fn value_is_rejected_when_nested_too_deeply() {
     // Each level consists of a struct and a list.
     let (deepest, deeper) = (nested(MAX_DEPTH / 2 - 1), nested(MAX_DEPTH / 2 + 1));
     for format in [Format::Postcard, Format::Cbor] {
@@ -285,7 +285,7 @@ fn value_is_refused_when_it_nests_too_deep() {
 }
 
 #[test]
-fn big_number_tag_is_refused_when_no_byte_string_follows() {
+fn bignum_tag_is_rejected_when_no_byte_string_follows() {
     for tag in [cbor::BIG, cbor::BIG_NEGATIVE] {
         let tags = vec![tag; 1 << 20];
         assert!(take::<serde::de::IgnoredAny>(&tags, Format::Cbor).is_err());

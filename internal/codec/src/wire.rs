@@ -300,7 +300,7 @@ pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Une
     // the value is checked in CBOR first.
     let mut named = Vec::new();
     write(value, Format::Cbor, &mut named)?;
-    if cbor::has_infinite(&named) {
+    if cbor::has_non_finite(&named) {
         return Err(Unencodable::new("JSON cannot represent NaN or infinite numbers"));
     }
     let before = out.len();

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn config_file_over_1_mib_is_refused() {
+    fn config_file_over_1_mib_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("long.toml");
         std::fs::write(&path, "#".repeat(MAX_TEXT)).unwrap();

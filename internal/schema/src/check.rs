@@ -15,7 +15,7 @@ const MAX_DEPTH: usize = 384;
 const MAX_REPAIRS: usize = 64;
 
 /// The subschema that a value does not match.
-struct Misfit {
+struct Mismatch {
     /// The definition that contains the subschema; `None` for the root schema.
     definition: Option<String>,
     /// The path to the subschema, innermost step first.
@@ -24,7 +24,7 @@ struct Misfit {
     is_other_kind: bool,
 }
 
-impl Misfit {
+impl Mismatch {
     fn here() -> Self {
         Self { definition: None, steps: Vec::new(), is_other_kind: true }
     }
@@ -63,7 +63,7 @@ struct Check<'d> {
 }
 
 impl Check<'_> {
-    fn fit(&mut self, schema: &Value, value: &Value, depth: usize) -> Result<(), Misfit> {
+    fn fit(&mut self, schema: &Value, value: &Value, depth: usize) -> Result<(), Mismatch> {
         self.steps += 1;
         if self.steps > MAX_STEPS || depth > MAX_DEPTH {
             return Ok(());
@@ -77,7 +77,7 @@ impl Check<'_> {
             });
         }
         if !is_of_kind(schema, value) {
-            return Err(Misfit::here());
+            return Err(Mismatch::here());
         }
         for keyword in ["anyOf", "oneOf"] {
             if let Some(Value::Array(all)) = schema.get(keyword) {
@@ -115,7 +115,7 @@ impl Check<'_> {
         all: &[Value],
         value: &Value,
         depth: usize,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), Mismatch> {
         let mut nearest = None;
         for (at, schema) in all.iter().enumerate() {
             match self.fit(schema, value, depth) {
@@ -126,7 +126,7 @@ impl Check<'_> {
                 }
             }
         }
-        Err(nearest.unwrap_or_else(Misfit::here))
+        Err(nearest.unwrap_or_else(Mismatch::here))
     }
 }
 

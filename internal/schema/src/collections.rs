@@ -3,11 +3,11 @@
 use serde_json::{Map, Value, json};
 
 use crate::definitions::{gap, with_gap};
-use crate::explorer::{Explorer, Found, MAX_SAMPLES};
+use crate::explorer::{Explorer, Inferred, MAX_SAMPLES};
 use crate::notes::{Note, kinds};
 use crate::place::{Place, Step};
 use crate::sample::{Sample, UNKNOWN};
-use crate::wanted::{Kind, Wanted, pascal_case};
+use crate::wanted::{Kind, ExpectedType, pascal_case};
 
 /// The maximum number of tuple elements that are described.
 const MAX_ELEMENTS: usize = 128;
@@ -19,7 +19,7 @@ const MAX_PARTS: usize = 2048;
 /// Rows with one sample per part, which together cover every sample as far as the limits allow. A
 /// part without samples is `None`.
 pub(super) fn combinations<'f>(
-    parts: &'f [&'f Found],
+    parts: &'f [&'f Inferred],
 ) -> impl Iterator<Item = impl Iterator<Item = Option<Sample>>> + 'f {
     let rows = parts.iter().map(|part| part.samples.len()).max().unwrap_or(0);
     (0..rows.min(MAX_PARTS / parts.len().max(1)).clamp(1, MAX_SAMPLES)).map(move |row| {
@@ -30,7 +30,7 @@ pub(super) fn combinations<'f>(
 }
 
 impl Explorer<'_, '_> {
-    pub(super) fn list(&mut self, place: &Place) -> Found {
+    pub(super) fn list(&mut self, place: &Place) -> Inferred {
         let item = self.part(place, Step::Item, "");
         let lengths = [0, 1, 2, 3].into_iter();
         let mut lists =
@@ -38,10 +38,10 @@ impl Explorer<'_, '_> {
         let least = self.first_accepted(place, &mut lists);
         let lists = item.samples.iter().map(|item| Sample::list([item.clone()]));
         let samples = lists.chain(least.clone()).collect();
-        Found { schema: object([("type", "array".into()), ("items", item.schema)]), least, samples }
+        Inferred { schema: object([("type", "array".into()), ("items", item.schema)]), least, samples }
     }
 
-    pub(super) fn tuple(&mut self, place: &Place, length: Option<usize>) -> Found {
+    pub(super) fn tuple(&mut self, place: &Place, length: Option<usize>) -> Inferred {
         let (mut parts, mut before) = (Vec::new(), Vec::new());
         let is_complete = loop {
             let is_complete = match length {
@@ -66,17 +66,17 @@ impl Explorer<'_, '_> {
         };
         if !is_complete {
             let schema = json!({ "type": "array" });
-            return Found::new(with_gap(schema, "a tuple element rejects all sample values"), None);
+            return Inferred::new(with_gap(schema, "a tuple element rejects all sample values"), None);
         }
         let bounds = [("minItems", count.clone()), ("maxItems", count)];
         let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
         let least = self.first_accepted(place, &mut [Sample::list(before)].into_iter());
         let parts: Vec<_> = parts.iter().collect();
         let samples = combinations(&parts).map(|row| Sample::list(row.flatten())).collect();
-        Found { schema, least, samples }
+        Inferred { schema, least, samples }
     }
 
-    pub(super) fn map(&mut self, place: &Place) -> Found {
+    pub(super) fn map(&mut self, place: &Place) -> Inferred {
         let (keys, probed) = self.probe(place.child(Step::Key, "key"));
         if matches!(probed.notes.first(), Some(Note::Asked(it)) if it.kind == Kind::Identifier) {
             return self.object(place, None, 1);
@@ -84,7 +84,7 @@ impl Explorer<'_, '_> {
         let key = self.explore(keys, &probed);
         let value = match key.least.clone() {
             Some(key) => self.part(place, Step::Value(Vec::new(), key), ""),
-            None => Found::gap("the map's key type rejects all sample values"),
+            None => Inferred::gap("the map's key type rejects all sample values"),
         };
         let entry = |value: &Sample| Some(Sample::map([(key.least.clone()?, value.clone())]));
         let maps = [Some(Sample::map([])), value.least.as_ref().and_then(entry)];
@@ -98,7 +98,7 @@ impl Explorer<'_, '_> {
             (Some("integer"), _) => Some(json!({ "pattern": "^(0|-?[1-9][0-9]*)$" })),
             (Some("boolean"), _) => Some(json!({ "enum": ["true", "false"] })),
             (_, Some(Sample::List(_) | Sample::Map(_))) => {
-                return Found::new(gap("JSON cannot represent the keys of this map"), least);
+                return Inferred::new(gap("JSON cannot represent the keys of this map"), least);
             }
             (_, Some(Sample::Text(_))) if key.schema != json!({ "type": "string" }) => {
                 Some(key.schema)
@@ -106,7 +106,7 @@ impl Explorer<'_, '_> {
             _ => None,
         };
         let names = names.map(|names| ("propertyNames", names));
-        Found { schema: object(keywords.into_iter().chain(names)), least, samples }
+        Inferred { schema: object(keywords.into_iter().chain(names)), least, samples }
     }
 
     /// The variants that the types at `place` list when they reject an unknown variant.
@@ -121,7 +121,7 @@ impl Explorer<'_, '_> {
         all
     }
 
-    pub(super) fn enumeration(&mut self, place: &Place, listed: Option<&[&'static str]>) -> Found {
+    pub(super) fn enumeration(&mut self, place: &Place, listed: Option<&[&'static str]>) -> Inferred {
         if let Some(variants) = listed {
             let takes_others = self.accepts(place, &Sample::text(UNKNOWN));
             return self.enum_with(place, variants, takes_others);
@@ -130,11 +130,11 @@ impl Explorer<'_, '_> {
         if variants.is_empty() {
             let least = self.first_accepted(place, &mut [Sample::text(UNKNOWN)].into_iter());
             let schema = json!({ "anyOf": [{ "type": "string" }, { "type": "object" }] });
-            return Found::new(with_gap(schema, "the variants of an enum with `other`"), least);
+            return Inferred::new(with_gap(schema, "the variants of an enum with `other`"), least);
         }
         // serde's buffer does not forward the name of an enum.
         let has_content = !variants.iter().all(|name| self.is_unit(place, name));
-        let mut wanted = Wanted::plain(Kind::Enum(None));
+        let mut wanted = ExpectedType::plain(Kind::Enum(None));
         if has_content {
             wanted.name =
                 Some(place.name.clone()).filter(|it| !it.is_empty()).unwrap_or("Value".into());
@@ -156,7 +156,7 @@ impl Explorer<'_, '_> {
         kinds(&content).contains(&Kind::Null)
     }
 
-    fn enum_with(&mut self, place: &Place, variants: &[&str], takes_others: bool) -> Found {
+    fn enum_with(&mut self, place: &Place, variants: &[&str], takes_others: bool) -> Inferred {
         let (units, others): (Vec<&str>, Vec<&str>) =
             variants.iter().partition(|name| self.is_unit(place, name));
         let mut all = Vec::new();
@@ -164,7 +164,7 @@ impl Explorer<'_, '_> {
             let keyword = if takes_others { "examples" } else { "enum" };
             let samples: Vec<_> = units.iter().map(|name| Sample::text(name)).collect();
             let schema = json!({ "type": "string", keyword: units });
-            all.push(Found { schema, least: samples.first().cloned(), samples });
+            all.push(Inferred { schema, least: samples.first().cloned(), samples });
         }
         for name in others {
             let content = self.part(place, Step::Value(Vec::new(), Sample::text(name)), name);
@@ -179,9 +179,9 @@ impl Explorer<'_, '_> {
             ]);
             let schema =
                 self.define(&pascal_case(&format!("{} {name} Variant", place.name)), schema);
-            all.push(Found { schema, least, samples });
+            all.push(Inferred { schema, least, samples });
         }
-        Found::union("oneOf", all)
+        Inferred::union("oneOf", all)
     }
 }
 

@@ -80,7 +80,7 @@ impl SchemaDefinitions {
             let stem = key.split('#').next().unwrap_or(key);
             // If very many types share a name, compare only the most recent ones.
             let last: &mut usize = numbers.entry(stem).or_default();
-            for number in last.saturating_sub(MAX_NAMESAKES).max(1).. {
+            for number in last.saturating_sub(MAX_SAME_NAME_COMPARISONS).max(1).. {
                 let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
                 let fits = match added.get(&name) {
                     Some(earlier) => is_same((&others, key), (&others, earlier), &mut same_there),
@@ -144,7 +144,7 @@ fn with_keyword(keyword: &str, value: Value) -> Value {
 }
 
 /// The maximum number of same-named types that a new type is compared with.
-const MAX_NAMESAKES: usize = 64;
+const MAX_SAME_NAME_COMPARISONS: usize = 64;
 
 fn each_object<'v>(value: &'v Value, see: &mut dyn FnMut(&'v Map<String, Value>)) {
     match value {
@@ -224,7 +224,7 @@ pub(super) fn reference(name: &str) -> Value {
 }
 
 /// Whether a value is a schema without references.
-pub(super) fn stands_alone(schema: &Value) -> bool {
+pub(super) fn is_self_contained(schema: &Value) -> bool {
     let mut has_reference = false;
     each_object(schema, &mut |keywords| has_reference |= keywords.contains_key(REFERENCE));
     schema.is_object() && !has_reference

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::definitions::{any_of, gap, reference, with_gap};
-use crate::notes::{Note, Watch};
+use crate::notes::{Note, Observations};
 use crate::place::{Place, ReadValue, Step};
 use crate::sample::Sample;
-use crate::wanted::{ADJACENT, Kind, Wanted, pascal_case, schema_of};
+use crate::wanted::{ADJACENT, Kind, ExpectedType, pascal_case, schema_of};
 
 /// The maximum number of values read in one traversal of a type.
 const MAX_STEPS: usize = 1_000_000;
@@ -21,7 +21,7 @@ pub(super) const MAX_SAMPLES: usize = 256;
 
 /// The inferred schema and sample values of the type at one position.
 #[derive(Clone, Default)]
-pub(super) struct Found {
+pub(super) struct Inferred {
     pub(super) schema: Value,
     /// A minimal value that the type accepted.
     pub(super) least: Option<Sample>,
@@ -29,7 +29,7 @@ pub(super) struct Found {
     pub(super) samples: Vec<Sample>,
 }
 
-impl Found {
+impl Inferred {
     pub(super) fn new(schema: Value, least: Option<Sample>) -> Self {
         Self { schema, samples: least.iter().cloned().collect(), least }
     }
@@ -84,7 +84,7 @@ pub(super) struct Explorer<'e, 'r> {
     /// Whether some object did not list its fields.
     pub(super) has_unlisted: bool,
     open: Vec<OpenType>,
-    done: BTreeMap<String, Found>,
+    done: BTreeMap<String, Inferred>,
     keys: usize,
     cycles: usize,
     steps: usize,
@@ -103,9 +103,9 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     /// Offers a sample to the type at `place`. Once the step budget is exhausted, no sample is
     /// accepted.
-    pub(super) fn offer(&mut self, place: &Place, sample: Sample) -> Watch {
+    pub(super) fn offer(&mut self, place: &Place, sample: Sample) -> Observations {
         if self.is_exhausted() {
-            return Watch::default();
+            return Observations::default();
         }
         let watch = place.offer(sample, self.read, None);
         self.steps += watch.steps + place.depth() + 1;
@@ -129,7 +129,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     /// Offers [`Sample::Probe`], to discover what the type expects. Returns `place`, adjusted to
     /// watch the right value.
-    pub(super) fn probe(&mut self, place: Place) -> (Place, Watch) {
+    pub(super) fn probe(&mut self, place: Place) -> (Place, Observations) {
         if let Some(watched) = place.watched() {
             let watch = self.offer(&watched, Sample::Probe);
             let is_buffer = matches!(watch.notes[..], [Note::AskedAny { is_buffer: true }]);
@@ -142,30 +142,30 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     /// Explores a part of the value at this place.
-    pub(super) fn part(&mut self, place: &Place, step: Step, name: &str) -> Found {
+    pub(super) fn part(&mut self, place: &Place, step: Step, name: &str) -> Inferred {
         let (place, probed) = self.probe(place.child(step, name));
         self.explore(place, &probed)
     }
 
-    pub(super) fn explore(&mut self, mut place: Place, probed: &Watch) -> Found {
+    pub(super) fn explore(&mut self, mut place: Place, probed: &Observations) -> Inferred {
         if place.depth() > MAX_LEVELS {
-            return Found::gap("the type is nested too deeply");
+            return Inferred::gap("the type is nested too deeply");
         }
         let found = match probed.notes.first() {
-            Some(Note::Stated(schema)) => self.stated(&place, schema),
+            Some(Note::DeclaredSchema(schema)) => self.stated(&place, schema),
             Some(Note::Asked(wanted)) if probed.has_panicked => {
                 // The type would panic again.
                 let scalar = schema_of(wanted.kind);
-                scalar.map_or_else(|| self.wanted(&place, wanted), |it| Found::new(it, None))
+                scalar.map_or_else(|| self.wanted(&place, wanted), |it| Inferred::new(it, None))
             }
             Some(Note::Asked(wanted)) => self.wanted(&place, wanted),
-            _ => self.unasked(&mut place, probed),
+            _ => self.explore_unhinted(&mut place, probed),
         };
         // If the budget is exhausted, the result may be partly wrong.
-        if self.is_exhausted() { Found::gap("the type is too large") } else { found }
+        if self.is_exhausted() { Inferred::gap("the type is too large") } else { found }
     }
 
-    fn wanted(&mut self, place: &Place, wanted: &Wanted) -> Found {
+    fn wanted(&mut self, place: &Place, wanted: &ExpectedType) -> Inferred {
         let mut wanted = wanted.clone();
         // Inside an `untagged` enum, the fields of its other variants would answer too.
         if wanted.identity.starts_with("struct ") && place.untagged.is_empty() {
@@ -204,12 +204,12 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     /// Explores a type that gave no type hint: it deserializes any value, or reads from a buffer.
-    fn unasked(&mut self, place: &mut Place, probed: &Watch) -> Found {
+    fn explore_unhinted(&mut self, place: &mut Place, probed: &Observations) -> Inferred {
         let (mut all, mut stated, mut untagged) = (Vec::new(), Vec::new(), Vec::new());
         for note in &probed.notes {
             match note {
-                Note::Expected(text) => all.push(Wanted::expected(text)),
-                Note::Stated(schema) => stated.push(*schema),
+                Note::Expected(text) => all.push(ExpectedType::expected(text)),
+                Note::DeclaredSchema(schema) => stated.push(*schema),
                 Note::NoVariant(name) => untagged.push(name.clone()),
                 _ => {}
             }
@@ -220,7 +220,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         }
         let takes_null = self.accepts(place, &Sample::Null);
         let has_null = all.iter().any(|wanted| wanted.kind == Kind::Null);
-        let mut union = Wanted::plain(Kind::Unknown);
+        let mut union = ExpectedType::plain(Kind::Unknown);
         if let Some(name) = own.last() {
             (union.name, union.identity) = (pascal_case(name), format!("untagged enum {name}"));
         }
@@ -230,7 +230,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             let is_unknown = all.iter().any(|wanted| wanted.kind == Kind::Unknown);
             match found.is_empty() || is_unknown || !own.is_empty() || probed.is_accepted {
                 true => explorer.by_trial(place, &all, found),
-                false => Found::union("anyOf", found),
+                false => Inferred::union("anyOf", found),
             }
         });
         if takes_null && !has_null { found.or_null() } else { found }
@@ -238,14 +238,14 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     /// Explores each type expected at one position. Multiple types are the variants of an
     /// `untagged` enum.
-    fn alternatives(&mut self, place: &Place, all: &[Wanted]) -> Vec<Found> {
-        let mut distinct: Vec<&Wanted> = Vec::new();
+    fn alternatives(&mut self, place: &Place, all: &[ExpectedType]) -> Vec<Inferred> {
+        let mut distinct: Vec<&ExpectedType> = Vec::new();
         for wanted in all.iter().filter(|wanted| wanted.kind != Kind::Unknown) {
             if !distinct.contains(&wanted) {
                 distinct.push(wanted);
             }
         }
-        let is_object = |wanted: &Wanted| matches!(wanted.kind, Kind::Object(_) | Kind::Map);
+        let is_object = |wanted: &ExpectedType| matches!(wanted.kind, Kind::Object(_) | Kind::Map);
         let objects = distinct.iter().filter(|wanted| is_object(wanted)).count();
         if objects > 1 {
             distinct.retain(|wanted| !is_object(wanted));
@@ -253,7 +253,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
         // Errors do not reveal which of the list-reading types an item belongs to.
         let reads_list =
-            |it: &&Wanted| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
+            |it: &&ExpectedType| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
         if all.iter().filter(reads_list).count() > 1 {
             let tuples = found.iter_mut().zip(&distinct);
             for (tuple, _) in tuples.filter(|(_, it)| matches!(it.kind, Kind::Tuple(_))) {
@@ -277,9 +277,9 @@ impl<'e, 'r> Explorer<'e, 'r> {
     pub(super) fn once(
         &mut self,
         place: &Place,
-        wanted: &Wanted,
-        find: &mut dyn FnMut(&mut Self, &Place) -> Found,
-    ) -> Found {
+        wanted: &ExpectedType,
+        find: &mut dyn FnMut(&mut Self, &Place) -> Inferred,
+    ) -> Inferred {
         let is_variant = wanted.name.is_empty() && matches!(wanted.kind, Kind::Object(_));
         let has_name = !wanted.name.is_empty() || is_variant;
         if wanted.identity.is_empty() && !has_name {
@@ -310,7 +310,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         found
     }
 
-    fn known(&mut self, place: &Place, wanted: &Wanted, has_name: bool) -> Option<Found> {
+    fn known(&mut self, place: &Place, wanted: &ExpectedType, has_name: bool) -> Option<Inferred> {
         let identity = Some(&wanted.identity).filter(|identity| !identity.is_empty())?;
         // A cycle through a named type is cut at that type.
         let inner = self.open.iter().enumerate().rev();
@@ -318,7 +318,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let open = inner.find(|(_, open)| open.identity == *identity).map(|(at, _)| at);
         let mut found = match open.and_then(|at| self.open.get(at)) {
             Some(open) => {
-                Found::new(reference(&open.key), self.learned.least.get(identity).cloned())
+                Inferred::new(reference(&open.key), self.learned.least.get(identity).cloned())
             }
             None => self.done.get(identity)?.clone(),
         };
@@ -360,16 +360,16 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     /// Handles a type that declares its own schema. The schema's `examples` are the samples.
-    fn stated(&mut self, place: &Place, schema: &str) -> Found {
-        let schema = serde_json::from_str(schema).ok().filter(crate::definitions::stands_alone);
+    fn stated(&mut self, place: &Place, schema: &str) -> Inferred {
+        let schema = serde_json::from_str(schema).ok().filter(crate::definitions::is_self_contained);
         let Some(mut schema) = schema else {
-            return Found::gap("the declared schema is not a JSON object, or contains a `$ref`");
+            return Inferred::gap("the declared schema is not a JSON object, or contains a `$ref`");
         };
         let examples = schema.get("examples").and_then(Value::as_array).into_iter().flatten();
         let least = self.first_accepted(place, &mut examples.map(Sample::of));
         if let Some(name) = schema.get("title").and_then(Value::as_str).map(pascal_case) {
             schema = self.define(&name, schema);
         }
-        Found::new(schema, least)
+        Inferred::new(schema, least)
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::check::widen;
 use crate::definitions::SchemaDefinitions;
-use crate::explorer::{Explorer, Found, Learned};
+use crate::explorer::{Explorer, Inferred, Learned};
 use crate::notes::Refusal;
 use crate::objects::missing;
 use crate::place::{Place, ReadValue};
@@ -105,7 +105,7 @@ pub fn find(
 /// The serialized form of each sample that the type accepts.
 fn write_samples(
     read: &mut ReadValue<'_>,
-    found: &Found,
+    found: &Inferred,
     missed: &mut BTreeSet<&'static str>,
 ) -> Vec<Value> {
     let (mut values, mut json, mut steps) = (Vec::new(), Vec::new(), 0);

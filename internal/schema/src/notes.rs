@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::de::{self, Expected, Unexpected};
 
 use crate::sample::{END, PROBE, UNKNOWN};
-use crate::wanted::{Kind, Wanted};
+use crate::wanted::{Kind, ExpectedType};
 
 /// The maximum number of values per sample.
 const MAX_VALUES: usize = 10_000;
@@ -20,7 +20,7 @@ const MAX_NOTES: usize = 4096;
 #[derive(Clone, Debug)]
 pub(super) enum Note {
     /// The type called this deserializer method on the probe.
-    Asked(Wanted),
+    Asked(ExpectedType),
     /// The type deserialized the probe as any value, possibly into serde's buffer.
     AskedAny {
         is_buffer: bool,
@@ -28,7 +28,7 @@ pub(super) enum Note {
     /// The type rejected the probe, with this expectation.
     Expected(String),
     /// The type rejected the probe, and declares this schema with `nebula::codec::with_schema`.
-    Stated(&'static str),
+    DeclaredSchema(&'static str),
     /// The type reached [`END`].
     End,
     WrongType,
@@ -48,7 +48,7 @@ pub(super) enum Note {
 
 /// The observations about the watched part of a sample.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct Observations {
     pub(super) notes: Vec<Note>,
     pub(super) is_accepted: bool,
     pub(super) has_panicked: bool,
@@ -59,28 +59,28 @@ pub(super) struct Watch {
 }
 
 /// The kinds expected by the types that received the probe.
-pub(super) fn kinds(probed: &Watch) -> Vec<Kind> {
+pub(super) fn kinds(probed: &Observations) -> Vec<Kind> {
     let kind = |note: &Note| match note {
         Note::Asked(wanted) => Some(wanted.kind),
-        Note::Expected(text) => Some(Wanted::expected(text).kind),
+        Note::Expected(text) => Some(ExpectedType::expected(text).kind),
         _ => None,
     };
     probed.notes.iter().filter_map(kind).collect()
 }
 
 thread_local! {
-    static WATCH: RefCell<Option<Watch>> = const { RefCell::new(None) };
+    static WATCH: RefCell<Option<Observations>> = const { RefCell::new(None) };
 }
 
-fn with_watch<T>(change: impl FnOnce(&mut Watch) -> T) -> Option<T> {
+fn with_watch<T>(change: impl FnOnce(&mut Observations) -> T) -> Option<T> {
     WATCH.try_with(|watch| watch.borrow_mut().as_mut().map(change)).ok().flatten()
 }
 
 /// Records notes while a type deserializes a sample.
-pub(super) fn record(read: &mut dyn FnMut()) -> Watch {
-    let outer = WATCH.replace(Some(Watch::default()));
+pub(super) fn record(read: &mut dyn FnMut()) -> Observations {
+    let outer = WATCH.replace(Some(Observations::default()));
     let has_panicked = catch_unwind(AssertUnwindSafe(read)).is_err();
-    Watch { has_panicked, ..WATCH.replace(outer).unwrap_or_default() }
+    Observations { has_panicked, ..WATCH.replace(outer).unwrap_or_default() }
 }
 
 pub(super) fn begin_watch(is_probe: bool) {
@@ -93,7 +93,7 @@ pub(super) fn end_watch(is_accepted: bool) {
 
 /// Counts a value. Returns whether the sample is still within its limit.
 pub(super) fn count_value() -> bool {
-    let count = |watch: &mut Watch| {
+    let count = |watch: &mut Observations| {
         watch.steps += 1;
         watch.steps <= MAX_VALUES
     };
@@ -116,16 +116,16 @@ pub fn read_stated<T, E: de::Error>(
     schema: &'static str,
     read: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
-    let begin = |watch: &mut Watch| (watch.notes.len(), watch.is_open && watch.is_probe);
+    let begin = |watch: &mut Observations| (watch.notes.len(), watch.is_open && watch.is_probe);
     let Some((before, is_probe)) = with_watch(begin) else { return read() };
     // Without a buffer in between, the type need not see the probe at all.
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
-    let replace = |watch: &mut Watch| {
+    let replace = |watch: &mut Observations| {
         // Serde also calls the `Deserialize` impl of a missing field.
         let is_missing = matches!(watch.notes.get(before..), Some([Note::Missing(_)]));
         if result.is_err() && watch.is_open && !is_missing {
             watch.notes.truncate(before);
-            watch.notes.push(Note::Stated(schema));
+            watch.notes.push(Note::DeclaredSchema(schema));
         }
     };
     with_watch(replace);

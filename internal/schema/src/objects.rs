@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::collections::{combinations, object};
 use crate::definitions::with_gap;
-use crate::explorer::{Explorer, Found};
-use crate::notes::{Note, Watch, kinds};
+use crate::explorer::{Explorer, Inferred};
+use crate::notes::{Note, Observations, kinds};
 use crate::place::{Place, Step};
 use crate::sample::{Sample, TEXT, UNKNOWN};
 use crate::wanted::{Kind, pascal_case};
@@ -25,14 +25,14 @@ const MAX_INDEX: i64 = 1024;
 const MAX_CHOICES: usize = 16;
 
 /// The names and aliases of the fields, if the type lists them.
-type Listed = Option<&'static [&'static str]>;
+type FieldNames = Option<&'static [&'static str]>;
 
 /// One form of an object.
 #[derive(Clone, Default)]
 struct Form {
     name: String,
     /// The required fields first.
-    fields: Vec<(String, Rc<Found>)>,
+    fields: Vec<(String, Rc<Inferred>)>,
     required: usize,
     /// Values of the required fields.
     given: Vec<(Sample, Sample)>,
@@ -51,7 +51,7 @@ impl Form {
         self.fields.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    fn with_required(&self, name: &str, found: &Rc<Found>, value: Option<&Sample>) -> Self {
+    fn with_required(&self, name: &str, found: &Rc<Inferred>, value: Option<&Sample>) -> Self {
         let mut form = Self { least: None, required: self.required + 1, ..self.clone() };
         form.fields.push((name.to_owned(), Rc::clone(found)));
         form.given.extend(value.map(|value| (Sample::text(name), value.clone())));
@@ -60,27 +60,27 @@ impl Form {
 
     /// The position of a field. With `flatten` or `tag`, a field is reached only after the
     /// preceding fields.
-    fn place_of(&self, place: &Place, key: Sample, name: &str, listed: Listed) -> Place {
+    fn place_of(&self, place: &Place, key: Sample, name: &str, listed: FieldNames) -> Place {
         let before = if listed.is_some() { Vec::new() } else { self.given.clone() };
         place.named(&self.name).child(Step::Field(before, key), name)
     }
 }
 
-fn duplicate(watch: &Watch) -> Option<&'static str> {
+fn duplicate(watch: &Observations) -> Option<&'static str> {
     watch.notes.iter().find_map(|note| match note {
         Note::Duplicate(name) => Some(*name),
         _ => None,
     })
 }
 
-pub(super) fn missing(watch: &Watch) -> Vec<&'static str> {
+pub(super) fn missing(watch: &Observations) -> Vec<&'static str> {
     let name = |note: &Note| if let Note::Missing(name) = note { Some(*name) } else { None };
     watch.notes.iter().filter_map(name).collect()
 }
 
 impl Explorer<'_, '_> {
     /// `variants` is the number of structs that are expected here: more than one in an `untagged` enum.
-    pub(super) fn object(&mut self, place: &Place, listed: Listed, variants: usize) -> Found {
+    pub(super) fn object(&mut self, place: &Place, listed: FieldNames, variants: usize) -> Inferred {
         self.has_unlisted |= listed.is_none();
         let is_union = variants > 1;
         let (forms, is_complete) = self.forms(place, listed, is_union);
@@ -103,15 +103,15 @@ impl Explorer<'_, '_> {
             all.push(found);
         }
         if is_complete && count >= variants {
-            return Found::union(if is_exclusive { "oneOf" } else { "anyOf" }, all);
+            return Inferred::union(if is_exclusive { "oneOf" } else { "anyOf" }, all);
         }
         let others = with_gap(json!({ "type": "object" }), "some variants of the type");
-        all.push(Found::new(others, None));
-        Found::union("anyOf", all)
+        all.push(Inferred::new(others, None));
+        Inferred::union("anyOf", all)
     }
 
     /// Finds the forms with their required fields, and whether that list of forms is complete.
-    fn forms(&mut self, place: &Place, listed: Listed, is_union: bool) -> (Vec<Form>, bool) {
+    fn forms(&mut self, place: &Place, listed: FieldNames, is_union: bool) -> (Vec<Form>, bool) {
         let first = Form { name: place.name.clone(), ..Form::default() };
         let (mut open, mut forms) = (vec![(first, Vec::new())], Vec::<Form>::new());
         let mut seen = BTreeSet::new();
@@ -177,7 +177,7 @@ impl Explorer<'_, '_> {
         place: &Place,
         form: &Form,
         name: &str,
-        listed: Listed,
+        listed: FieldNames,
         is_union: bool,
     ) -> Vec<Form> {
         let (field, probed) = self.probe(form.place_of(place, Sample::text(name), name, listed));
@@ -193,7 +193,7 @@ impl Explorer<'_, '_> {
             let with_tag = |variant: &&'static str| {
                 let (value, schema) =
                     (Sample::text(variant), json!({ "type": "string", "const": variant }));
-                let tag = Rc::new(Found::new(schema, Some(value.clone())));
+                let tag = Rc::new(Inferred::new(schema, Some(value.clone())));
                 let tagged = form.with_required(name, &tag, Some(&value));
                 Form {
                     name: pascal_case(&format!("{} {variant}", form.name)),
@@ -203,7 +203,7 @@ impl Explorer<'_, '_> {
             };
             if variants.is_empty() {
                 let tag =
-                    Rc::new(Found::new(json!({ "type": "string" }), Some(Sample::text(UNKNOWN))));
+                    Rc::new(Inferred::new(json!({ "type": "string" }), Some(Sample::text(UNKNOWN))));
                 let mut form = form.with_required(name, &tag, tag.least.as_ref());
                 form.least =
                     self.first_accepted(place, &mut [Sample::map(form.given.clone())].into_iter());
@@ -227,9 +227,9 @@ impl Explorer<'_, '_> {
     }
 
     /// Whether some type has read the probe in a field of the form.
-    fn is_read(&mut self, place: &Place, form: &Form, probed: &Watch) -> bool {
+    fn is_read(&mut self, place: &Place, form: &Form, probed: &Observations) -> bool {
         let is_read = |note: &Note| match note {
-            Note::Asked(_) | Note::Expected(_) | Note::Stated(_) | Note::Duplicate(_) => true,
+            Note::Asked(_) | Note::Expected(_) | Note::DeclaredSchema(_) | Note::Duplicate(_) => true,
             Note::AskedAny { is_buffer } => !is_buffer,
             _ => false,
         };
@@ -238,7 +238,7 @@ impl Explorer<'_, '_> {
         }
         // The type may have rejected the probe with a custom error.
         let others =
-            |watch: &Watch| watch.notes.iter().filter(|it| matches!(it, Note::Other)).count();
+            |watch: &Observations| watch.notes.iter().filter(|it| matches!(it, Note::Other)).count();
         let unknown = form.place_of(place, Sample::text(UNKNOWN), "", None);
         others(probed) > 0 && others(probed) > others(&self.offer(&unknown, Sample::Probe))
     }
@@ -247,7 +247,7 @@ impl Explorer<'_, '_> {
     fn is_tag(
         &mut self,
         place: &Place,
-        (field, probed): (&Place, &Watch),
+        (field, probed): (&Place, &Observations),
         form: &Form,
         name: &str,
     ) -> bool {
@@ -279,7 +279,7 @@ impl Explorer<'_, '_> {
         &mut self,
         place: &Place,
         form: &mut Form,
-        listed: Listed,
+        listed: FieldNames,
         is_union: bool,
         taken: &BTreeSet<String>,
     ) {
@@ -345,13 +345,13 @@ impl Explorer<'_, '_> {
     }
 
     /// The position of a flattened map's values, and the response to the probe there.
-    fn rest(&mut self, place: &Place, form: &Form) -> Option<(Place, Watch)> {
+    fn rest(&mut self, place: &Place, form: &Form) -> Option<(Place, Observations)> {
         let rest = Step::Value(form.given.clone(), Sample::text(UNKNOWN));
         let (rest, probed) = self.probe(place.named(&form.name).child(rest, "value"));
         probed.notes.iter().any(|note| matches!(note, Note::Expected(_))).then_some((rest, probed))
     }
 
-    fn finish(&mut self, place: &Place, form: &Form, listed: Listed, is_union: bool) -> Found {
+    fn finish(&mut self, place: &Place, form: &Form, listed: FieldNames, is_union: bool) -> Inferred {
         let properties = form.fields.iter().map(|(name, found)| (&**name, found.schema.clone()));
         let mut keywords = vec![("type", "object".into()), ("properties", object(properties))];
         let required = form.fields.iter().take(form.required).map(|(name, _)| &**name);
@@ -378,6 +378,6 @@ impl Explorer<'_, '_> {
             Sample::map(entries.filter_map(|((name, _), value)| Some((Sample::text(name), value?))))
         });
         let samples = full.chain(form.least.clone()).filter(|_| form.least.is_some()).collect();
-        Found { schema, least: form.least.clone(), samples }
+        Inferred { schema, least: form.least.clone(), samples }
     }
 }

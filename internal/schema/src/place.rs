@@ -9,7 +9,7 @@
 
 use std::rc::Rc;
 
-use crate::notes::{self, Note, Refusal, Watch};
+use crate::notes::{self, Note, Refusal, Observations};
 use crate::reader::SampleReader;
 use crate::sample::{END, Sample};
 use crate::wanted::pascal_case;
@@ -33,7 +33,7 @@ pub(super) enum Step {
 
 /// An error that proves that a buffered part was accepted.
 #[derive(Clone, Copy, PartialEq)]
-enum Sign {
+enum AcceptanceProof {
     Duplicate,
     TooShort(usize),
     End,
@@ -83,27 +83,27 @@ impl Place {
 
     /// Builds the enclosing value with `sample` at this position, and the errors that prove
     /// acceptance.
-    fn surround(&self, mut sample: Sample) -> (Sample, Vec<Sign>) {
+    fn surround(&self, mut sample: Sample) -> (Sample, Vec<AcceptanceProof>) {
         let mut signs = Vec::new();
         for (depth, step) in self.steps.iter().enumerate().rev() {
             if depth + 1 == self.watched {
                 sample = Sample::Watched(Rc::new(sample));
             }
             // The first duplicate field aborts deserialization.
-            let needs_sign = depth >= self.watched && !signs.contains(&Sign::Duplicate);
+            let needs_sign = depth >= self.watched && !signs.contains(&AcceptanceProof::Duplicate);
             sample = match &**step {
                 Step::Some => Sample::Some(Rc::new(sample)),
                 Step::Item => Sample::list([sample]),
                 Step::Element(before) => {
-                    signs.extend(needs_sign.then_some(Sign::TooShort(before.len() + 1)));
+                    signs.extend(needs_sign.then_some(AcceptanceProof::TooShort(before.len() + 1)));
                     Sample::list(before.iter().cloned().chain([sample]))
                 }
                 Step::Key => {
-                    signs.extend(needs_sign.then_some(Sign::End));
+                    signs.extend(needs_sign.then_some(AcceptanceProof::End));
                     Sample::map([(sample, Sample::Char(END))])
                 }
                 Step::Field(before, key) if needs_sign => {
-                    signs.push(Sign::Duplicate);
+                    signs.push(AcceptanceProof::Duplicate);
                     let twice = [(key.clone(), sample), (key.clone(), Sample::Null)];
                     Sample::map(before.iter().cloned().chain(twice))
                 }
@@ -120,18 +120,18 @@ impl Place {
         sample: Sample,
         read: &mut ReadValue<'_>,
         mut written: Option<&mut Vec<u8>>,
-    ) -> Watch {
+    ) -> Observations {
         let (whole, signs) = self.surround(sample);
         let mut watch = notes::record(&mut || {
             let _ = SampleReader::new(&whole).read(&whole, |from| read(from, written.take()));
         });
         let is_sign = |note: &Note| match note {
-            Note::Duplicate(_) => signs.contains(&Sign::Duplicate),
-            Note::TooShort(length) => signs.contains(&Sign::TooShort(*length)),
-            Note::End => signs.contains(&Sign::End),
+            Note::Duplicate(_) => signs.contains(&AcceptanceProof::Duplicate),
+            Note::TooShort(length) => signs.contains(&AcceptanceProof::TooShort(*length)),
+            Note::End => signs.contains(&AcceptanceProof::End),
             _ => false,
         };
-        watch.is_accepted &= !signs.contains(&Sign::Duplicate);
+        watch.is_accepted &= !signs.contains(&AcceptanceProof::Duplicate);
         watch.is_accepted |= watch.notes.iter().any(is_sign);
         watch
     }

@@ -10,7 +10,7 @@ use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 use crate::notes::{self, Note, Refusal, note};
 use crate::parts::{Entries, Items, Variant};
 use crate::sample::{PROBE, Sample, TEXT};
-use crate::wanted::{ADJACENT, Kind, Wanted};
+use crate::wanted::{ADJACENT, Kind, ExpectedType};
 
 /// The maximum nesting depth of a sample, as in `serde_json`. Newtypes count too.
 const MAX_DEPTH: usize = 128;
@@ -50,7 +50,7 @@ impl<'s> SampleReader<'s> {
     }
 
     /// Whether the sample is the probe. If so, records the requested type.
-    fn asks(self, wanted: &dyn Fn() -> Wanted) -> bool {
+    fn asks(self, wanted: &dyn Fn() -> ExpectedType) -> bool {
         let is_probe = matches!(self.sample, Sample::Probe);
         if is_probe {
             note(Note::Asked(wanted()));
@@ -70,7 +70,7 @@ impl<'s> SampleReader<'s> {
     fn integer(self, kind: Kind, expected: &dyn Expected) -> Read<i64> {
         match self.sample {
             Sample::Integer(number) => Ok(*number),
-            _ if self.asks(&|| Wanted::plain(kind)) => Ok(1),
+            _ if self.asks(&|| ExpectedType::plain(kind)) => Ok(1),
             _ => Err(self.refuse(expected)),
         }
     }
@@ -85,7 +85,7 @@ impl<'s> SampleReader<'s> {
     fn text(self, kind: Kind, expected: &dyn Expected) -> Read<&'s str> {
         match self.sample {
             Sample::Text(text) => Ok(text),
-            _ if self.asks(&|| Wanted::plain(kind)) => Ok(TEXT),
+            _ if self.asks(&|| ExpectedType::plain(kind)) => Ok(TEXT),
             _ => Err(self.refuse(expected)),
         }
     }
@@ -93,7 +93,7 @@ impl<'s> SampleReader<'s> {
     fn items(self, kind: Kind, names: (&str, &str), expected: &dyn Expected) -> Read<Items<'s>> {
         match self.sample {
             Sample::List(items) => Ok(Items(self, items.iter())),
-            _ if self.asks(&|| Wanted::asked(kind, names, "")) => Ok(Items(self, [].iter())),
+            _ if self.asks(&|| ExpectedType::asked(kind, names, "")) => Ok(Items(self, [].iter())),
             _ => Err(self.refuse(expected)),
         }
     }
@@ -106,7 +106,7 @@ impl<'s> SampleReader<'s> {
         expected: &dyn Expected,
     ) -> Read<Entries<'s>> {
         let wanted = || {
-            let described = Wanted::expected(&expected.to_string());
+            let described = ExpectedType::expected(&expected.to_string());
             let is_adjacent = described.identity.starts_with(ADJACENT);
             let (kind, name) = match (kind, described.kind) {
                 // The enum's content depends on its tag.
@@ -115,7 +115,7 @@ impl<'s> SampleReader<'s> {
                 (Kind::Map, Kind::Object(_)) => (Kind::Object(None), &*described.name),
                 _ => (kind, name),
             };
-            let mut wanted = Wanted::asked(kind, names, name);
+            let mut wanted = ExpectedType::asked(kind, names, name);
             if is_adjacent {
                 wanted.identity.insert_str(0, ADJACENT);
             } else if kind != Kind::Map && name.is_empty() {
@@ -131,7 +131,7 @@ impl<'s> SampleReader<'s> {
         }
     }
 
-    fn variant(self, wanted: &dyn Fn() -> Wanted, expected: &dyn Expected) -> Read<Variant<'s>> {
+    fn variant(self, wanted: &dyn Fn() -> ExpectedType, expected: &dyn Expected) -> Read<Variant<'s>> {
         match self.sample {
             Sample::Text(_) => Ok(Variant { reader: self, name: self.sample, content: None }),
             Sample::Map(entries) => match &**entries {
@@ -190,7 +190,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     fn deserialize_bool<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
         match self.sample {
             Sample::Bool(value) => visitor.visit_bool(*value),
-            _ if self.asks(&|| Wanted::plain(Kind::Bool)) => visitor.visit_bool(true),
+            _ if self.asks(&|| ExpectedType::plain(Kind::Bool)) => visitor.visit_bool(true),
             _ => Err(self.refuse(&visitor)),
         }
     }
@@ -227,7 +227,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     }
 
     fn deserialize_unit<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
-        match matches!(self.sample, Sample::Null) || self.asks(&|| Wanted::plain(Kind::Null)) {
+        match matches!(self.sample, Sample::Null) || self.asks(&|| ExpectedType::plain(Kind::Null)) {
             true => visitor.visit_unit(),
             false => Err(self.refuse(&visitor)),
         }
@@ -240,7 +240,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     fn deserialize_option<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
         let content = match self.sample {
             Sample::Null => return visitor.visit_none(),
-            _ if self.asks(&|| Wanted::asked(Kind::Option, names::<V>(), "")) => {
+            _ if self.asks(&|| ExpectedType::asked(Kind::Option, names::<V>(), "")) => {
                 return visitor.visit_none();
             }
             Sample::Some(content) => content,
@@ -251,7 +251,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
 
     fn deserialize_newtype_struct<V: Visitor<'s>>(self, name: &str, visitor: V) -> Read<V::Value> {
         if name == RAW_VALUE {
-            self.asks(&|| Wanted::plain(Kind::Raw));
+            self.asks(&|| ExpectedType::plain(Kind::Raw));
             let text = de::value::MapDeserializer::new([(RAW_VALUE, TEXT)].into_iter());
             return visitor.visit_map(text);
         }
@@ -298,7 +298,7 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Read<V::Value> {
-        let wanted = || Wanted::asked(Kind::Enum(Some(variants)), names::<V>(), name);
+        let wanted = || ExpectedType::asked(Kind::Enum(Some(variants)), names::<V>(), name);
         let variant = self.variant(&wanted, &visitor)?;
         visitor.visit_enum(variant)
     }

@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 
 use crate::definitions::any_of;
-use crate::explorer::{Explorer, Found};
+use crate::explorer::{Explorer, Inferred};
 use crate::notes::Note;
 use crate::place::Place;
 use crate::sample::{PROBE, Sample, TEXT};
-use crate::wanted::{Kind, Wanted, schema_of};
+use crate::wanted::{Kind, ExpectedType, schema_of};
 
 const NUMBERS: [i64; 12] = [1, 0, 2, 3, 5, 10, 18, 50, 100, 404, 2000, 10_000];
 
 /// Sample strings, each with its JSON Schema `format`, if any. Strings without a format come first,
 /// because a type that accepts one of them has no format.
-const TEXTS: [(&str, &str); 19] = [
+const SAMPLE_STRINGS: [(&str, &str); 19] = [
     (TEXT, ""),
     ("a", ""),
     ("AA", ""),
@@ -35,9 +35,9 @@ const TEXTS: [(&str, &str); 19] = [
     ("http://a.aa/", "uri"),
 ];
 
-/// Samples for common types that reject all of [`TEXTS`]: ULIDs, networks, durations, and the
+/// Samples for common types that reject all of [`SAMPLE_STRINGS`]: ULIDs, networks, durations, and the
 /// timestamps of jiff and time. Without a sample, the fields after such a type cannot be explored.
-const FALLBACK_TEXTS: [&str; 6] = [
+const FALLBACK_STRINGS: [&str; 6] = [
     "00000000000000000000000001",
     "10.0.0.0/8",
     "1s",
@@ -47,7 +47,7 @@ const FALLBACK_TEXTS: [&str; 6] = [
 ];
 
 impl Explorer<'_, '_> {
-    pub(super) fn scalar(&mut self, place: &Place, kind: Kind) -> Found {
+    pub(super) fn scalar(&mut self, place: &Place, kind: Kind) -> Inferred {
         let bytes = |length| Sample::list(vec![Sample::Integer(1); length]);
         let samples: &mut dyn Iterator<Item = Sample> = match kind {
             Kind::Text | Kind::Identifier => return self.text(place),
@@ -60,12 +60,12 @@ impl Explorer<'_, '_> {
             _ => &mut [Sample::Null].into_iter(),
         };
         let least = self.first_accepted(place, samples);
-        Found::new(schema_of(kind).unwrap_or_else(|| json!({})), least)
+        Inferred::new(schema_of(kind).unwrap_or_else(|| json!({})), least)
     }
 
-    fn text(&mut self, place: &Place) -> Found {
+    fn text(&mut self, place: &Place) -> Inferred {
         let (mut plain, mut formats) = (None, Vec::new());
-        for (text, format) in TEXTS {
+        for (text, format) in SAMPLE_STRINGS {
             let watch = self.offer(place, Sample::text(text));
             match (watch.is_accepted, format) {
                 _ if watch.has_panicked => break,
@@ -81,13 +81,13 @@ impl Explorer<'_, '_> {
         }
         let least = formats.first().map(|(text, _)| *text).or(plain).map(Sample::text);
         let least = least.or_else(|| {
-            self.first_accepted(place, &mut FALLBACK_TEXTS.into_iter().map(Sample::text))
+            self.first_accepted(place, &mut FALLBACK_STRINGS.into_iter().map(Sample::text))
         });
         let schemas =
             formats.iter().map(|(_, format)| json!({ "type": "string", "format": format }));
         match formats.is_empty() {
-            true => Found::new(json!({ "type": "string" }), least),
-            false => Found::new(any_of("anyOf", schemas), least),
+            true => Inferred::new(json!({ "type": "string" }), least),
+            false => Inferred::new(any_of("anyOf", schemas), least),
         }
     }
 
@@ -95,19 +95,19 @@ impl Explorer<'_, '_> {
     pub(super) fn by_trial(
         &mut self,
         place: &Place,
-        known: &[Wanted],
-        mut found: Vec<Found>,
-    ) -> Found {
+        known: &[ExpectedType],
+        mut found: Vec<Inferred>,
+    ) -> Inferred {
         // In a buffer, a `char` takes the probe.
         if self.accepts(place, &Sample::Char(PROBE)) && !self.accepts(place, &Sample::text("AA")) {
             found.push(self.scalar(place, Kind::Char));
             if known.is_empty() && place.untagged.is_empty() {
-                return Found::union("anyOf", found);
+                return Inferred::union("anyOf", found);
             }
         }
         let has = |is: fn(Kind) -> bool| known.iter().any(|wanted| is(wanted.kind));
         let mut add = |schema: Value, least: Option<Sample>| {
-            found.extend(least.map(|least| Found::new(schema, Some(least))));
+            found.extend(least.map(|least| Inferred::new(schema, Some(least))));
         };
         let mut only = |sample: Sample| self.accepts(place, &sample).then_some(sample);
         let (boolean, fraction) = (only(Sample::Bool(true)), only(Sample::Float(1.5)));
@@ -116,13 +116,13 @@ impl Explorer<'_, '_> {
         let text = self.text(place);
         let takes_all = boolean.is_some() && fraction.is_some() && text.least.is_some();
         if takes_all && object.is_accepted {
-            return Found::new(json!({}), text.least);
+            return Inferred::new(json!({}), text.least);
         }
         let judges_type = |note: &Note| matches!(note, Note::WrongType | Note::Missing(_));
         if known.is_empty() && !object.is_accepted && !object.notes.iter().any(judges_type) {
             // The type may accept an object that resembles no sample.
-            return Found {
-                schema: Found::gap("the type deserializes any value and validates it with custom code").schema,
+            return Inferred {
+                schema: Inferred::gap("the type deserializes any value and validates it with custom code").schema,
                 ..text
             };
         }
@@ -150,8 +150,8 @@ impl Explorer<'_, '_> {
             found.extend(Some(object).filter(|object| object.least.is_some()));
         }
         match found.is_empty() {
-            true => Found::gap("the type rejects all sample values"),
-            false => Found::union("anyOf", found),
+            true => Inferred::gap("the type rejects all sample values"),
+            false => Inferred::union("anyOf", found),
         }
     }
 }

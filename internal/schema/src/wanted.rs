@@ -38,7 +38,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Wanted {
+pub(super) struct ExpectedType {
     pub(super) kind: Kind,
     /// The name for its definition; empty if it has none of its own.
     pub(super) name: String,
@@ -49,7 +49,7 @@ pub(super) struct Wanted {
     pub(super) is_unique: bool,
 }
 
-impl Wanted {
+impl ExpectedType {
     pub(super) fn plain(kind: Kind) -> Self {
         Self { kind, name: String::new(), identity: String::new(), is_unique: false }
     }

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locks_open_when_their_holder_has_panicked() {
+    fn locks_can_be_acquired_after_their_holder_panicked() {
         let (mutex, shared) = (Mutex::new(1), RwLock::new(2));
         let panicked = catch_unwind(|| {
             let _held = (mutex.lock(), shared.write());

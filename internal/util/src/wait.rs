@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The longest supported wait, so that adding it to an [`Instant`] cannot overflow.
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns the instant `time` from now, capped at one year.
 pub fn deadline_after(time: Duration) -> Instant {
-    Instant::now() + time.min(YEAR)
+    Instant::now() + time.min(MAX_WAIT)
 }
 
 /// Awaits `future`, or stays pending forever if it is `None`. For optional `select!` branches.

@@ -10,7 +10,7 @@ fn expanded(args: &str, item: &str) -> String {
 }
 
 /// The messages of the errors.
-fn faults(args: &str, item: &str) -> Vec<String> {
+fn error_messages(args: &str, item: &str) -> Vec<String> {
     let tokens = expand(args.parse().unwrap(), item.parse().unwrap());
     let file: syn::File = syn::parse2(tokens).unwrap();
     let macros = file.items.iter().filter_map(|item| match item {
@@ -93,7 +93,7 @@ fn key_is_a_field_when_it_has_a_number_or_a_raw_name() {
 }
 
 #[test]
-fn errors_say_what_to_write_when_an_option_is_wrong() {
+fn invalid_option_errors_suggest_a_fix() {
     let long = format!("name = \"{}\"", "n".repeat(101));
     for (args, says) in [
         ("bogus", "unknown option `bogus` of `#[event]`; supported are: key, keep_last"),
@@ -117,7 +117,7 @@ fn errors_say_what_to_write_when_an_option_is_wrong() {
         ("key = rooms", "no field `rooms`, did you mean `room`? (fields: `room`, `from`)"),
         ("key = 0", "`Message` has no field `0` (fields: `room`, `from`)"),
     ] {
-        let found = faults(args, MESSAGE);
+        let found = error_messages(args, MESSAGE);
         assert!(found.len() == 1 && found[0].contains(says), "{args}: {says:?} in {found:?}");
         let text = expanded(args, MESSAGE);
         assert!(
@@ -129,7 +129,7 @@ fn errors_say_what_to_write_when_an_option_is_wrong() {
 }
 
 #[test]
-fn errors_say_what_to_write_when_the_item_cannot_be_an_event() {
+fn invalid_item_errors_suggest_a_fix() {
     let long = format!("struct {};", "N".repeat(101));
     for (args, item, says) in [
         ("", "struct E<T>(T);", "no type parameters, since its type is a topic"),
@@ -143,7 +143,7 @@ fn errors_say_what_to_write_when_the_item_cannot_be_an_event() {
         ("key = a", "struct E;", "`E` has no fields: leave `key` out"),
         ("key = 2", "struct E(u8, u8);", "no field `2` (fields: `0`, `1`)"),
     ] {
-        let found = faults(args, item);
+        let found = error_messages(args, item);
         assert!(found.len() == 1 && found[0].contains(says), "{item}: {says:?} in {found:?}");
         let kept = item.parse::<TokenStream>().unwrap().to_string();
         let text = expand(args.parse().unwrap(), item.parse().unwrap()).to_string();
@@ -153,6 +153,6 @@ fn errors_say_what_to_write_when_the_item_cannot_be_an_event() {
 
 #[test]
 fn errors_are_reported_together_when_there_are_several() {
-    let found = faults("bogus, version = 0, name = \"a@b\", key = c", "struct E<T> { a: T }");
+    let found = error_messages("bogus, version = 0, name = \"a@b\", key = c", "struct E<T> { a: T }");
     assert_eq!(found.len(), 5, "{found:?}");
 }

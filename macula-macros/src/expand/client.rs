@@ -46,7 +46,7 @@ pub(super) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
 /// module.
 pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
     let (krate, client, vis) = (&service.krate, &service.client, service.visibility());
-    let (module, inner_vis) = (&service.module, one_deeper(&service.item.vis));
+    let (module, inner_vis) = (&service.module, marker_visibility(&service.item.vis));
     let markers = service.methods.iter().map(|ApiMethod { cfgs, marker, .. }| {
         let marker = moved_to(marker.span(), quote!(#inner_vis struct #marker;));
         quote!(#(#cfgs)* #marker)
@@ -58,7 +58,7 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
         let client = keyed::client(service, quote!(#(#methods)*));
         return quote!(#vis mod #module { #(#markers)* } #client);
     }
-    let (named, version) = narrowed(service);
+    let (named, version) = named_and_version_methods(service);
     quote! {
         #vis mod #module { #(#markers)* }
 
@@ -101,7 +101,7 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
 
 /// Generates the constructors for a service with another name and for a range of versions, unless
 /// the service has methods with these names.
-fn narrowed(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>) {
+fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>) {
     let (krate, vis) = (&service.krate, service.visibility());
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let version = free("version").then(|| {
@@ -140,7 +140,7 @@ fn narrowed(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>
 /// The visibility of the markers, which are one module deeper than the trait. It must be the same
 /// as the trait's: with more, a private argument type would leak; with less, the client could not
 /// name them.
-fn one_deeper(vis: &Visibility) -> TokenStream {
+fn marker_visibility(vis: &Visibility) -> TokenStream {
     let Visibility::Restricted(restricted) = vis else {
         return match vis {
             Visibility::Inherited => quote!(pub(super)),

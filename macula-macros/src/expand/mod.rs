@@ -26,7 +26,7 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     let item_trait = match syn::parse2(item.clone()) {
         Ok(Item::Trait(item_trait)) => item_trait,
         Ok(other) => return recover::not_a_trait(other, args.krate.as_ref(), errors),
-        Err(error) => return recover::unread(item, error, errors),
+        Err(error) => return recover::unparsable_item(item, error, errors),
     };
     let service = read_service(item_trait, args, &mut errors);
     let contract = contract::expand(&service);
@@ -51,7 +51,7 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
             };
         }
     });
-    let warning = check::few_global_methods(&service.methods).filter(|_| service.args.global);
+    let warning = check::warn_if_too_many_methods(&service.methods).filter(|_| service.args.global);
     let (imports, errors) = (use_imports(&service.api_paths), errors.into_tokens());
     quote!(#contract #generated #imports #warning #errors)
 }

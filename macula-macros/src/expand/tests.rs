@@ -90,7 +90,7 @@ fn clock() -> (TokenStream, TokenStream) {
 }
 
 #[test]
-fn expansions_are_as_reviewed() {
+fn expansions_match_snapshots() {
     for (name, (args, item)) in [("users", users()), ("books", books()), ("clock", clock())] {
         snapshot(name, &expanded(args, item));
     }
@@ -150,7 +150,7 @@ fn the_same_input_gives_the_same_output() {
 }
 
 #[test]
-fn invalid_traits_are_refused() {
+fn invalid_traits_are_rejected() {
     let ok = quote!({
         #[api]
         async fn f(&self);
@@ -210,7 +210,7 @@ fn transparent_services_need_a_complete_client() {
 }
 
 #[test]
-fn all_faults_come_at_once_and_the_rest_is_expanded() {
+fn all_errors_are_reported_together_and_the_rest_is_expanded() {
     let item = quote! {
         pub trait Users: Clone {
             #[api(timeout = "0s")]
@@ -287,20 +287,20 @@ fn no_input_panics() {
                 }
             }
             sel(tokens.clone());
-            recover::api_alone(tokens);
+            recover::api_outside_service(tokens);
         }
     }
 }
 
 #[test]
-fn a_selector_is_made_once() {
+fn selector_is_constructed_once() {
     let text = sel(quote!(&db | !@"a@h")).to_string();
     assert!(text.contains("parse_selector (\"&db | !@\\\"a@h\\\"\")"), "{text}");
     assert!(sel(quote!(db)).to_string().contains("compile_error"));
 }
 
 #[test]
-fn a_service_may_have_methods_called_as_those_of_clients() {
+fn service_methods_may_replace_named_and_version() {
     let of = |name: &str| {
         let name = quote::format_ident!("{name}");
         expanded(quote!(), quote!(trait Clock { #[api] async fn #name(&self) -> u32; }))

@@ -34,7 +34,7 @@ fn tokens_become_text() {
 }
 
 #[test]
-fn both_readers_find_the_same_fault() {
+fn token_and_string_parsers_report_the_same_error() {
     for (source, says) in [
         ("", "a selector is empty"),
         ("&db !backup", "a bare word: write `&backup` for a tag or `@backup` for a node"),
@@ -59,7 +59,7 @@ fn both_readers_find_the_same_fault() {
 }
 
 #[test]
-fn text_has_faults_of_its_own() {
+fn string_parser_reports_unbalanced_delimiters() {
     for (text, says) in
         [("(&db", "closing `)` is missing"), ("&db)", "closes nothing"), ("@\"db", "closing quote")]
     {
@@ -120,7 +120,7 @@ fn names_come_in_the_order_of_the_source() {
 }
 
 #[test]
-fn features_take_the_place_of_names() {
+fn names_map_to_cargo_features() {
     for (source, predicate) in [
         ("&db", "feature = \"db\""),
         ("@web-1", "feature = \"web-1\""),

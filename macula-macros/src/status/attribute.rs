@@ -54,7 +54,7 @@ pub(super) fn take_crate(
 }
 
 /// Reports all remaining options: an enum has none but `crate`.
-pub(super) fn refuse_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
+pub(super) fn reject_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
     for option in options {
         unknown(option, "an enum", OF_TYPE, errors);
     }
@@ -72,8 +72,8 @@ pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> Ca
                 bad_code = case.http.is_none();
             }
             "public" => case.public = word(option, errors),
-            "name" => case.name = option.text("not_found", fault_of_code, errors),
-            "message" => case.message = option.text("No such user", fault_of_message, errors),
+            "name" => case.name = option.text("not_found", code_error, errors),
+            "message" => case.message = option.text("No such user", message_error, errors),
             "transparent" => case.transparent = word(option, errors),
             _ => unknown(option, "a variant", OF_CASE, errors),
         }
@@ -103,7 +103,7 @@ pub(super) fn for_field(
             unknown(option, "a field", OF_FIELD, errors);
         } else if option.value.is_none() {
             data = Some((option.name.clone(), None));
-        } else if let Some(key) = option.text("id", fault_of_key, errors) {
+        } else if let Some(key) = option.text("id", key_error, errors) {
             data = Some((option.name.clone(), Some(key)));
         }
     }
@@ -111,7 +111,7 @@ pub(super) fn for_field(
 }
 
 /// Returns why `text` is not a valid code, or `None` if it is valid.
-pub(super) fn fault_of_code(text: &str) -> Option<String> {
+pub(super) fn code_error(text: &str) -> Option<String> {
     let fine = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '.');
     let is_code = (1..=CODE_BYTES).contains(&text.len()) && text.chars().all(fine);
     (!is_code).then(|| {
@@ -122,7 +122,7 @@ pub(super) fn fault_of_code(text: &str) -> Option<String> {
     })
 }
 
-fn fault_of_message(text: &str) -> Option<String> {
+fn message_error(text: &str) -> Option<String> {
     if text.trim().is_empty() {
         return Some("`message` must not be empty; omit it to use the `Display` output".to_owned());
     }
@@ -133,7 +133,7 @@ fn fault_of_message(text: &str) -> Option<String> {
     })
 }
 
-fn fault_of_key(text: &str) -> Option<String> {
+fn key_error(text: &str) -> Option<String> {
     let fine = (1..=KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
     (!fine).then(|| format!("a data key must be 1 to {KEY_BYTES} bytes long, without control characters"))
 }

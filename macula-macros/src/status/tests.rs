@@ -19,7 +19,7 @@ fn faults(item: TokenStream) -> Vec<String> {
 }
 
 #[test]
-fn the_expansion_is_as_reviewed() {
+fn expansion_matches_the_expected_code() {
     let expanded = derived(quote! {
         enum OrderError {
             #[status(code = 404, name = "not_found", public)]
@@ -135,7 +135,7 @@ fn type_parameters_get_the_required_bounds() {
 }
 
 #[test]
-fn faults_say_what_to_write() {
+fn errors_suggest_a_fix() {
     for (item, says) in [
         (
             quote!(
@@ -348,7 +348,7 @@ fn faults_say_what_to_write() {
 }
 
 #[test]
-fn one_fault_does_not_take_the_others_with_it() {
+fn one_error_does_not_affect_the_others() {
     let item = quote! {
         #[status(name = "a")]
         enum E {

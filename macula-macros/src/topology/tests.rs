@@ -35,7 +35,7 @@ fn the_module_has_the_names_of_the_file() {
 }
 
 #[test]
-fn names_that_share_a_constant_are_refused() {
+fn names_that_share_a_constant_are_rejected() {
     let (_, errors) = module_of("a-1@h x.y\na.1 x-y\n");
     assert!(errors.contains("`n.toml`: the tags `x-y` and `x.y` would both be the constant `X_Y`"));
     assert!(
@@ -141,7 +141,7 @@ fn unknown_names_are_reported_with_suggestions() {
 }
 
 #[test]
-fn selectors_that_match_no_node_are_refused() {
+fn selectors_that_match_no_node_are_rejected() {
     for source in ["&db !&db", "@nebula &search", "!*"] {
         assert_eq!(faults(source), [format!("no configured node matches `{source}`")]);
     }
@@ -150,7 +150,7 @@ fn selectors_that_match_no_node_are_refused() {
 }
 
 #[test]
-fn the_nearest_word_is_offered() {
+fn closest_name_is_suggested() {
     let offered = |word| closest(word, ["cache", "cached", "db", "web"].into_iter());
     assert_eq!(offered("cahce").as_deref(), Some("cache"));
     assert_eq!(offered("caches").as_deref(), Some("cache"));
@@ -160,7 +160,7 @@ fn the_nearest_word_is_offered() {
 }
 
 #[test]
-fn long_lists_are_cut() {
+fn long_lists_are_truncated() {
     let known: Vec<_> = (10..40).map(|number| number.to_string()).collect();
     let text = suggestion("x", "tags", &known);
     assert!(text.starts_with(" (tags: `10`, `11`, ") && text.ends_with("`29`, 10 more)"));
@@ -191,7 +191,7 @@ fn corpus() -> Vec<(&'static str, Expected<'static>)> {
 }
 
 #[test]
-fn reads_and_refuses_what_the_library_does() {
+fn accepts_and_rejects_the_same_input_as_the_library() {
     let corpus = corpus();
     assert!(corpus.len() > 20);
     for (text, expected) in corpus {

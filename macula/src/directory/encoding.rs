@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_metadata_keys_keep_the_last_value_and_are_refused_when_decoding() {
+    fn duplicate_metadata_keys_keep_the_last_value_and_are_rejected_when_decoding() {
         let metadata: Metadata = [("b", "1"), ("a", "2"), ("b", "3")].into_iter().collect();
         assert_eq!(metadata.iter().collect::<Vec<_>>(), [("a", "2"), ("b", "3")]);
         let decode = |pairs: &[(&str, &str)]| {
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_with_false_counts_or_trailing_bytes_are_refused() {
+    fn lists_with_wrong_counts_or_trailing_bytes_are_rejected() {
         for bytes in [&[][..], &[2, 1], &[1, 1, 1], &[0xff; 12], &[1, 0x80]] {
             let refused: Result<Vec<u32>, _> = decode_list(bytes, 1, 100);
             assert_eq!(refused, Err(ListCodecError::Malformed), "{bytes:?}");
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn list_with_too_many_entries_is_refused_before_any_entry_is_decoded() {
+    fn oversized_list_is_rejected_before_any_entry_is_decoded() {
         let decode = |bytes: &[u8]| {
             let mut from = postcard::Deserializer::from_bytes(bytes);
             at_most::<_, u64, 3>(&mut from)

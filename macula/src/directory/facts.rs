@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn long_blobs_and_long_batches_are_refused() {
+    fn oversized_blobs_and_batches_are_rejected() {
         let with = |len| LoadReportBatchEntry { bytes: vec![1; len].into(), ..entry(1, 1, 1, 1) };
         assert_eq!(decode_batch(&encode_batch(&[with(192)]).unwrap()), Ok(vec![with(192)]));
         assert_eq!(

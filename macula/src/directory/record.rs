@@ -139,7 +139,7 @@ impl NodeRecord {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, RecordError> {
         self.check()?;
         let bytes = postcard::to_stdvec(self).map_err(|_| RecordError::Malformed)?;
-        whole(bytes.len() + SIGNATURE_BYTES)?;
+        check_total_size(bytes.len() + SIGNATURE_BYTES)?;
         Ok(bytes)
     }
 
@@ -220,7 +220,7 @@ impl SignedRecord {
         realm: [u8; 8],
         verify: impl FnOnce(&NodeId, &[u8], &[u8; 64]) -> bool,
     ) -> Result<Self, RecordError> {
-        whole(bytes.len())?;
+        check_total_size(bytes.len())?;
         let (body, signature) =
             bytes.split_last_chunk::<SIGNATURE_BYTES>().ok_or(RecordError::Malformed)?;
         let node = body.first_chunk::<32>().ok_or(RecordError::Malformed)?;
@@ -353,7 +353,7 @@ fn signed_message(realm: [u8; 8], body: &[u8]) -> Vec<u8> {
     [DOMAIN, &realm, body].concat()
 }
 
-fn whole(bytes: usize) -> Result<(), RecordError> {
+fn check_total_size(bytes: usize) -> Result<(), RecordError> {
     if bytes > MAX_RECORD_BYTES { Err(RecordError::TooLarge { bytes }) } else { Ok(()) }
 }
 

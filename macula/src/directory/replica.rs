@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn tombstone_refuses_the_removed_record_until_it_expires() {
+    fn tombstone_rejects_the_removed_record_until_it_expires() {
         let now = origin();
         let mut replica = filled(&[sealed(1, 2, 5)], now);
         assert_eq!(replica.remove(&id(1), now), Some(sealed(1, 2, 5)));

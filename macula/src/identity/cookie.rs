@@ -133,7 +133,7 @@ impl Cookie {
             line
         };
         let line = PrivateFile::new(&path).read_or_create(Self::FILE_LIMIT, generate);
-        Self::of_file(path, line)
+        Self::from_file_line(path, line)
     }
 
     /// Like [`resolve`](Self::resolve), but never generates a secret.
@@ -147,7 +147,7 @@ impl Cookie {
         }
         let path = Self::path(realm, dir)?;
         match PrivateFile::new(&path).read(Self::FILE_LIMIT).transpose() {
-            Some(line) => Self::of_file(path, line),
+            Some(line) => Self::from_file_line(path, line),
             None => Err(CookieError::Missing { realm: realm.to_owned(), path }),
         }
     }
@@ -158,7 +158,7 @@ impl Cookie {
     }
 
     /// Parses the line read from a cookie file.
-    fn of_file(
+    fn from_file_line(
         path: PathBuf,
         line: Result<Zeroizing<Vec<u8>>, FileError>,
     ) -> Result<Self, CookieError> {
@@ -319,7 +319,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn cookie_file_that_others_may_read_is_refused_with_a_chmod_command() {
+    fn world_readable_cookie_file_is_rejected_with_a_chmod_command() {
         use std::os::unix::fs::PermissionsExt;
 
         let temp = tempfile::tempdir().unwrap();

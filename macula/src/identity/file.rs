@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn private_file_over_its_limit_is_refused_and_a_missing_one_is_none() {
+    fn oversized_private_file_is_rejected_and_a_missing_one_is_none() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         let file = PrivateFile::new(&path);
@@ -290,7 +290,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn private_file_is_created_owner_only_and_refused_when_all_users_may_read_it() {
+    fn private_file_is_created_owner_only_and_rejected_when_world_readable() {
         use std::os::unix::fs::PermissionsExt;
 
         let dir = tempfile::tempdir().unwrap();

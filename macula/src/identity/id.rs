@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_node_id_text_is_refused() {
+    fn malformed_node_id_is_rejected() {
         for text in ["", "00", &"g".repeat(64), &"é".repeat(32), &"0".repeat(65)] {
             assert!(text.parse::<NodeId>().is_err(), "{text}");
         }

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_key_file_is_refused_and_not_changed() {
+    fn malformed_key_file_is_rejected_and_not_changed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         for text in ["", "\n", &"a".repeat(63), &"g".repeat(64), &"a".repeat(65), &"a".repeat(900)]
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_at_the_same_moment_get_different_generations() {
+    fn concurrent_starts_get_different_generations() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         let mut generations: Vec<u64> = std::thread::scope(|scope| {
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_or_exhausted_generation_file_is_refused() {
+    fn malformed_or_exhausted_generation_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         for text in ["", "x", "-1\n", "18446744073709551615\n", "184467440737095516150000\n"] {
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn key_file_is_locked_until_its_node_ends() {
+    async fn key_file_is_locked_until_its_node_exits() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let first = lock_key_file(file.path()).await.unwrap();
         let error = lock_key_file(file.path()).await.unwrap_err();

@@ -209,7 +209,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn proof_with_a_flipped_bit_is_refused(exporter: [u8; 32], bit in 0usize..256) {
+        fn proof_with_a_flipped_bit_is_rejected(exporter: [u8; 32], bit in 0usize..256) {
             let realm = realm("r", "cookie");
             let mut proof = realm.prove(ConnectionRole::Dialler, &exporter, id(1), id(2));
             prop_assert!(realm.verify(ConnectionRole::Dialler, &exporter, id(1), id(2), &proof));

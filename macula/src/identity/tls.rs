@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_node_at_the_address_is_refused() {
+    async fn another_node_at_the_address_is_rejected() {
         let (a, b, expected) =
             (SecretKey::generate(), SecretKey::generate(), SecretKey::generate());
         let (dialler, listener) = (endpoint(&a), endpoint(&b));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn foreign_server_name_is_refused() {
+    async fn foreign_server_name_is_rejected() {
         let (dialler, listener) =
             (endpoint(&SecretKey::generate()), endpoint(&SecretKey::generate()));
         for name in ["example.com", "macula", "x.macula", "any.any.macula", "127.0.0.1"] {
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn client_without_a_key_is_refused() {
+    async fn client_without_a_key_is_rejected() {
         #[derive(Debug)]
         struct Keyless {
             offers_raw_keys: bool,
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn client_with_the_key_of_another_node_is_refused() {
+    async fn client_with_the_key_of_another_node_is_rejected() {
         let (own, another) = (SecretKey::generate(), SecretKey::generate());
         let own = TlsIdentity::new(&own).certified;
         let another = TlsIdentity::new(&another).certified;
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn client_with_another_alpn_protocol_is_refused() {
+    async fn client_with_another_alpn_protocol_is_rejected() {
         let identity = TlsIdentity::new(&SecretKey::generate());
         let listener = endpoint(&SecretKey::generate());
         let dialler = custom_dialler(b"macula/0", raw_key(identity.certified));

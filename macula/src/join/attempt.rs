@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use crate::identity::NodeId;
 
 /// Initial and maximum backoff for a seed at which no member is known.
-const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 /// Minimum interval for re-resolving a name with a known member and dialling its other addresses.
-const RECHECK: Duration = Duration::from_secs(30);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The addresses of one seed or local node, with the node that last answered at each.
 pub(crate) type KnownAddrs = BTreeMap<SocketAddr, Option<NodeId>>;
@@ -187,16 +187,16 @@ impl JoinRetries {
         for (addr, node) in result.answered {
             self.known_addrs.insert(addr, Some(node));
         }
-        self.recheck = now + RECHECK.mul_f64(factor);
+        self.recheck = now + RECHECK_INTERVAL.mul_f64(factor);
         if others || self.coverage(live_nodes) != MemberCoverage::None {
             self.failures = 0;
             self.outcome = None;
             self.is_logged = false;
             self.was_member = true;
-            self.retry = now + RETRY_PAUSE.0;
+            self.retry = now + RETRY_BACKOFF.0;
             return false;
         }
-        let pause = RETRY_PAUSE.0.saturating_mul(1 << self.failures.min(8)).min(RETRY_PAUSE.1);
+        let pause = RETRY_BACKOFF.0.saturating_mul(1 << self.failures.min(8)).min(RETRY_BACKOFF.1);
         self.failures = self.failures.saturating_add(1);
         self.retry = now + pause.mul_f64(factor);
         self.outcome = result.reason.or_else(|| Some("no node responded".into()));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unreachable_seed_is_dialled_forever_with_growing_pauses() {
+    async fn unreachable_seed_is_retried_forever_with_backoff() {
         let now = Instant::now();
         let mut seed = JoinRetries::seed("a:1".into(), true, now);
         let nobody = live_nodes(&[], &[]);

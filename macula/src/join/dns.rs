@@ -17,10 +17,10 @@ pub(super) async fn services(name: &str) -> io::Result<Vec<SrvRecord>> {
     // Leaves time for one retry after a lost packet.
     options.timeout = SRV_TIMEOUT / 2;
     options.attempts = 2;
-    ask(&builder.build().map_err(io::Error::other)?, name).await
+    query_srv(&builder.build().map_err(io::Error::other)?, name).await
 }
 
-async fn ask(resolver: &TokioResolver, name: &str) -> io::Result<Vec<SrvRecord>> {
+async fn query_srv(resolver: &TokioResolver, name: &str) -> io::Result<Vec<SrvRecord>> {
     let name = Name::from_ascii(name).map_err(io::Error::other)?;
     let found = match resolver.srv_lookup(name).await {
         Ok(found) => found,
@@ -86,13 +86,13 @@ mod tests {
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let resolver = builder.build().unwrap();
 
-        let records = ask(&resolver, "_users._udp.site.example").await.unwrap();
+        let records = query_srv(&resolver, "_users._udp.site.example").await.unwrap();
         let shown = |r: &SrvRecord| (r.priority, r.weight, r.port, r.target.clone());
         let mut records: Vec<_> = records.iter().map(shown).collect();
         records.sort();
         let expected = [(10, 5, 7000, "b.site.example."), (20, 5, 7000, "c.site.example.")];
         assert_eq!(records, expected.map(|(p, w, port, to)| (p, w, port, to.to_owned())));
-        assert_eq!(ask(&resolver, "_others._udp.site.example").await.unwrap(), []);
+        assert_eq!(query_srv(&resolver, "_others._udp.site.example").await.unwrap(), []);
         server.abort();
     }
 }

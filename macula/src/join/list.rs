@@ -25,14 +25,14 @@ impl SeedLists {
     /// Reads the seeds from code, the environment variable and the files. Any invalid entry is an
     /// error, because an operator can fix it at startup.
     pub(crate) fn read(
-        named: &[String],
+        parse_host_name: &[String],
         variable: Option<OsString>,
         files: Vec<PathBuf>,
     ) -> Result<Self, SeedError> {
         let mut fixed =
-            named.iter().map(|text| Seed::parse(text, "")).collect::<Result<Vec<_>, _>>()?;
-        fixed.extend(variable.map_or(Ok(Vec::new()), |value| in_variable(&value))?);
-        let files = files.into_iter().map(|path| Ok((path.clone(), in_file(&path)?)));
+            parse_host_name.iter().map(|text| Seed::parse(text, "")).collect::<Result<Vec<_>, _>>()?;
+        fixed.extend(variable.map_or(Ok(Vec::new()), |value| parse_variable(&value))?);
+        let files = files.into_iter().map(|path| Ok((path.clone(), read_file(&path)?)));
         let lists = Self { fixed, files: files.collect::<Result<_, SeedError>>()? };
         lists.bounded()
     }
@@ -42,7 +42,7 @@ impl SeedLists {
     pub(crate) fn reread(&self) -> (Self, Vec<SeedError>) {
         let (mut lists, mut faults) = (self.clone(), Vec::new());
         for (path, seeds) in &mut lists.files {
-            match in_file(path) {
+            match read_file(path) {
                 Ok(now) => *seeds = now,
                 Err(fault) => faults.push(fault),
             }
@@ -72,14 +72,14 @@ impl SeedLists {
 }
 
 /// Parses the seeds in a variable, separated by commas and white space.
-fn in_variable(value: &OsStr) -> Result<Vec<Seed>, SeedError> {
+fn parse_variable(value: &OsStr) -> Result<Vec<Seed>, SeedError> {
     let at = SEEDS_VARIABLE;
     let text = value.to_str().ok_or(SeedError::Text { at: at.into() })?;
     let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
     words.map(|word| Seed::parse(word, at)).collect()
 }
 
-fn in_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
+fn read_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
     let failed = |source| SeedError::File { path: path.into(), source };
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(failed)?;
@@ -89,11 +89,11 @@ fn in_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
     }
     let at = path.display().to_string();
     let no_text = |NoText { line }| SeedError::Text { at: format!("{at}:{line}") };
-    in_lines(&decode(&bytes).map_err(no_text)?, &at)
+    parse_lines(&decode(&bytes).map_err(no_text)?, &at)
 }
 
 /// Parses seeds separated by newlines or commas. A `#` starts a comment.
-fn in_lines(text: &str, at: &str) -> Result<Vec<Seed>, SeedError> {
+fn parse_lines(text: &str, at: &str) -> Result<Vec<Seed>, SeedError> {
     let lines = (1..).zip(text.lines()).flat_map(|(number, line): (usize, _)| {
         let seeds = line.split('#').next().unwrap_or_default().split(',').map(str::trim);
         let seeds = seeds.filter(|seed| !seed.is_empty());
@@ -118,9 +118,9 @@ mod tests {
         let path = dir.path().join("seeds");
         fs::write(&path, "\u{feff}# the first two\r\nfile-1\r\n\r\n  b:2, a:1 # again\nfile-2")
             .unwrap();
-        let named = ["a:1".to_owned(), "b:2".to_owned()];
+        let parse_host_name = ["a:1".to_owned(), "b:2".to_owned()];
         let variable = Some(", c, users@d.example\n[::1]:9,,a:1 ".into());
-        let lists = SeedLists::read(&named, variable, vec![path]).unwrap();
+        let lists = SeedLists::read(&parse_host_name, variable, vec![path]).unwrap();
         let all = ["a:1", "b:2", "c", "users@d.example", "[::1]:9", "file-1", "file-2"];
         assert_eq!(texts(&lists), all);
         // CL-5: an empty list is valid.
@@ -153,7 +153,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn seeds_variable_that_is_not_utf8_is_refused() {
+    fn seeds_variable_that_is_not_utf8_is_rejected() {
         let value = std::os::unix::ffi::OsStringExt::from_vec(vec![b'a', 0xff]);
         let error = SeedLists::read(&[], Some(value), Vec::new()).unwrap_err().to_string();
         assert!(error.starts_with("MACULA_SEEDS: this is not UTF-8"), "{error}");

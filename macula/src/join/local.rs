@@ -122,12 +122,12 @@ impl RealmDir {
     /// Returns the live nodes that others have published here, by id. Removes the files of dead
     /// nodes.
     pub(crate) fn peers(&self) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
-        self.peers_beside(|_, _| false)
+        self.peers_skipping_members(|_, _| false)
     }
 
     /// Like [`peers`](Self::peers), but does not reopen the files of members. `is_member` returns
     /// whether a node is a member at this address.
-    pub(crate) fn peers_beside(
+    pub(crate) fn peers_skipping_members(
         &self,
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
@@ -178,7 +178,7 @@ impl RealmDir {
             Ok(true) => {
                 // In a realm that an operator configured, all nodes belong together.
                 if self.path.ends_with(DEFAULT_REALM) {
-                    program_file::write_beside(&path);
+                    program_file::write_sibling(&path);
                 }
                 return Ok(Some(AddressFile { path, _file: file }));
             }
@@ -196,7 +196,7 @@ impl RealmDir {
 
 impl AddressFile {
     /// Returns whether the file is still at the path where other nodes search for it.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_present(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok()
     }
 }
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn realm_directory_that_is_shared_linked_or_foreign_is_refused() {
+    fn realm_directory_that_is_shared_linked_or_foreign_is_rejected() {
         let temp = tempfile::tempdir().unwrap();
         let open = || RealmDir::open(&given(temp.path()), "r");
         let path = open().unwrap().path;
@@ -529,13 +529,13 @@ mod tests {
         let locked = File::open(&path).unwrap();
         locked.lock().unwrap();
         let file = AddressFile { path, _file: locked };
-        assert_eq!(b.peers_beside(|_, _| true).unwrap(), [(id(1), addr(1))]);
+        assert_eq!(b.peers_skipping_members(|_, _| true).unwrap(), [(id(1), addr(1))]);
         fs::write(&file.path, "unreadable").unwrap();
-        assert_eq!(b.peers_beside(|_, _| true).unwrap(), [(id(1), addr(1))]);
+        assert_eq!(b.peers_skipping_members(|_, _| true).unwrap(), [(id(1), addr(1))]);
         assert_eq!(b.peers().unwrap(), []);
         // The last node would remove the directory.
         let _own = b.publish(id(2), addr(2)).unwrap();
         drop(file);
-        assert_eq!(b.peers_beside(|_, _| true).unwrap(), []);
+        assert_eq!(b.peers_skipping_members(|_, _| true).unwrap(), []);
     }
 }

@@ -38,7 +38,7 @@ impl OwnAddressFiles {
 
     /// Returns whether the file in this directory is in place.
     fn is_in(&self, base: &RuntimeDir) -> bool {
-        self.published.lock().get(base).is_some_and(AddressFile::is_there)
+        self.published.lock().get(base).is_some_and(AddressFile::is_present)
     }
 
     fn take(&self, base: RuntimeDir, published: AddressFile) {
@@ -115,13 +115,13 @@ impl LocalDiscovery {
         }
         self.fault = fault;
         if self.checks_programs && !peers.is_empty() {
-            self.name_other_program();
+            self.log_other_program();
         }
         peers.into_iter().collect()
     }
 
     /// Logs once that nodes of another program are in the default realm. Usually that is intended.
-    fn name_other_program(&mut self) {
+    fn log_other_program(&mut self) {
         let Some(own) = own_program() else { return };
         let mut programs = self.directories.values().flat_map(|directory| directory.programs());
         let Some((_, program)) = programs.find(|(_, program)| *program != own) else { return };
@@ -155,7 +155,7 @@ impl LocalDiscovery {
             self.directories.insert(base.clone(), directory);
         }
         let directory = self.directories.get(base);
-        directory.map_or(Ok(Vec::new()), |directory| directory.peers_beside(is_member))
+        directory.map_or(Ok(Vec::new()), |directory| directory.peers_skipping_members(is_member))
     }
 
     fn enter(

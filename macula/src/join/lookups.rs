@@ -72,7 +72,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         host: &str,
         lookup: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> Shared<BoxFuture<'static, LookupResult<T>>> {
-        self.forget_old();
+        self.evict_expired();
         let mut hosts = self.hosts.lock();
         if let Some(known) = hosts.get(host) {
             return known.answer.clone();
@@ -108,10 +108,10 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         answer
     }
 
-    fn forget_old(&self) {
+    fn evict_expired(&self) {
         let mut hosts = self.hosts.lock();
         let (kept, old): (_, BTreeMap<_, _>) =
-            std::mem::take(&mut *hosts).into_iter().partition(|(_, known)| !known.is_old());
+            std::mem::take(&mut *hosts).into_iter().partition(|(_, known)| !known.is_expired());
         *hosts = kept;
         drop(hosts);
         drop(old);
@@ -135,7 +135,7 @@ impl<T: Clone> Default for HostLookups<T> {
 }
 
 impl<T: Clone> HostLookup<T> {
-    fn is_old(&self) -> bool {
+    fn is_expired(&self) -> bool {
         matches!(self.stage, LookupStage::Ended(at) if at.elapsed() > RESULT_LIFETIME)
     }
 }

@@ -19,7 +19,7 @@ const HASH_DIGITS: usize = 16;
 
 /// Writes this program's name to a sibling of an address file. The name is only informational, so
 /// errors are ignored.
-pub(super) fn write_beside(address: &Path) {
+pub(super) fn write_sibling(address: &Path) {
     let _ = fs::write(address.with_extension(KIND), own_program().unwrap_or_default());
 }
 
@@ -68,7 +68,7 @@ mod tests {
         let id = NodeId::from_bytes([7; 32]);
         let address = dir.path().join(format!("{id}.1.addr"));
         fs::write(&address, "127.0.0.1:1\n").unwrap();
-        write_beside(&address);
+        write_sibling(&address);
         assert_eq!(list(dir.path()), [(id, "macula".to_owned())].into());
         // A killed node leaves both files, and any reader removes the first.
         fs::remove_file(&address).unwrap();

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Seed;
 use super::lookups::HostLookups;
-use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, in_order, named};
+use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, order_srv_records, parse_host_name};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::text::Safe;
 
@@ -60,7 +60,7 @@ pub(crate) enum SeedLookupError {
     #[error("DNS lookup timed out")]
     Slow,
     #[error("DNS lookup is queued behind other lookups")]
-    Behind,
+    Queued,
 }
 
 /// The system resolver. It looks up SRV records only with the feature `dns`.
@@ -151,7 +151,7 @@ fn timeout_error<'h>(
     hosts: impl IntoIterator<Item = &'h str>,
 ) -> SeedLookupError {
     let waits = hosts.into_iter().any(|host| resolver.waits(host));
-    if waits { SeedLookupError::Behind } else { SeedLookupError::Slow }
+    if waits { SeedLookupError::Queued } else { SeedLookupError::Slow }
 }
 
 /// Returns the hosts in the SRV records of the service. If there are no records, or the resolver
@@ -178,11 +178,11 @@ async fn hosts(
     if records.is_empty() {
         return addresses(resolver, host, DEFAULT_PORT).await.map(ResolvedSeed::all);
     }
-    records.retain(|record| record.port > 0 && named(&record.target).is_some());
+    records.retain(|record| record.port > 0 && parse_host_name(&record.target).is_some());
     if records.is_empty() {
         return Err(SeedLookupError::NoService);
     }
-    let mut records = in_order(records, &mut rng);
+    let mut records = order_srv_records(records, &mut rng);
     records.truncate(MAX_SEED_ADDRS);
     let lookup = |(at, record): (usize, SrvRecord)| async move {
         (at, addresses(resolver, &record.target, record.port).await)
@@ -361,7 +361,7 @@ mod tests {
             table = table.srv("_macula._udp.site", 0, 0, 7, &target).host(&target, &[&addr]);
         }
         assert_eq!(found(&table, "site").await.unwrap().len(), 64);
-        assert_eq!(table.most_at_once(), 8);
+        assert_eq!(table.peak_concurrency(), 8);
         // A host whose lookup hangs does not hide the others.
         let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 7, "silent.site")

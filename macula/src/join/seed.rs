@@ -174,27 +174,27 @@ fn place(text: &str) -> Option<SeedLocation> {
         if !is_label(service) || service.len() >= MAX_LABEL_BYTES {
             return None;
         }
-        return Some(match bare(host) {
+        return Some(match parse_bare_ip(host) {
             Some(addr) => SeedLocation::Address(addr),
-            None => SeedLocation::Service { service: service.into(), host: named(host)? },
+            None => SeedLocation::Service { service: service.into(), host: parse_host_name(host)? },
         });
     }
-    if let Some(addr) = bare(text) {
+    if let Some(addr) = parse_bare_ip(text) {
         return Some(SeedLocation::Address(addr));
     }
     match text.split_once(':') {
         Some((host, port)) => {
             let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
             let port = port.parse().ok().filter(|port| digits && *port > 0)?;
-            Some(SeedLocation::Host { host: named(host)?, port })
+            Some(SeedLocation::Host { host: parse_host_name(host)?, port })
         }
-        None => Some(SeedLocation::Service { service: SERVICE.into(), host: named(text)? }),
+        None => Some(SeedLocation::Service { service: SERVICE.into(), host: parse_host_name(text)? }),
     }
 }
 
 /// Parses an address without a port. An IPv6 address must have brackets, because its last group
 /// could otherwise be meant as a port.
-fn bare(host: &str) -> Option<SocketAddr> {
+fn parse_bare_ip(host: &str) -> Option<SocketAddr> {
     let six = || host.strip_prefix('[')?.strip_suffix(']')?.parse::<Ipv6Addr>().ok();
     let ip = host.parse::<Ipv4Addr>().map(Into::into).ok().or_else(|| Some(six()?.into()))?;
     Some(SocketAddr::new(ip, DEFAULT_PORT))
@@ -202,7 +202,7 @@ fn bare(host: &str) -> Option<SocketAddr> {
 
 /// Parses a host name. A string that ends in a numeric label is not a name, although resolvers
 /// accept `10.1` as an address.
-pub(crate) fn named(host: &str) -> Option<String> {
+pub(crate) fn parse_host_name(host: &str) -> Option<String> {
     let labels = host.strip_suffix('.').unwrap_or(host);
     let last = labels.rsplit('.').next()?;
     let name = labels.len() <= MAX_NAME_BYTES && labels.split('.').all(is_label);
@@ -260,13 +260,13 @@ fn parse(text: &str, remedy: fn(u16) -> String) -> Result<SocketAddr, AddrError>
     }
     let (host, port) = match text.rsplit_once(':') {
         Some(parts) => parts,
-        None if named(text).is_some() => (text, ""),
+        None if parse_host_name(text).is_some() => (text, ""),
         None => ("", text),
     };
     let port = port.parse().ok();
     let fault = match host {
         "" if port.is_some() => "missing IP address",
-        host if named(host).is_some() => "host names are not resolved here",
+        host if parse_host_name(host).is_some() => "host names are not resolved here",
         _ => "expected an IP address with a port",
     };
     Err(AddrError(format!("{fault}; {}", remedy(port.unwrap_or(DEFAULT_PORT)))))
@@ -284,7 +284,7 @@ pub(crate) struct SrvRecord {
 
 /// Sorts the records as RFC 2782 requires: lower priorities first, and in weighted random order
 /// within a priority. A record of weight 0 has a very small chance of preceding weighted ones.
-pub(crate) fn in_order(mut records: Vec<SrvRecord>, rng: &mut impl Rng) -> Vec<SrvRecord> {
+pub(crate) fn order_srv_records(mut records: Vec<SrvRecord>, rng: &mut impl Rng) -> Vec<SrvRecord> {
     // Records without a weight come first, in random order, so that only the draw 0 selects them.
     let mut keyed: Vec<_> = records.drain(..).map(|record| (rng.random::<u64>(), record)).collect();
     keyed.sort_by_key(|(key, record)| (record.priority, record.weight != 0, *key));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn address_is_refused_with_its_fault_and_its_port_in_the_remedy() {
+    fn invalid_address_error_names_the_cause_and_suggests_its_port() {
         for (text, fault, port) in [
             (":7100", "the IP address is missing", 7100),
             ("80", "the IP address is missing", 80),
@@ -465,7 +465,7 @@ mod tests {
     fn first(records: &[SrvRecord], draws: u64) -> Vec<usize> {
         let mut times = vec![0; records.len()];
         for seed in 0..draws {
-            let ordered = in_order(records.to_vec(), &mut StdRng::seed_from_u64(seed));
+            let ordered = order_srv_records(records.to_vec(), &mut StdRng::seed_from_u64(seed));
             times[records.iter().position(|record| *record == ordered[0]).unwrap()] += 1;
         }
         times
@@ -475,7 +475,7 @@ mod tests {
     fn srv_records_with_lower_priority_values_come_first() {
         let records = vec![record(20, 65535, "c"), record(10, 0, "b"), record(0, 1, "a")];
         for seed in 0..100 {
-            let ordered = in_order(records.clone(), &mut StdRng::seed_from_u64(seed));
+            let ordered = order_srv_records(records.clone(), &mut StdRng::seed_from_u64(seed));
             let targets: Vec<_> = ordered.iter().map(|record| record.target.as_str()).collect();
             assert_eq!(targets, ["a", "b", "c"]);
         }
@@ -501,7 +501,7 @@ mod tests {
             seed in any::<u64>(),
         ) {
             let records: Vec<_> = records.iter().map(|(p, w, t)| record(*p, *w, t)).collect();
-            let ordered = in_order(records.clone(), &mut StdRng::seed_from_u64(seed));
+            let ordered = order_srv_records(records.clone(), &mut StdRng::seed_from_u64(seed));
             prop_assert!(ordered.is_sorted_by_key(|record| record.priority));
             let sorted = |records: &[SrvRecord]| {
                 let key = |r: &SrvRecord| (r.priority, r.weight, r.target.clone());

@@ -72,7 +72,7 @@ impl FakeResolver {
     }
 
     /// Returns the peak number of concurrent lookups.
-    pub(crate) fn most_at_once(&self) -> usize {
+    pub(crate) fn peak_concurrency(&self) -> usize {
         self.most.load(SeqCst)
     }
 

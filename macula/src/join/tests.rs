@@ -125,7 +125,7 @@ async fn host_alone_is_dialled_by_srv_records_or_else_by_address() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_address_does_not_delay_the_others() {
+async fn unresponsive_address_does_not_delay_the_others() {
     let down = ["10.0.0.97", "10.0.0.98", "2001:db8::99", "10.0.0.1"];
     let site = Site::new(FakeResolver::default().host("site", &down));
     let a = site.start(1, &[]).await;

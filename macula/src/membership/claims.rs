@@ -331,19 +331,19 @@ mod tests {
         Instant::now()
     }
 
-    fn life(n: u8, generation: u64) -> Member {
+    fn member_with_generation(n: u8, generation: u64) -> Member {
         let addr = SocketAddr::from(([10, 0, 0, n], 1));
         Member { id: NodeId::from_bytes([n; 32]), addr, generation }
     }
 
     /// Returns the decision of node 9 in generation 5 about a claim by node 1 about node `n`. Node
     /// 9 knows that node 2 is alive in generation 5.
-    fn judged(n: u8, generation: u64, incarnation: u16, state: State) -> ClaimVerdict {
-        let known = MemberClaim::alive(life(2, 5));
+    fn verdict_for(n: u8, generation: u64, incarnation: u16, state: State) -> ClaimVerdict {
+        let known = MemberClaim::alive(member_with_generation(2, 5));
         let known = (n == 2).then_some(&known);
-        let claim = MemberClaim::new(life(n, generation), incarnation, state);
-        let from = Some(life(1, 1).id);
-        ClaimFilter::new(8).judge(&claim, from, &life(9, 5), (known, 1), origin())
+        let claim = MemberClaim::new(member_with_generation(n, generation), incarnation, state);
+        let from = Some(member_with_generation(1, 1).id);
+        ClaimFilter::new(8).judge(&claim, from, &member_with_generation(9, 5), (known, 1), origin())
     }
 
     #[test]
@@ -362,37 +362,37 @@ mod tests {
             (4, 0, Down, Accept),
         ] {
             assert_eq!(
-                judged(2, generation, incarnation, state),
+                verdict_for(2, generation, incarnation, state),
                 verdict,
                 "{generation} {state:?}"
             );
             // A node may claim all of this about itself, and most of it about an unknown node.
-            assert_eq!(judged(1, generation, incarnation, state), Accept);
+            assert_eq!(verdict_for(1, generation, incarnation, state), Accept);
             let unknown = if verdict == Drop { Drop } else { Accept };
-            assert_eq!(judged(3, generation, incarnation, state), unknown);
+            assert_eq!(verdict_for(3, generation, incarnation, state), unknown);
         }
         for state in [Alive, Suspect, Down] {
-            assert_eq!(judged(9, 6, 0, state), Drop, "only this node decides its generation");
-            assert_eq!(judged(9, 5, 0, state), Accept);
+            assert_eq!(verdict_for(9, 6, 0, state), Drop, "only this node decides its generation");
+            assert_eq!(verdict_for(9, 5, 0, state), Accept);
         }
-        assert_eq!(judged(9, 5, u16::MAX, Suspect), Drop);
+        assert_eq!(verdict_for(9, 5, u16::MAX, Suspect), Drop);
     }
 
     #[test]
     fn only_one_claim_about_a_node_is_verified_at_a_time() {
         let mut filter = ClaimFilter::new(8);
-        let (me, known) = (life(9, 5), MemberClaim::alive(life(2, 5)));
+        let (me, known) = (member_with_generation(9, 5), MemberClaim::alive(member_with_generation(2, 5)));
         let judge = |filter: &mut ClaimFilter, generation| {
-            let claim = MemberClaim::down(life(2, generation));
+            let claim = MemberClaim::down(member_with_generation(2, generation));
             filter.judge(&claim, None, &me, (Some(&known), 1), origin())
         };
         assert_eq!(judge(&mut filter, 5), ClaimVerdict::Verify);
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Drop);
-        assert_eq!(filter.settle(&life(2, 5), false), None);
+        assert_eq!(filter.settle(&member_with_generation(2, 5), false), None);
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Verify);
-        assert_eq!(filter.settle(&life(2, 5), true), None, "a different generation is pending");
-        assert_eq!(filter.settle(&life(2, 6), true), Some(MemberClaim::down(life(2, 6))));
-        assert_eq!(filter.settle(&life(2, 6), true), None);
+        assert_eq!(filter.settle(&member_with_generation(2, 5), true), None, "a different generation is pending");
+        assert_eq!(filter.settle(&member_with_generation(2, 6), true), Some(MemberClaim::down(member_with_generation(2, 6))));
+        assert_eq!(filter.settle(&member_with_generation(2, 6), true), None);
     }
 
     #[test]
@@ -402,12 +402,12 @@ mod tests {
         assert!(filter.may_renew(now) && !filter.may_renew(now));
         assert!(filter.may_renew(now + RENEWAL_INTERVAL));
         for n in 20..30 {
-            let claim = MemberClaim::alive(life(n, 1));
-            let mut judge = |nodes| filter.judge(&claim, None, &life(9, 5), (None, nodes), now);
+            let claim = MemberClaim::alive(member_with_generation(n, 1));
+            let mut judge = |nodes| filter.judge(&claim, None, &member_with_generation(9, 5), (None, nodes), now);
             assert_eq!((judge(1), judge(2)), (ClaimVerdict::Accept, ClaimVerdict::Drop));
         }
         assert_eq!(filter.unconfirmed.len(), 2);
-        let last = life(29, 0).id;
+        let last = member_with_generation(29, 0).id;
         assert!(filter.confirm(&last) && !filter.confirm(&last));
     }
 
@@ -415,13 +415,13 @@ mod tests {
         let state = prop::sample::select(vec![State::Alive, State::Suspect, State::Down]);
         let claim = (any::<u8>(), any::<u64>(), any::<u16>(), state);
         let claim = claim.prop_map(|(n, generation, incarnation, state)| {
-            postcard::to_stdvec(&MemberClaim::new(life(n, generation), incarnation, state)).unwrap()
+            postcard::to_stdvec(&MemberClaim::new(member_with_generation(n, generation), incarnation, state)).unwrap()
         });
         let claims = prop::collection::vec(claim, 0..10);
         let tail = prop::collection::vec(any::<u8>(), 0..60);
         let message = prop::sample::select(vec![Message::Gossip, Message::Ping(3), Message::Feed]);
         (message, claims, tail).prop_map(|(message, claims, tail)| {
-            let (src, dst) = (life(1, 1), life(9, 5));
+            let (src, dst) = (member_with_generation(1, 1), member_with_generation(9, 5));
             let header = Header { src, src_incarnation: 3, dst, message };
             let mut packet = postcard::to_stdvec(&header).unwrap();
             packet.extend((claims.len() as u16).to_be_bytes());
@@ -438,11 +438,11 @@ mod tests {
             prop_assert_eq!(read.write(true), &packet[..]);
             let without = &packet[..packet.len() - read.tail.len()];
             prop_assert_eq!(read.write(false), without);
-            prop_assert_eq!(Packet::sender(&packet), Some(life(1, 1).id));
-            let to = life(4, 1);
+            prop_assert_eq!(Packet::sender(&packet), Some(member_with_generation(1, 1).id));
+            let to = member_with_generation(4, 1);
             if let Some(other) = Packet::redirected(&packet, to) {
                 let header: Header<Member> = PostcardCodec.decode_header(&other[..]).unwrap();
-                prop_assert_eq!((header.src, header.dst), (life(1, 1), to));
+                prop_assert_eq!((header.src, header.dst), (member_with_generation(1, 1), to));
                 prop_assert_eq!(&header.message, &Message::Gossip);
                 prop_assert!(other.ends_with(&packet[packet.len() - read.tail.len()..]));
                 let claims = Packet::read(&other).unwrap().claims;

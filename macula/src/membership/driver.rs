@@ -7,9 +7,9 @@ use super::{MembershipInput, MembershipOutput};
 use crate::identity::NodeId;
 
 /// Capacity of the membership task's input queue. Further datagrams are dropped, as on a network.
-const QUEUE: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// The number of inputs that are processed before the timers are checked again.
-const BATCH: usize = 256;
+const MAX_BATCH_INPUTS: usize = 256;
 
 /// The handle of the membership task.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct MembershipHandle(mpsc::Sender<MembershipInput>);
 impl MembershipHandle {
     /// Returns a handle, and the inputs for [`MembershipMachine::run`].
     pub(crate) fn new() -> (Self, mpsc::Receiver<MembershipInput>) {
-        let (sender, inputs) = mpsc::channel(QUEUE);
+        let (sender, inputs) = mpsc::channel(QUEUE_CAPACITY);
         (Self(sender), inputs)
     }
 
@@ -90,7 +90,7 @@ impl MembershipMachine {
                         self.take(input, Instant::now(), &mut news);
                         // Drain queued inputs first, so that a suspicion does not expire after it
                         // was refuted. The batch limit keeps packets from starving the timers.
-                        for _ in 0..BATCH {
+                        for _ in 0..MAX_BATCH_INPUTS {
                             let Ok(input) = inputs.try_recv() else { break };
                             self.take(input, Instant::now(), &mut news);
                         }

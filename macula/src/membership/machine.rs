@@ -25,11 +25,11 @@ pub(crate) use belief::read_members;
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a node that left or exited is remembered. Updates about it do not circulate longer. A
 /// lost node may return, so it is contacted periodically for a day.
-const FORGET_LEFT: Duration = Duration::from_secs(600);
+const DEPARTED_RETENTION: Duration = Duration::from_secs(600);
 /// The incarnation of a claim that a node has left.
-const LEFT: u16 = u16::MAX;
+const LEFT_INCARNATION: u16 = u16::MAX;
 /// Grace period for suspicions after the process was paused, so that queued packets are read first.
-const READ_TIME: Duration = Duration::from_secs(1);
+const PAUSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The membership state machine of one node.
 pub(crate) struct MembershipMachine {
@@ -162,7 +162,7 @@ impl MembershipMachine {
         tracing::debug!(target: "macula::membership::machine", ?late, "process stalled");
         for ((at, number), timer) in std::mem::take(&mut self.timers) {
             let more = match timer {
-                Timer::ChangeSuspectToDown { .. } => late + READ_TIME,
+                Timer::ChangeSuspectToDown { .. } => late + PAUSE_GRACE_PERIOD,
                 _ => late,
             };
             self.timers.insert((at + more, number), timer);
@@ -171,7 +171,7 @@ impl MembershipMachine {
 
     /// Evicts down nodes if there are too many, so that they do not take capacity from live nodes.
     /// Those closest to removal go first, which are the nodes that left.
-    fn forget_surplus(&mut self) {
+    fn evict_surplus(&mut self) {
         let most = self.max_members.saturating_mul(2);
         let mut surplus = (self.foca.iter_membership_state().len() + 1).saturating_sub(most);
         while surplus > 0 {
@@ -218,7 +218,7 @@ impl MembershipMachine {
                 self.foca.handle_data(&packet, &mut self.outputs)
             }
             MembershipInput::Alive(member) => {
-                if !self.has_room_for(&member) {
+                if !self.has_capacity_for(&member) {
                     let who = LogSubject::Node(member.id);
                     if let Some(left_out) = self.log.may_log(LogTopic::ClusterFull, who, now) {
                         let most = self.max_members;
@@ -244,7 +244,7 @@ impl MembershipMachine {
             MembershipInput::Left(member) => {
                 self.note_departure(&member);
                 // This incarnation overrides all suspicions and refutations of that generation.
-                let down = foca::Member::new(member, LEFT, foca::State::Down);
+                let down = foca::Member::new(member, LEFT_INCARNATION, foca::State::Down);
                 self.foca.apply_many([down].into_iter(), true, &mut self.outputs)
             }
             MembershipInput::Dead(member) => {
@@ -334,13 +334,13 @@ impl MembershipMachine {
                 self.accused.push(*member_id);
             }
             let after = match &timer {
-                Timer::RemoveDown(member) if self.has_left(member) => FORGET_LEFT,
+                Timer::RemoveDown(member) if self.has_left(member) => DEPARTED_RETENTION,
                 _ => after,
             };
             self.timer_number += 1;
             self.timers.insert((now + after, self.timer_number), timer);
         }
-        self.forget_surplus();
+        self.evict_surplus();
         while let Some(notification) = self.outputs.to_notify() {
             match notification {
                 OwnedNotification::MemberUp(member) => news(MembershipOutput::Up(member)),

@@ -22,7 +22,7 @@ use crate::wire::ReplyStatus;
 
 /// Extra time for the remaining nodes to answer a ping after the first answer, on top of that
 /// answer's latency.
-const EXTRA_TIME: Duration = Duration::from_millis(50);
+const PING_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 /// Metrics of the remote calls that a method has finished: see [`Mesh::served_calls`].
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -74,7 +74,7 @@ impl Mesh {
     pub async fn answering(&self, nodes: &[NodeId], within: Duration) -> Vec<NodeId> {
         let answer = |node: &NodeId| {
             let (inner, node) = (self.0.clone(), *node);
-            async move { inner.is_reached(&node, within).await.then_some(node) }
+            async move { inner.is_reachable(&node, within).await.then_some(node) }
         };
         let me = self.id();
         let is_connected = |node: &&NodeId| **node == me || self.0.channel(node).is_some();
@@ -86,7 +86,7 @@ impl Mesh {
         while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
             let Some(node) = answer else { continue };
             if alive.is_empty() {
-                until = until.min(Instant::now() + began.elapsed() + EXTRA_TIME);
+                until = until.min(Instant::now() + began.elapsed() + PING_GRACE_PERIOD);
             }
             alive.push(node);
             if asked.first() == Some(&&node) {

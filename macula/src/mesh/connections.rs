@@ -53,7 +53,7 @@ impl MeshInner {
                 let admitted = timeout(time, inner.admit(incoming, &mut connection)).await;
                 drop(permit);
                 let is_tool = connection.as_ref().is_some_and(has_hidden_node);
-                let reason = match admitted.unwrap_or(Err(AdmissionError::TooSlow)) {
+                let reason = match admitted.unwrap_or(Err(AdmissionError::AuthenticationTimeout)) {
                     Ok((connection, admitted)) if is_tool => {
                         return inner.serve_hidden_node(inner.link(connection, admitted, false));
                     }
@@ -66,7 +66,7 @@ impl MeshInner {
                 match reason {
                     AdmissionError::OwnKey(at) if at == inner.me().addr => {}
                     AdmissionError::Leaving
-                    | AdmissionError::GaveUp
+                    | AdmissionError::PeerTimedOut
                     | AdmissionError::Ending
                     | AdmissionError::WantsOtherKey => {
                         tracing::debug!(
@@ -111,7 +111,7 @@ impl MeshInner {
     ) -> Result<Arc<Channel>, DialError> {
         let time = self.limits.dial_timeout;
         self.traffic.dials.fetch_add(1, Ordering::Relaxed);
-        let own_addr = self.ask_own_addr(addr);
+        let own_addr = self.request_observed_addr(addr);
         let needs_relay =
             expected.is_some_and(|node| self.state().alive.get(&node).is_some_and(needs_relay));
         let mut connection = None;

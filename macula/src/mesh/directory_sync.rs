@@ -25,7 +25,7 @@ use crate::wire::Message;
 /// The first byte of a datagram with facts.
 pub(crate) const FACTS: u8 = 1;
 /// The interval at which directories are compared and facts are sent.
-const ROUND: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of peers that receive facts in a round.
 const FANOUT: usize = 2;
 /// A directory with up to this number of nodes is compared in each round, because its digest is
@@ -40,7 +40,7 @@ const UNSETTLED_ROUNDS: u32 = 8;
 const HEADER_BYTES: usize = 8;
 /// Delay before dialling a node whose record has arrived without a membership update that it is
 /// alive. Gossip misses a few nodes if many start concurrently.
-const MISSED_TIME: Duration = Duration::from_secs(1);
+const MISSED_NODE_DIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
 const MAX_MISSED: usize = 4;
 /// Maximum number of records pulled per request.
@@ -257,10 +257,10 @@ impl MeshInner {
     }
 
     /// Runs once per round: removes departed nodes, and maintains unused connections.
-    pub(super) fn tidy_up(&self) {
+    pub(super) fn run_maintenance(&self) {
         self.pool().sweep(Instant::now());
-        self.end_unused();
-        self.wake_quiet();
+        self.close_unused();
+        self.send_keep_alives();
         let me = self.me().id;
         let ClusterState { replica, facts, alive, .. } = &mut *self.state();
         let lives = |node: &NodeId| *node == me || alive.contains_key(node);
@@ -269,14 +269,14 @@ impl MeshInner {
     }
 
     /// Runs once per round: compares with one peer, sends facts, and removes dead nodes.
-    pub(crate) async fn keep_directory(self: Arc<Self>) {
-        let mut rounds = tokio::time::interval(ROUND);
+    pub(crate) async fn run_directory_sync(self: Arc<Self>) {
+        let mut rounds = tokio::time::interval(SYNC_INTERVAL);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // Peers are selected round-robin, starting at a different peer on each node.
         let mut last = self.me().id;
         loop {
             rounds.tick().await;
-            self.tidy_up();
+            self.run_maintenance();
             let now = Instant::now().into_std();
             let channels = self.pool().next_channels(&last, FANOUT);
             let (summary, batch, missed) = {
@@ -285,7 +285,7 @@ impl MeshInner {
                 let compares = state.replica.len() <= SMALL_DIRECTORY
                     || state.has_settled()
                     || rand::rng().random_ratio(1, UNSETTLED_ROUNDS);
-                let missed = state.replica.missed(MISSED_TIME, now);
+                let missed = state.replica.missed(MISSED_NODE_DIAL_DELAY, now);
                 let missed = missed.filter_map(|it| Some((it.node, *it.addrs.first()?)));
                 let missed = missed.sample(&mut rand::rng(), MAX_MISSED);
                 (compares.then(|| state.replica.summary()), batch, missed)

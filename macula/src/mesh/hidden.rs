@@ -23,13 +23,13 @@ use crate::transport::link::{LaneStream, PeerLink};
 use crate::wire::Message;
 
 /// The interval at which the contact's view is polled.
-const ROUND: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of members that are dialled in a round to find another contact.
 const CONTACT_ATTEMPTS: usize = 4;
 
 impl MeshInner {
     /// Rejects all incoming connections.
-    pub(super) async fn refuse_peers(self: Arc<Self>) {
+    pub(super) async fn reject_peers(self: Arc<Self>) {
         while let Some(incoming) = self.endpoint.accept().await {
             incoming.refuse();
         }
@@ -52,11 +52,11 @@ impl MeshInner {
 
     /// Polls the contact for cluster changes while the node runs.
     pub(super) async fn follow_cluster(self: Arc<Self>) {
-        let mut rounds = interval(ROUND);
+        let mut rounds = interval(POLL_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             rounds.tick().await;
-            self.tidy_up();
+            self.run_maintenance();
             let answers = |channel: &&Arc<Channel>| channel.is_open() && !channel.is_silent();
             let contact = self.pool().channels().find(answers).cloned();
             match contact {
@@ -81,7 +81,7 @@ impl MeshInner {
             let inner = Arc::clone(self);
             self.spawn(async move {
                 let dialled = inner.channel_to(member.id, member.addr).await;
-                if dialled.is_err() && !inner.still_answers(&member.id) {
+                if dialled.is_err() && !inner.is_responsive(&member.id) {
                     inner.note_down(member);
                 }
             });
@@ -101,12 +101,12 @@ impl MeshInner {
         for member in members.values().filter(|member| known.get(&member.id) != Some(member)) {
             let is_former =
                 known.get(&member.id).is_some_and(|it| it.generation > member.generation);
-            if !(is_former && self.still_answers(&member.id)) {
+            if !(is_former && self.is_responsive(&member.id)) {
                 self.on_membership(MembershipOutput::Up(*member));
             }
         }
         for member in known.values().filter(|member| !members.contains_key(&member.id)) {
-            if !self.still_answers(&member.id) {
+            if !self.is_responsive(&member.id) {
                 self.on_membership(MembershipOutput::Down(*member));
             }
         }
@@ -117,7 +117,7 @@ impl MeshInner {
     /// Whether a member responds on its connection, or on a replaced one that still has calls. Also
     /// pings the member, because without calls nothing else would detect by the next round that it
     /// is unresponsive.
-    fn still_answers(&self, member: &NodeId) -> bool {
+    fn is_responsive(&self, member: &NodeId) -> bool {
         if let Some(channel) = self.channel(member).filter(|channel| !channel.is_silent()) {
             channel.check_peer();
             return true;

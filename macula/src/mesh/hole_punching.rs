@@ -33,7 +33,7 @@ const PROBES_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500)
 /// How often this node checks for a direct connection, which shows that the peer has dialled.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// Initial and maximum backoff after a failed attempt. The backoff doubles each time.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
 impl MeshInner {
     /// Searches for a direct path until one is found or the relayed connection closes.
@@ -43,7 +43,7 @@ impl MeshInner {
         let (link, peer) = (channel.link.token, channel.link.peer.id);
         self.spawn(async move {
             let seek = async {
-                let (mut pause, mut uses_tcp) = (PAUSE.0, inner.reach.uses_tcp.subscribe());
+                let (mut pause, mut uses_tcp) = (RETRY_BACKOFF.0, inner.reach.uses_tcp.subscribe());
                 loop {
                     let found = socket.probes.lock().begin(link, NodeIdPrefix::new(&peer));
                     if let Some(addr) = inner.probe_candidates(&channel, found).await
@@ -52,8 +52,8 @@ impl MeshInner {
                         return;
                     }
                     pause = tokio::select! {
-                        _ = uses_tcp.changed() => PAUSE.0,
-                        () = wait_for_next_attempt(&channel, pause) => (pause * 2).min(PAUSE.1),
+                        _ = uses_tcp.changed() => RETRY_BACKOFF.0,
+                        () = wait_for_next_attempt(&channel, pause) => (pause * 2).min(RETRY_BACKOFF.1),
                     };
                 }
             };
@@ -136,7 +136,7 @@ impl MeshInner {
 async fn wait_for_next_attempt(channel: &Channel, pause: Duration) {
     let began = Instant::now();
     sleep(pause).await;
-    while began.elapsed() < PAUSE.1 && channel.unused() > began.elapsed() {
-        sleep(PAUSE.0).await;
+    while began.elapsed() < RETRY_BACKOFF.1 && channel.unused() > began.elapsed() {
+        sleep(RETRY_BACKOFF.0).await;
     }
 }

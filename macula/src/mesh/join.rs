@@ -30,7 +30,7 @@ use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::text::Safe;
 
 /// The interval at which the runtime directory is read and due attempts begin.
-const ROUND: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before logging that startup is waiting for other nodes.
 const LOG_AFTER: Duration = Duration::from_millis(500);
 /// The interval at which seed files are read.
@@ -41,7 +41,7 @@ const FIRST_ATTEMPTS: usize = 16;
 /// Delay before the rest are dialled if no member table has arrived.
 const FIRST_ATTEMPTS_TIME: Duration = Duration::from_millis(250);
 /// Maximum number of unresponsive seeds reported to operators.
-const NOTED_SEEDS: usize = 8;
+const MAX_REPORTED_SEEDS: usize = 8;
 
 /// The sources of addresses at which a node may find others.
 #[derive(Debug)]
@@ -122,9 +122,9 @@ impl JoinTask {
         loop {
             self.read_files().await;
             self.update_targets();
-            self.note_silent_seeds();
+            self.record_unresponsive_seeds();
             // An attempt may take seconds to fail, so attempts run concurrently.
-            let round = tokio::time::sleep(ROUND);
+            let round = tokio::time::sleep(POLL_INTERVAL);
             tokio::pin!(round);
             loop {
                 if *self.inner.introduced.borrow() {
@@ -269,7 +269,7 @@ impl JoinTask {
         self.inner.live_nodes(self.attempts.values().flat_map(JoinRetries::known_addrs))
     }
 
-    fn note_silent_seeds(&self) {
+    fn record_unresponsive_seeds(&self) {
         let (live_nodes, me) = (self.live_nodes(), self.inner.me().id);
         let attempts = |seed: &Seed| self.attempts.get(&JoinTarget::Seed(seed.clone()));
         let others = self.seeds.iter().filter_map(attempts).filter(|seed| !seed.is_only(me));
@@ -278,7 +278,7 @@ impl JoinTask {
             false => IncidentKind::SilentSeed,
         };
         let silent = others.filter_map(|seed| Some((seed.name(), seed.silence(&live_nodes)?)));
-        for (seed, reason) in silent.take(NOTED_SEEDS) {
+        for (seed, reason) in silent.take(MAX_REPORTED_SEEDS) {
             self.inner.note_incident(kind, seed, reason);
         }
     }

@@ -19,13 +19,13 @@ use crate::transport::DialError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
 /// Maximum number of relays tried, in sequence, to dial a node.
-const TRIED_RELAYS: usize = 3;
+const MAX_RELAY_ATTEMPTS: usize = 3;
 /// Maximum number of a node's local-network addresses that are dialled.
 const OWN_ADDRS: usize = 2;
 /// Delay before a node is also dialled through relays, because a firewall may block direct packets.
 const RELAY_DELAY: Duration = Duration::from_millis(200);
 /// Initial backoff before the relays are retried. It doubles each time.
-const RELAY_PAUSE: Duration = Duration::from_millis(50);
+const RELAY_BACKOFF: Duration = Duration::from_millis(50);
 
 impl MeshInner {
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
@@ -90,7 +90,7 @@ impl MeshInner {
         if !self.reach.uses_tcp() {
             let _ = timeout(RELAY_DELAY, last.cancelled()).await;
         }
-        let mut pause = RELAY_PAUSE;
+        let mut pause = RELAY_BACKOFF;
         loop {
             // The node may have dialled this one meanwhile, and an attempt would change its route.
             if let Some(channel) = self.channel(&node).filter(|channel| !channel.is_silent()) {
@@ -140,7 +140,7 @@ impl MeshInner {
         let inner = Arc::clone(self);
         Box::pin(async move {
             let Some(socket) = &inner.endpoint.relays else { return Err(DialError::NoRelay) };
-            let (relays, in_own_network) = inner.ways_to(node, expected);
+            let (relays, in_own_network) = inner.paths_to(node, expected);
             // Leave time for another relay if one is unresponsive.
             let time = match relays.len() {
                 0 | 1 => inner.limits.dial_timeout,
@@ -188,13 +188,13 @@ impl MeshInner {
 
     /// Returns the relays through which to dial a node, in the order to try them, and its
     /// local-network addresses.
-    fn ways_to(
+    fn paths_to(
         &self,
         prefix: NodeIdPrefix,
         node: Option<NodeId>,
     ) -> (Vec<(NodeId, SocketAddr)>, Vec<SocketAddr>) {
         let record = node.and_then(|node| self.view.load().node(&node)?.record.clone());
-        let named: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
+        let parse_host_name: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
         // The remaining addresses of a node that cannot be dialled directly.
         let addrs = record.iter().flat_map(|record| match &record.addrs[..] {
             [first, others @ ..] if NodeIdPrefix::at(first).is_some() => others,
@@ -210,7 +210,7 @@ impl MeshInner {
         let rank = |relay: &NodeId| {
             let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::new(relay));
             let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());
-            let is_named = named.contains(&relay_prefix);
+            let is_named = parse_host_name.contains(&relay_prefix);
             let doubt = (is_silent, Some(relay_prefix) == silent);
             (doubt, !is_named, channel.is_none(), spread(relay, prefix))
         };
@@ -218,7 +218,7 @@ impl MeshInner {
         relays
             .retain(|(relay, _)| NodeIdPrefix::new(relay) != prefix && self.may_reach_relay(relay));
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
-        relays.truncate(TRIED_RELAYS);
+        relays.truncate(MAX_RELAY_ATTEMPTS);
         // A connected relay reports immediately if it lacks the node, while the path to another
         // relay may be filtered too.
         relays.sort_by_cached_key(|(relay, _)| {
@@ -230,7 +230,7 @@ impl MeshInner {
 
     /// Redials a peer that is unresponsive on its current path, if there is another: through a
     /// relay, or to a relay over TCP. Does nothing if such a dial is in flight or has just failed.
-    pub(super) fn try_another_way(self: &Arc<Self>, silent: &Arc<Channel>) {
+    pub(super) fn try_another_path(self: &Arc<Self>, silent: &Arc<Channel>) {
         let peer = silent.link.peer;
         let addr = match self.may_tunnel_to(&peer.id) {
             true => peer.addr,

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::MeshInner;
 use super::connections::outcome_of;
 use super::reach::source_towards;
-use super::shutdown::LAST_PACKETS;
+use super::shutdown::LAST_PACKETS_TIMEOUT;
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
@@ -33,7 +33,7 @@ const TCP_DELAY: Duration = Duration::from_millis(500);
 /// a second.
 const RESEND_TIME: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before a node on TCP retries UDP. The backoff doubles each time.
-const UDP_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const UDP_RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Timeout for the response to a UDP retry.
 const UDP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a packet's acknowledgement, on top of two round trips.
@@ -220,7 +220,7 @@ impl MeshInner {
 
     /// A tunnel outlives the other tasks, to carry the packets that close connections.
     fn spawn_tunnel(&self, run: BoxFuture<'static, ()>) {
-        let stopped = self.stop.clone().cancelled_owned().then(|()| sleep(LAST_PACKETS));
+        let stopped = self.stop.clone().cancelled_owned().then(|()| sleep(LAST_PACKETS_TIMEOUT));
         self.spawn_until(run, stopped.boxed());
     }
 
@@ -270,7 +270,7 @@ impl MeshInner {
         let (inner, closed, relay) =
             (Arc::clone(self), channel.link.closed.clone(), channel.link.peer);
         let seek = async move {
-            let mut pause = UDP_PAUSE.0;
+            let mut pause = UDP_RETRY_BACKOFF.0;
             while !cfg!(mutant = "tcp_for_ever") {
                 sleep(pause).await;
                 if inner.answers_over_udp(&relay.id)
@@ -279,7 +279,7 @@ impl MeshInner {
                 {
                     return;
                 }
-                pause = (pause * 2).min(UDP_PAUSE.1);
+                pause = (pause * 2).min(UDP_RETRY_BACKOFF.1);
             }
         };
         self.spawn(closed.run_until_cancelled_owned(seek).map(drop));

@@ -28,20 +28,20 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The number of address requests to a relay, and the delay between them. A response to any request
 /// is accepted until the last request times out.
 const ATTEMPTS: usize = 3;
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(300);
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(300);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bounds of the timeout for a seed's response to a second request, which is two round trips.
 const SEED_ANSWER_TIMEOUT: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(300));
 /// How often a relay checks the source addresses of all nodes.
-const FOLLOW_PERIOD: Duration = Duration::from_secs(1);
+const REBINDING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a relay checks the source address of a node that sent a frame from a new address.
-const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
+const REBINDING_CHECK_DELAY: Duration = Duration::from_millis(2);
 
 impl MeshInner {
     /// Asks a node that is being dialled for this node's observed address, unless this node already
     /// knows that it needs relays.
-    pub(super) fn ask_own_addr(&self, of: SocketAddr) -> Option<oneshot::Receiver<SocketAddr>> {
+    pub(super) fn request_observed_addr(&self, of: SocketAddr) -> Option<oneshot::Receiver<SocketAddr>> {
         let may_change = self.reach.may_need_relay && !needs_relay(&self.me());
         let is_far = !of.ip().to_canonical().is_loopback() && NodeIdPrefix::at(&of).is_none();
         let relays = self.endpoint.relays.as_ref().filter(|_| may_change && is_far)?;
@@ -224,7 +224,7 @@ impl MeshInner {
         let mut answers = FuturesUnordered::new();
         for attempt in 1..=ATTEMPTS {
             answers.push(socket.request_addr(relay.link.remote_addr()));
-            let pause = if attempt == ATTEMPTS { ANSWER_TIMEOUT } else { ATTEMPT_PAUSE };
+            let pause = if attempt == ATTEMPTS { ANSWER_TIMEOUT } else { ATTEMPT_INTERVAL };
             if let Ok(Some(Ok(addr))) = timeout(pause, answers.next()).await {
                 return Some(addr);
             }
@@ -260,16 +260,16 @@ impl MeshInner {
     /// no other path.
     pub(super) async fn follow_relayed_nodes(self: Arc<Self>) {
         let Some(socket) = &self.endpoint.relays else { return };
-        let mut look_at_all = Instant::now() + FOLLOW_PERIOD;
+        let mut look_at_all = Instant::now() + REBINDING_CHECK_INTERVAL;
         loop {
             // Nodes that only receive packets through this relay are covered by the periodic check.
             let _ = timeout_at(look_at_all, socket.table_has_news.notified()).await;
             let is_all = Instant::now() >= look_at_all;
             if is_all {
-                look_at_all = Instant::now() + FOLLOW_PERIOD;
+                look_at_all = Instant::now() + REBINDING_CHECK_INTERVAL;
             }
             // QUIC learns the new address from its next packet.
-            sleep(FOLLOW_PAUSE).await;
+            sleep(REBINDING_CHECK_DELAY).await;
             let moved = socket.table.lock().take_moved();
             let channels = if is_all || !moved.is_empty() { self.channels() } else { Vec::new() };
             for channel in channels.iter().filter(|it| is_all || moved.contains(&it.link.token)) {

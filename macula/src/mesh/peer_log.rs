@@ -44,7 +44,7 @@ impl MeshInner {
         }
     }
 
-    pub(super) fn log_silent(&self, node: NodeId) {
+    pub(super) fn log_unresponsive(&self, node: NodeId) {
         if let Some(left_out) = self.may_log(LogTopic::Silent, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
             tracing::info!(
@@ -56,7 +56,7 @@ impl MeshInner {
         }
     }
 
-    pub(super) fn log_answers(&self, node: NodeId) {
+    pub(super) fn log_responsive(&self, node: NodeId) {
         if let Some(left_out) = self.may_log(LogTopic::Answers, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
             tracing::info!(

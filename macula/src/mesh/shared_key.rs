@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 /// The interval at which a node reclaims its key from a running duplicate. Without this rate limit
 /// both nodes would reclaim it endlessly, sending new records to all other nodes each time.
-const PERIOD: Duration = Duration::from_secs(60);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of newer records signed with this node's key that may come from earlier runs: one for
 /// each start since the clock was set back.
@@ -45,7 +45,7 @@ impl SharedKeyDetector {
     /// Checks a newer record of this node. `is_elsewhere` means that the record contains another
     /// address.
     pub(super) fn judge(&mut self, is_elsewhere: bool, now: Instant) -> SharedKeyVerdict {
-        let is_recent = self.since.is_some_and(|then| now.saturating_duration_since(then) < PERIOD);
+        let is_recent = self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);
         let is_shared = self.seen > 0 && (is_elsewhere || self.seen >= MAX_EARLIER_RUNS);
         if !is_recent {
             self.since = Some(now);
@@ -71,8 +71,8 @@ mod tests {
         assert_eq!(key.judge(true, now), SharedKeyVerdict::EarlierRun);
         assert_eq!(key.judge(false, now + second), SharedKeyVerdict::EarlierRun);
         assert_eq!(key.judge(true, now + second), SharedKeyVerdict::Yield);
-        assert_eq!(key.judge(true, now + PERIOD), SharedKeyVerdict::Claim);
-        assert_eq!(key.judge(true, now + PERIOD), SharedKeyVerdict::Yield);
+        assert_eq!(key.judge(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Claim);
+        assert_eq!(key.judge(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Yield);
         // Two containers may have the same address.
         let mut key = SharedKeyDetector::default();
         let verdicts = [0, 1, 2, 3].map(|n| key.judge(false, now + second * n));

@@ -11,11 +11,11 @@ use crate::membership::MembershipInput;
 use crate::wire::Message;
 
 /// Bounds of the time for which a leaving node keeps rejecting calls, which is two round trips.
-const REFUSAL_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const REJECTION_PERIOD: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 /// The time that shutdown waits for peers to receive the goodbye message.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for the last packets of closed connections to be sent.
-pub(super) const LAST_PACKETS: Duration = Duration::from_millis(100);
+pub(super) const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Mesh {
     /// Returns whether the node has begun to shut down.
@@ -47,7 +47,7 @@ impl Mesh {
                 // caller knows they did not run. A closed connection would leave that unknown.
                 let trip = self.0.channels().iter().map(|channel| channel.link.round_trip()).max();
                 if let Some(trip) = trip {
-                    tokio::time::sleep((2 * trip).clamp(REFUSAL_TIME.0, REFUSAL_TIME.1)).await;
+                    tokio::time::sleep((2 * trip).clamp(REJECTION_PERIOD.0, REJECTION_PERIOD.1)).await;
                 }
                 self.0.server.idle().await;
             };
@@ -86,7 +86,7 @@ impl MeshInner {
         if let Some(thread) = &self.io {
             let endpoint = self.endpoint.clone();
             thread.quit_after(async move {
-                let _ = tokio::time::timeout(LAST_PACKETS, endpoint.drained()).await;
+                let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, endpoint.drained()).await;
             });
         }
     }
@@ -112,7 +112,7 @@ impl MeshInner {
         self.endpoint.close();
         // The peers have received the goodbye message. This waits for connections that were still
         // being established.
-        let _ = tokio::time::timeout(LAST_PACKETS, self.endpoint.drained()).await;
+        let _ = tokio::time::timeout(LAST_PACKETS_TIMEOUT, self.endpoint.drained()).await;
         let _ = tokio::time::timeout(max_wait, self.tasks.wait()).await;
         if let Some(thread) = &self.io {
             thread.end(max_wait).await;

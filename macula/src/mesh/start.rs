@@ -242,7 +242,7 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     if let Some(thread) = &inner.io {
         // The node stops with the caller's runtime, as it would without the I/O thread.
         let node = Arc::downgrade(inner);
-        thread.on_end_of_caller(inner.stop.clone(), move || {
+        thread.on_caller_runtime_shutdown(inner.stop.clone(), move || {
             if let Some(node) = node.upgrade() {
                 node.abort();
             }
@@ -256,13 +256,13 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
         machine.run(inputs, |peer| node.is_preferred(peer), |news| node.on_membership(news)).await;
     });
     if inner.is_hidden {
-        inner.spawn(inner.clone().refuse_peers());
+        inner.spawn(inner.clone().reject_peers());
         inner.spawn(inner.clone().follow_cluster());
     } else {
         inner.announce();
         inner.spawn(inner.clone().accept_peers());
-        inner.spawn(inner.clone().keep_directory());
-        inner.spawn(inner.clone().note_troubles());
+        inner.spawn(inner.clone().run_directory_sync());
+        inner.spawn(inner.clone().record_ongoing_incidents());
     }
     inner.spawn(inner.clone().keep_published());
     inner.spawn(inner.clone().watch_health());

@@ -17,10 +17,10 @@ use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// How many rejected peers are remembered, and for how long.
-const REFUSALS: usize = 64;
-const REFUSAL_TIME: Duration = Duration::from_secs(300);
+const MAX_REJECTIONS: usize = 64;
+const REJECTION_RETENTION: Duration = Duration::from_secs(300);
 /// The interval at which ongoing conditions are recorded.
-const PERIOD: Duration = Duration::from_secs(1);
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// A node suspected of having this node's identity key is dialled once per this many periods.
 const SAME_KEY_PERIODS: u64 = 5;
 
@@ -53,7 +53,7 @@ impl Mesh {
     /// Returns the peers rejected in the last five minutes: at most 64, oldest first.
     pub fn refusals(&self) -> Vec<Refusal> {
         let refusals = self.0.refusals.lock();
-        let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REFUSAL_TIME);
+        let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REJECTION_RETENTION);
         recent.map(|(_, refusal)| refusal.clone()).collect()
     }
 }
@@ -66,7 +66,7 @@ impl MeshInner {
     /// Records a peer that failed admission. `is_tool` marks a hidden node, such as the CLI, which
     /// tries once, whereas a member keeps retrying.
     pub(super) fn not_admitted(&self, addr: SocketAddr, error: &AdmissionError, is_tool: bool) {
-        use AdmissionError::{FalseName, OtherRealm, OwnKey, Version, WrongCookie};
+        use AdmissionError::{IdMismatch, OtherRealm, OwnKey, Version, WrongCookie};
         let reason = error.to_string();
         match error {
             OwnKey(at) => self.note_same_key(*at),
@@ -74,21 +74,21 @@ impl MeshInner {
                 let tool = format!("a CLI or other hidden node at {}", self.host_at(addr));
                 self.note_incident(IncidentKind::NotAdmitted, &tool, &reason);
             }
-            OtherRealm | WrongCookie | Version(..) | FalseName(_) => {
+            OtherRealm | WrongCookie | Version(..) | IdMismatch(_) => {
                 self.note_incident(IncidentKind::Refused, &self.host_at(addr), &reason);
             }
             _ => return self.refused(addr, reason),
         }
-        self.keep_refusal(addr, reason);
+        self.record_rejection(addr, reason);
     }
 
     /// Records a peer that was rejected for a possibly transient reason.
     pub(super) fn refused(&self, addr: SocketAddr, reason: String) {
         self.note_incident(IncidentKind::NotAdmitted, &self.host_at(addr), &reason);
-        self.keep_refusal(addr, reason);
+        self.record_rejection(addr, reason);
     }
 
-    fn keep_refusal(&self, addr: SocketAddr, reason: String) {
+    fn record_rejection(&self, addr: SocketAddr, reason: String) {
         let addr = self.endpoint.origin(addr);
         if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::Address(addr.ip())) {
             tracing::warn!(
@@ -100,7 +100,7 @@ impl MeshInner {
             );
         }
         let mut refusals = self.refusals.lock();
-        if refusals.len() == REFUSALS {
+        if refusals.len() == MAX_REJECTIONS {
             refusals.pop_front();
         }
         refusals.push_back((Instant::now(), Refusal { addr, reason }));
@@ -127,22 +127,22 @@ impl MeshInner {
     }
 
     /// Records ongoing conditions for as long as the node runs.
-    pub(super) async fn note_troubles(self: Arc<Self>) {
+    pub(super) async fn record_ongoing_incidents(self: Arc<Self>) {
         for period in 0_u64.. {
-            sleep(PERIOD).await;
-            self.note_troubles_of_methods();
+            sleep(RECORD_INTERVAL).await;
+            self.record_method_incidents();
             if needs_relay(&self.me()) && self.reach.relays().is_empty() {
                 self.note_incident(IncidentKind::NoRelay, "", "");
             }
             if period.is_multiple_of(SAME_KEY_PERIODS)
                 && let Some(addr) = self.shared_key.lock().suspect.take()
             {
-                self.spawn(Arc::clone(&self).look_for_same_key(addr));
+                self.spawn(Arc::clone(&self).probe_duplicate_key(addr));
             }
         }
     }
 
-    fn note_troubles_of_methods(&self) {
+    fn record_method_incidents(&self) {
         for service in self.server.services.load().services() {
             for method in &service.methods {
                 let name = || format!("{}.{}", service.name, method.name);
@@ -159,7 +159,7 @@ impl MeshInner {
 
     /// Of two nodes with the same identity key, only one is listed, and it may never learn of the
     /// other. A dial reveals the duplicate to both.
-    async fn look_for_same_key(self: Arc<Self>, addr: SocketAddr) {
+    async fn probe_duplicate_key(self: Arc<Self>, addr: SocketAddr) {
         let dialled = self.connect(addr, Some(self.me().id)).await;
         if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {
             self.note_same_key(at);

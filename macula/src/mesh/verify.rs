@@ -39,7 +39,7 @@ impl MeshInner {
         from: Option<NodeId>,
     ) -> bool {
         let later = claimed.generation > known;
-        let is_true = (!later || self.has_begun(&claimed, from).await)
+        let is_true = (!later || self.has_signed_generation(&claimed, from).await)
             && !(dead
                 && self
                     .answers(&claimed.id, from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT))
@@ -60,7 +60,7 @@ impl MeshInner {
 
     /// Returns whether the node has signed a record of this generation. Pulls the record if
     /// necessary.
-    async fn has_begun(&self, claimed: &Member, from: Option<NodeId>) -> bool {
+    async fn has_signed_generation(&self, claimed: &Member, from: Option<NodeId>) -> bool {
         let signed = || {
             let state = self.state();
             let sealed = state.replica.get(&claimed.id);
@@ -87,7 +87,7 @@ impl MeshInner {
 
     /// Returns whether the node is reachable now: by a ping, or by a dial if there is no
     /// connection.
-    pub(crate) async fn is_reached(self: &Arc<Self>, node: &NodeId, within: Duration) -> bool {
+    pub(crate) async fn is_reachable(self: &Arc<Self>, node: &NodeId, within: Duration) -> bool {
         if *node == self.me().id || self.channel(node).is_some() {
             return *node == self.me().id || self.answers(node, within).await;
         }

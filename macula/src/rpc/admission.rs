@@ -196,19 +196,19 @@ impl Gate {
         if self.slots.take() {
             return QueueOutcome::Free;
         }
-        if self.queued() < self.max_queued && !self.is_in_time(inner, fits) {
+        if self.queued() < self.max_queued && !self.meets_deadline(inner, fits) {
             return QueueOutcome::Full;
         }
         self.slots.join(self.max_queued)
     }
 
     /// Like `take_or_join`, but never rejects. For a call that has already queued once.
-    fn take_or_join_anyway(&self) -> QueueOutcome<ReservedSlot> {
+    fn take_or_force_join(&self) -> QueueOutcome<ReservedSlot> {
         if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX) }
     }
 
     #[inline]
-    fn give_back(self: &Arc<Self>) {
+    fn release_slot(self: &Arc<Self>) {
         self.slots.give_back(|| ReservedSlot::new(self), ReservedSlot::keep);
     }
 
@@ -390,7 +390,7 @@ impl Drop for ReservedSlot {
 const STALE_AFTER: u8 = 64;
 
 /// The assumed duration of calls before the first sample.
-const UNMEASURED: Duration = Duration::from_millis(50);
+const DEFAULT_HOLD_TIME: Duration = Duration::from_millis(50);
 
 const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -398,7 +398,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 impl Gate {
     /// Whether a call would finish in time if it waited, or whether there are too few samples to
     /// decide.
-    fn is_in_time(&self, inner: Option<&Self>, fits: impl Fn(Duration, Duration) -> bool) -> bool {
+    fn meets_deadline(&self, inner: Option<&Self>, fits: impl Fn(Duration, Duration) -> bool) -> bool {
         if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {
             self.held.expire();
         }
@@ -427,7 +427,7 @@ impl Gate {
     /// The estimated time until a new call finds a free slot: the total hold time of the queued
     /// calls and the new call, divided by the number of slots.
     fn retry_after(&self) -> Duration {
-        let held = self.held.mean().unwrap_or(UNMEASURED);
+        let held = self.held.mean().unwrap_or(DEFAULT_HOLD_TIME);
         hold_time::turn(held, self.queued(), self.max_concurrent).clamp(RETRY_MIN, RETRY_MAX)
     }
 }

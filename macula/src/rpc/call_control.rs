@@ -75,7 +75,7 @@ impl CallControl {
 
     /// Creates the handle for a peer's request.
     pub(crate) fn remote(term: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
-        Self::with_caller(term, Some((Arc::downgrade(link), id)), link.takes_long_headers())
+        Self::with_caller(term, Some((Arc::downgrade(link), id)), link.supports_long_headers())
     }
 
     fn with_caller(
@@ -214,7 +214,7 @@ impl CallControl {
     /// items before the first poll.
     pub fn input_items(&self) -> Option<ItemReader> {
         let (link, id) = self.0.caller.as_ref()?;
-        let items = ItemReader::of_input(link.upgrade()?, *id);
+        let items = ItemReader::for_input(link.upgrade()?, *id);
         self.0.has_items.store(true, Ordering::Release);
         Some(items)
     }
@@ -230,7 +230,7 @@ impl CallControl {
     pub fn reply_items(&self) -> Result<ItemWriter, ItemsError> {
         let link = self.0.caller.as_ref().and_then(|(link, id)| Some((link.upgrade()?, *id)));
         let (link, id) = link.ok_or(ItemsError::Lost)?;
-        let items = ItemWriter::of_reply(link, id, self.reply_headers());
+        let items = ItemWriter::for_reply(link, id, self.reply_headers());
         self.lift_deadline();
         self.0.has_items.store(true, Ordering::Release);
         self.0.state.lock().replies_with_items = true;
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn call_control_refuses_extensions_after_its_end_or_cancellation() {
+    async fn call_control_rejects_extensions_after_completion_or_cancellation() {
         let lease = || CallControl::new(DeadlineBudget::new(Instant::now() + MS, MS, 9));
         let (ended, cancelled) = (lease(), lease());
         ended.end();

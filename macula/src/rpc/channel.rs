@@ -70,7 +70,7 @@ impl Channel {
             link,
         });
         channel.test_port();
-        tokio::spawn(channel.clone().keep_deadlines().boxed());
+        tokio::spawn(channel.clone().enforce_deadlines().boxed());
         tokio::spawn(channel.clone().run(stream, control).boxed());
         channel
     }

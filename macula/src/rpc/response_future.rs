@@ -23,9 +23,9 @@ pub struct ResponseFuture(ResponseStage);
 
 enum ResponseStage {
     Start(Arc<dyn ChannelProvider>, NodeId, Request),
-    Waits(SentRequest),
+    Waiting(SentRequest),
     /// A connection must be opened first, or the body is sent on a dedicated stream.
-    Longer(BoxFuture<'static, Response>),
+    SlowPath(BoxFuture<'static, Response>),
     /// A streaming call.
     Opening(BoxFuture<'static, (Response, Option<ReplyItems>)>),
     /// The handler has started streaming its response.
@@ -33,7 +33,7 @@ enum ResponseStage {
     /// The request could not be sent.
     Unsent(Response),
     /// The call has completed. Contains the arrival time of the reply, if there was one.
-    Over(Option<Instant>),
+    Completed(Option<Instant>),
 }
 
 impl ResponseFuture {
@@ -56,7 +56,7 @@ impl ResponseFuture {
         if !matches!(self.0, ResponseStage::Items(_)) {
             return None;
         }
-        match std::mem::replace(&mut self.0, ResponseStage::Over(None)) {
+        match std::mem::replace(&mut self.0, ResponseStage::Completed(None)) {
             ResponseStage::Items(items) => Some(items),
             _ => None,
         }
@@ -65,20 +65,20 @@ impl ResponseFuture {
     /// Whether the request has been sent and its waker registered. The future then needs no polling
     /// until the waker is woken on completion.
     pub fn is_sent(&self) -> bool {
-        matches!(self.0, ResponseStage::Waits(_))
+        matches!(self.0, ResponseStage::Waiting(_))
     }
 
     /// Whether the request [has been sent](Self::is_sent) and the node is responsive. While a node
     /// is unresponsive, the tasks of its calls are woken once per second.
     pub fn is_node_answering(&self) -> bool {
-        matches!(&self.0, ResponseStage::Waits(sent) if !sent.channel.is_silent())
+        matches!(&self.0, ResponseStage::Waiting(sent) if !sent.channel.is_silent())
     }
 
     /// The current deadline, which the handler may have extended. `None` if the request has not
     /// been sent or has completed.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.0 {
-            ResponseStage::Waits(sent) => {
+            ResponseStage::Waiting(sent) => {
                 let calls = sent.channel.calls();
                 calls.peek(sent.id).map(|call| call.term.deadline())
             }
@@ -90,7 +90,7 @@ impl ResponseFuture {
     /// reply, or if it came on a dedicated stream.
     pub fn replied(&self) -> Option<Instant> {
         match self.0 {
-            ResponseStage::Over(replied) => replied,
+            ResponseStage::Completed(replied) => replied,
             _ => None,
         }
     }
@@ -122,11 +122,11 @@ impl Future for ResponseFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Response> {
         loop {
             let (response, replied) = match &mut self.0 {
-                ResponseStage::Waits(sent) => {
+                ResponseStage::Waiting(sent) => {
                     let EndedCall { response, replied } = ready!(sent.poll(cx));
                     (response, replied)
                 }
-                ResponseStage::Longer(longer) => (ready!(longer.poll_unpin(cx)), None),
+                ResponseStage::SlowPath(longer) => (ready!(longer.poll_unpin(cx)), None),
                 ResponseStage::Opening(opening) => {
                     let (response, items) = ready!(opening.poll_unpin(cx));
                     if let Some(items) = items {
@@ -135,11 +135,11 @@ impl Future for ResponseFuture {
                     }
                     (response, None)
                 }
-                ResponseStage::Over(_) | ResponseStage::Items(_) => {
+                ResponseStage::Completed(_) | ResponseStage::Items(_) => {
                     return Poll::Pending;
                 }
                 ResponseStage::Start(..) | ResponseStage::Unsent(_) => {
-                    match std::mem::replace(&mut self.0, ResponseStage::Over(None)) {
+                    match std::mem::replace(&mut self.0, ResponseStage::Completed(None)) {
                         ResponseStage::Unsent(response) => return Poll::Ready(response),
                         ResponseStage::Start(connector, node, request) => {
                             let now = Instant::now();
@@ -153,7 +153,7 @@ impl Future for ResponseFuture {
                     continue;
                 }
             };
-            self.0 = ResponseStage::Over(replied);
+            self.0 = ResponseStage::Completed(replied);
             return Poll::Ready(response);
         }
     }
@@ -179,7 +179,7 @@ fn begin<C: ChannelProvider + ?Sized>(
         return send(channel, request, now, waker);
     }
     let connector = connector.clone();
-    Ok(ResponseStage::Longer(Box::pin(async move {
+    Ok(ResponseStage::SlowPath(Box::pin(async move {
         let term = request.term;
         let channel = ready_channel(connector, node, term).await;
         match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
@@ -198,13 +198,13 @@ fn send(
 ) -> Result<ResponseStage, RpcError> {
     let (mut request, message) = register(channel, request, now, waker)?;
     if !request.handed_over {
-        return Ok(ResponseStage::Longer(Box::pin(request.send_and_wait(message))));
+        return Ok(ResponseStage::SlowPath(Box::pin(request.send_and_wait(message))));
     }
     if request.channel.link.lane.push(&message).is_err() {
         request.handed_over = false;
         return Err(gone());
     }
-    Ok(ResponseStage::Waits(request))
+    Ok(ResponseStage::Waiting(request))
 }
 
 pub(super) fn gone() -> RpcError {
@@ -232,7 +232,7 @@ pub(super) fn register(
     let large = !channel.link.reserve_lane(body.len());
     let id = channel.calls().insert(call, large, waker.clone()).ok_or_else(gone)?;
     channel.note_use();
-    channel.end_calls_at(term.deadline());
+    channel.schedule_expiry(term.deadline());
     let request =
         SentRequest { channel, id, term, handed_over: !large, ended: false, has_items: false };
     let (room, extensions) = (term.room(), term.extensions());

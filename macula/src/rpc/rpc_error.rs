@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rpc_error_tells_whether_the_handler_ran_or_may_have_run() {
+    fn every_rpc_error_reports_whether_the_handler_ran_or_may_have_run() {
         for refused in [
             RpcError::Unreachable("gone".into()),
             RpcError::Deadline { phase: Phase::Dial },

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejection_counters_count_refused_requests_by_reason() {
+    fn rejection_counters_count_requests_by_reason() {
         let counters = RejectionCounters::default();
         let statuses = [
             ReplyStatus::Overloaded { retry_after: Duration::ZERO },

@@ -44,7 +44,7 @@ pub(super) async fn open(
         Err(failure) => return (failed(failure, term), None),
     };
     if let Some(input) = input {
-        let writer = ItemWriter::of_input(Arc::clone(&call.channel.link), call.id);
+        let writer = ItemWriter::for_input(Arc::clone(&call.channel.link), call.id);
         input(CallInput { writer, channel: Arc::clone(&call.channel), call: call.id });
     }
     let (response, reader) = send(&mut call, message).await;
@@ -106,7 +106,7 @@ impl SentRequest {
             let headers = std::mem::take(&mut first.headers);
             let response = Response { result: Ok(Bytes::new()), headers, load: None, term };
             let link = Arc::clone(&self.channel.link);
-            return Poll::Ready(match ItemReader::of_reply(link, id, first) {
+            return Poll::Ready(match ItemReader::for_reply(link, id, first) {
                 Ok(reader) => (response, Some(Box::new(reader))),
                 Err(_) => (failed(RpcError::Disconnected, term), None),
             });
@@ -184,7 +184,7 @@ impl CallInput {
         if let Some(call) = self.channel.calls().find(self.call) {
             call.term.limit(deadline);
         }
-        self.channel.end_calls_at(deadline);
+        self.channel.schedule_expiry(deadline);
     }
 
     /// Fails the call with this error.

@@ -27,7 +27,7 @@ use crate::identity::{NodeId, SecretKey};
 
 const REALM: [u8; 8] = [3; 8];
 /// The shortest and the longest delay until a node learns that another one is up or down.
-const NEWS: (Time, Time) = (SECOND, 10 * SECOND);
+const MEMBERSHIP_DELAY: (Time, Time) = (SECOND, 10 * SECOND);
 
 #[derive(Clone, Debug)]
 enum Message {
@@ -145,14 +145,14 @@ impl Directory {
         let first = self.world.now() + self.world.rng.random_range(0..SECOND);
         self.world.plan(first, Event::Round { node: index, life });
         for other in 0..self.nodes.len() {
-            self.schedule_news(other, index);
-            self.schedule_news(index, other);
+            self.schedule_membership_update(other, index);
+            self.schedule_membership_update(index, other);
         }
     }
 
     fn stop(&mut self, index: usize) {
         self.nodes[index].up = false;
-        (0..self.nodes.len()).for_each(|other| self.schedule_news(other, index));
+        (0..self.nodes.len()).for_each(|other| self.schedule_membership_update(other, index));
     }
 
     /// Publishes the last record of a node that leaves.
@@ -162,9 +162,9 @@ impl Directory {
     }
 
     /// After a random delay, `observer` learns whether `subject` is up or down at that time.
-    fn schedule_news(&mut self, observer: usize, subject: usize) {
+    fn schedule_membership_update(&mut self, observer: usize, subject: usize) {
         if observer != subject {
-            let at = self.world.now() + self.world.rng.random_range(NEWS.0..NEWS.1);
+            let at = self.world.now() + self.world.rng.random_range(MEMBERSHIP_DELAY.0..MEMBERSHIP_DELAY.1);
             self.world.plan(at, Event::News { observer, subject });
         }
     }

@@ -47,7 +47,7 @@ pub(crate) enum AdmissionError {
     #[error("this node is shutting down")]
     Ending,
     #[error("peer timed out waiting for this node to authenticate: one of the two is overloaded")]
-    GaveUp,
+    PeerTimedOut,
     #[error("peer expected a node with another key, which may have had this address before")]
     WantsOtherKey,
     #[error("peer presented no identity key")]
@@ -66,11 +66,11 @@ pub(crate) enum AdmissionError {
     #[error("peer supports protocol versions {0} to {1}, but this node supports {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
     Version(u16, u16),
     #[error("peer claimed the node id {0}, which does not match its key")]
-    FalseName(NodeId),
+    IdMismatch(NodeId),
     #[error("peer sent an invalid handshake: {0}")]
     Wire(#[from] WireError),
     #[error("peer did not authenticate in time")]
-    TooSlow,
+    AuthenticationTimeout,
 }
 
 /// Omits the description of a QUIC error code, which is less informative than the reason phrase.
@@ -102,7 +102,7 @@ pub(crate) async fn dial(
     realm: &Realm,
     me: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, prove_first(connection, realm, me)).await
+    discarding_datagrams(connection, dialler_handshake(connection, realm, me)).await
 }
 
 /// Runs the listener's side of the handshake: verifies the peer's membership, then proves this
@@ -112,10 +112,10 @@ pub(crate) async fn listen(
     realm: &Realm,
     me: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, prove_second(connection, realm, me)).await
+    discarding_datagrams(connection, listener_handshake(connection, realm, me)).await
 }
 
-async fn prove_first(
+async fn dialler_handshake(
     connection: &Connection,
     realm: &Realm,
     me: &Introduction,
@@ -130,7 +130,7 @@ async fn prove_first(
     put_frame(&mut frame, |out| hello.encode(out));
     write(connection, &mut send, &frame).await?;
     let welcome = Welcome::decode(read(connection, &mut recv, Welcome::LENGTH).await?)?;
-    let version = agree((welcome.version, welcome.version))?;
+    let version = negotiate_version((welcome.version, welcome.version))?;
     if !realm.verify(ConnectionRole::Listener, &exporter, peer, ours, &welcome.proof) {
         return Err(AdmissionError::WrongCookie);
     }
@@ -154,7 +154,7 @@ async fn prove_first(
     })
 }
 
-async fn prove_second(
+async fn listener_handshake(
     connection: &Connection,
     realm: &Realm,
     me: &Introduction,
@@ -170,7 +170,7 @@ async fn prove_second(
     if !realm.verify(ConnectionRole::Dialler, &exporter, peer, ours, &hello.proof) {
         return Err(AdmissionError::WrongCookie);
     }
-    let version = agree(hello.versions)?;
+    let version = negotiate_version(hello.versions)?;
     let proof = realm.prove(ConnectionRole::Listener, &exporter, ours, peer);
     let mut frames = Vec::new();
     put_frame(&mut frames, |out| Welcome { version, proof }.encode(out));
@@ -191,7 +191,7 @@ async fn prove_second(
 }
 
 /// Negotiates the protocol version, given the peer's supported range.
-fn agree(theirs: (u16, u16)) -> Result<u16, AdmissionError> {
+fn negotiate_version(theirs: (u16, u16)) -> Result<u16, AdmissionError> {
     common_version(theirs).ok_or(AdmissionError::Version(theirs.0, theirs.1))
 }
 
@@ -220,7 +220,7 @@ async fn introduced(
     let introduction = Introduction::decode(&frame)?;
     let member = introduction.member;
     if member.id != peer {
-        return Err(AdmissionError::FalseName(member.id));
+        return Err(AdmissionError::IdMismatch(member.id));
     }
     Ok(introduction)
 }
@@ -274,7 +274,7 @@ impl From<ConnectionError> for AdmissionError {
         match error {
             ConnectionError::ApplicationClosed(close) => match close.error_code {
                 CLOSE_DONE => Self::Leaving,
-                CLOSE_GAVE_UP => Self::GaveUp,
+                CLOSE_GAVE_UP => Self::PeerTimedOut,
                 _ => Self::ClosedByPeer,
             },
             // During the handshake, QUIC reports only this code. No peer is rejected before the end

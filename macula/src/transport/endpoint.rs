@@ -345,7 +345,7 @@ fn transport_config(limits: &Limits, first: u16, most: u16) -> TransportConfig {
 const PROBE: [u8; 1] = [0];
 /// How long a remote peer may still answer a dial after its port refused a probe, because a
 /// firewall may block the probe but allow the connection.
-const GRACE: Duration = Duration::from_millis(500);
+const REFUSAL_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// A datagram that was sent to a port to see whether it is refused.
 #[derive(Debug)]
@@ -398,7 +398,7 @@ impl PortProbe {
             && socket.recv(&mut [0]).await.is_err_and(|error| is_refusal(&error))
         {
             if !is_local {
-                tokio::time::sleep(GRACE).await;
+                tokio::time::sleep(REFUSAL_GRACE_PERIOD).await;
             }
             return;
         }

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn crowded_lane_makes_callers_wait_until_it_is_closed() {
+    async fn full_lane_makes_callers_wait_until_it_is_closed() {
         let lane = Arc::new(LaneSender::with_initial_bytes(Vec::new()));
         assert_eq!(lane.ready().await, Ok(()));
         let body = vec![0; limits::LANE_HIGH_WATER].into();
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn crowded_lane_has_room_again_when_its_batch_is_taken() {
+    fn full_lane_has_capacity_again_when_its_batch_is_taken() {
         let lane = LaneSender::with_initial_bytes(Vec::new());
         assert!(lane.has_room());
         lane.push(&Message::Record(vec![0; limits::LANE_HIGH_WATER].into())).unwrap();

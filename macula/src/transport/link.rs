@@ -236,19 +236,19 @@ impl PeerLink {
 
     /// Whether the peer supports [long](Headers::is_long) headers. Older peers close the connection
     /// on receiving them.
-    pub(crate) fn takes_long_headers(&self) -> bool {
+    pub(crate) fn supports_long_headers(&self) -> bool {
         self.version >= LONG_HEADERS_VERSION || cfg!(mutant = "long_headers_for_old_nodes")
     }
 
     /// Whether the peer supports the unknown-outcome status. Older peers close the connection on
     /// receiving it.
-    pub(crate) fn takes_unknown_outcome(&self) -> bool {
+    pub(crate) fn supports_unknown_outcome(&self) -> bool {
         self.version >= UNKNOWN_OUTCOME_VERSION
     }
 
     /// Whether these headers may be sent to the peer.
     pub(crate) fn takes(&self, headers: &Headers) -> bool {
-        self.takes_long_headers() || !headers.is_long()
+        self.supports_long_headers() || !headers.is_long()
     }
 
     /// Whether a port probe can show that the peer's process has exited. This requires UDP with no
@@ -361,7 +361,7 @@ impl PeerLink {
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let message = Message::decode(frame)?;
-        if !self.takes_long_headers() && message.headers().is_some_and(Headers::is_long) {
+        if !self.supports_long_headers() && message.headers().is_some_and(Headers::is_long) {
             return Err(WireError::BadField.into());
         }
         match message {

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 /// Retry interval for a full socket that cannot be registered for write readiness.
-const RETRY: Duration = Duration::from_millis(1);
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(super) struct LinuxSocket {
@@ -47,7 +47,7 @@ impl LinuxSocket {
     }
 
     /// Makes senders wait until the socket is writable again.
-    fn wait_for_room(&self) {
+    fn wait_until_writable(&self) {
         if self.is_full.swap(true, Ordering::SeqCst) {
             return;
         }
@@ -56,7 +56,7 @@ impl LinuxSocket {
         let wait = async move {
             let writable = async { tokio::net::UdpSocket::from_std(copy?)?.writable().await };
             if writable.await.is_err() {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(WRITE_RETRY_INTERVAL).await;
             }
             is_full.store(false, Ordering::SeqCst);
             has_room.notify_waiters();
@@ -67,12 +67,12 @@ impl LinuxSocket {
 
 impl AsyncUdpSocket for LinuxSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(RoomPoller { socket: self, waiting: None })
+        Box::pin(WritablePoller { socket: self, waiting: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // The send fails only if it would block.
-        self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.wait_for_room())
+        self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.wait_until_writable())
     }
 
     fn poll_recv(
@@ -118,12 +118,12 @@ impl AsyncUdpSocket for LinuxSocket {
 
 /// Per-connection wait for the socket to become writable.
 #[derive(Debug)]
-struct RoomPoller {
+struct WritablePoller {
     socket: Arc<LinuxSocket>,
     waiting: Option<Pin<Box<OwnedNotified>>>,
 }
 
-impl UdpPoller for RoomPoller {
+impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.socket.is_full.load(Ordering::SeqCst) {
             match &mut self.waiting {
@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
     fn bind() -> Arc<LinuxSocket> {
         Arc::new(LinuxSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap())
@@ -168,7 +168,7 @@ mod tests {
             while numbers.len() < count.into() {
                 let mut bufs = room.each_mut().map(|room| IoSliceMut::new(room));
                 let read = poll_fn(|cx| socket.poll_recv(cx, &mut bufs, &mut meta));
-                let read = timeout(PATIENCE, read).await.unwrap().unwrap();
+                let read = timeout(TEST_TIMEOUT, read).await.unwrap().unwrap();
                 numbers.extend(bufs.iter().take(read).map(|buf| buf[0]));
             }
             numbers.sort_unstable();
@@ -177,11 +177,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_senders_wait_while_the_socket_is_full_and_go_on_when_it_has_room() {
+    async fn all_senders_wait_while_the_socket_is_full_and_resume_when_it_is_writable() {
         let socket = bind();
         for _ in 0..2 {
             // A send on loopback never blocks.
-            socket.wait_for_room();
+            socket.wait_until_writable();
             let senders = [(); 3].map(|()| {
                 let mut poller = socket.clone().create_io_poller();
                 let mut writable = poll_fn(move |cx| poller.as_mut().poll_writable(cx));
@@ -189,7 +189,7 @@ mod tests {
                 tokio::spawn(writable)
             });
             for sender in senders {
-                timeout(PATIENCE, sender).await.unwrap().unwrap().unwrap();
+                timeout(TEST_TIMEOUT, sender).await.unwrap().unwrap().unwrap();
             }
         }
     }

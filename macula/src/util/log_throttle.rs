@@ -16,7 +16,7 @@ use crate::identity::NodeId;
 use crate::sync::Mutex;
 
 /// The period in which lines are counted.
-const PERIOD: Duration = Duration::from_secs(60);
+const THROTTLE_WINDOW: Duration = Duration::from_secs(60);
 
 /// The subject of a line.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -117,7 +117,7 @@ impl LogThrottle {
                 return None;
             }
         }
-        let lines = PeerLogBudget { until: now + PERIOD, written: 1, left_out: 0 };
+        let lines = PeerLogBudget { until: now + THROTTLE_WINDOW, written: 1, left_out: 0 };
         let own = kind_lines.peers.insert(who, lines).map_or(0, |lines| lines.left_out);
         Some(own + std::mem::take(&mut kind_lines.others))
     }
@@ -154,7 +154,7 @@ mod tests {
         let (throttle, now) = (LogThrottle::default(), Instant::now());
         let lines = (0..20).filter_map(|_| throttle.may_log(LogTopic::Up, at(1), now)).count();
         assert_eq!(lines, 8);
-        assert_eq!(throttle.may_log(LogTopic::Up, at(1), now + PERIOD), Some(12));
+        assert_eq!(throttle.may_log(LogTopic::Up, at(1), now + THROTTLE_WINDOW), Some(12));
     }
 
     #[tokio::test(start_paused = true)]

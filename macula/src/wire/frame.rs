@@ -6,11 +6,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{Message, WireError};
 
-const PREFIX: usize = 4;
+const LENGTH_PREFIX_BYTES: usize = 4;
 /// The size of a message's kind and call id.
-const HEAD: usize = 11;
+const HEAD_BYTES: usize = 11;
 /// Limit on the capacity reserved for a frame, as a multiple of the bytes received so far.
-const ROOM_FACTOR: usize = 16;
+const MAX_RESERVE_FACTOR: usize = 16;
 
 /// Splits a byte stream into frames.
 #[derive(Debug)]
@@ -53,34 +53,34 @@ impl FrameDecoder {
     /// The call id of the partially received message, if its frame is longer than `limit`: `Ok` for
     /// a request, `Err` for a reply.
     pub(crate) fn too_long_call(&mut self, limit: usize) -> Option<Result<u64, u64>> {
-        self.gather(PREFIX + HEAD);
-        let length = u32::from_le_bytes(*self.begun.first_chunk::<PREFIX>()?) as usize;
-        let head = self.begun.get(PREFIX..).filter(|_| length > limit)?;
+        self.gather(LENGTH_PREFIX_BYTES + HEAD_BYTES);
+        let length = u32::from_le_bytes(*self.begun.first_chunk::<LENGTH_PREFIX_BYTES>()?) as usize;
+        let head = self.begun.get(LENGTH_PREFIX_BYTES..).filter(|_| length > limit)?;
         Message::peek_call(head)
     }
 
     /// The next complete frame, if any. Zero-copy unless the frame spans several reads.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
         if self.begun.is_empty() {
-            let Some(prefix) = self.rest.first_chunk::<PREFIX>() else { return Ok(None) };
+            let Some(prefix) = self.rest.first_chunk::<LENGTH_PREFIX_BYTES>() else { return Ok(None) };
             let length = self.length(*prefix)?;
-            if self.rest.len() < PREFIX + length {
+            if self.rest.len() < LENGTH_PREFIX_BYTES + length {
                 return Ok(None);
             }
-            self.rest.advance(PREFIX);
+            self.rest.advance(LENGTH_PREFIX_BYTES);
             return Ok(Some(self.rest.split_to(length)));
         }
-        self.gather(PREFIX);
-        let Some(prefix) = self.begun.first_chunk::<PREFIX>() else { return Ok(None) };
+        self.gather(LENGTH_PREFIX_BYTES);
+        let Some(prefix) = self.begun.first_chunk::<LENGTH_PREFIX_BYTES>() else { return Ok(None) };
         let length = self.length(*prefix)?;
-        if self.len() < PREFIX + length {
+        if self.len() < LENGTH_PREFIX_BYTES + length {
             // Reserve capacity for the rest, but not much more than the peer has actually sent.
-            let missing = PREFIX + length - self.begun.len();
-            self.begun.reserve(missing.min(ROOM_FACTOR * self.len()));
+            let missing = LENGTH_PREFIX_BYTES + length - self.begun.len();
+            self.begun.reserve(missing.min(MAX_RESERVE_FACTOR * self.len()));
             return Ok(None);
         }
-        self.gather(PREFIX + length);
-        self.begun.advance(PREFIX);
+        self.gather(LENGTH_PREFIX_BYTES + length);
+        self.begun.advance(LENGTH_PREFIX_BYTES);
         let frame = self.begun.split_to(length).freeze();
         if self.begun.is_empty() {
             // The remaining capacity is too small for another frame.
@@ -89,7 +89,7 @@ impl FrameDecoder {
         Ok(Some(frame))
     }
 
-    fn length(&self, prefix: [u8; PREFIX]) -> Result<usize, WireError> {
+    fn length(&self, prefix: [u8; LENGTH_PREFIX_BYTES]) -> Result<usize, WireError> {
         let length = u32::from_le_bytes(prefix) as usize;
         match length > self.limit {
             true => Err(WireError::FrameTooLong { length, limit: self.limit }),
@@ -110,8 +110,8 @@ pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> 
     out.put_u32_le(0);
     write(out);
     let whole = out.len() - start;
-    let content = u32::try_from(whole - PREFIX).unwrap_or(u32::MAX);
-    if let Some(prefix) = out.get_mut(start..start + PREFIX) {
+    let content = u32::try_from(whole - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
+    if let Some(prefix) = out.get_mut(start..start + LENGTH_PREFIX_BYTES) {
         prefix.copy_from_slice(&content.to_le_bytes());
     }
     whole
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_over_the_limit_is_refused_by_its_length_prefix() {
+    fn oversized_frame_is_rejected_by_its_length_prefix() {
         let mut buffer = FrameDecoder::new(10);
         buffer.push(Bytes::copy_from_slice(&u32::MAX.to_le_bytes()));
         let refused = WireError::FrameTooLong { length: u32::MAX as usize, limit: 10 };
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_varint_is_refused() {
+    fn unterminated_varint_is_rejected() {
         assert_eq!(
             FieldReader::new(Bytes::from(vec![0xff; 20])).varint(),
             Err(WireError::BadField)

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_of_another_protocol_is_refused_as_not_macula() {
+    fn hello_of_another_protocol_is_rejected_as_not_macula() {
         let bytes = Bytes::from(vec![b'x'; Hello::LENGTH]);
         assert_eq!(Hello::decode(bytes), Err(WireError::NotMacula));
     }

@@ -23,7 +23,7 @@ pub const MAX_LONG_HEADER_VALUE_BYTES: usize = 8 << 10;
 pub const MAX_LONG_HEADERS_BYTES: usize = 16 << 10;
 
 /// The size of an entry's length fields.
-const LENGTHS: usize = 3;
+const LENGTH_FIELDS_BYTES: usize = 3;
 
 /// String key-value metadata sent with a call, such as `traceparent`. Limited to [`MAX_HEADERS`]
 /// entries and [`MAX_LONG_HEADERS_BYTES`] in total.
@@ -75,7 +75,7 @@ impl Headers {
     /// unchanged.
     pub fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         check(key, value)?;
-        let size = |key: &str, value: &str| LENGTHS + key.len() + value.len();
+        let size = |key: &str, value: &str| LENGTH_FIELDS_BYTES + key.len() + value.len();
         let (mut count, mut bytes) = (1, size(key, value));
         for (key, value) in self.without(key) {
             count += 1;
@@ -219,10 +219,10 @@ impl<'a> Iterator for HeaderBlockIter<'a> {
     type Item = (&'a str, &'a str);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let [key, low, high] = *self.0.as_bytes().first_chunk::<LENGTHS>()?;
-        let middle = LENGTHS + usize::from(key);
+        let [key, low, high] = *self.0.as_bytes().first_chunk::<LENGTH_FIELDS_BYTES>()?;
+        let middle = LENGTH_FIELDS_BYTES + usize::from(key);
         let end = middle + usize::from(low) + (usize::from(high) << 7);
-        let entry = self.0.get(LENGTHS..middle).zip(self.0.get(middle..end))?;
+        let entry = self.0.get(LENGTH_FIELDS_BYTES..middle).zip(self.0.get(middle..end))?;
         self.0 = self.0.get(end..)?;
         Some(entry)
     }

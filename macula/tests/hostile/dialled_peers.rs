@@ -15,7 +15,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{ADMISSION, PATIENCE, Victim, address, member};
+use crate::fixture::{ADMISSION_TIMEOUT, PATIENCE, Victim, address, member};
 use crate::gossip::MemberIdentity;
 use crate::raw_client::{FrameStream, PKCS8, RawPeer, SPKI};
 
@@ -59,7 +59,7 @@ async fn listener_without_the_cookie_receives_only_the_hello() {
     for host in 50..53 {
         let listener = listen(&victim, host, &key);
         let seeker = member(&victim.network, "seeker", host + 10);
-        let seeker = seeker.seed(address(host).to_string()).join_timeout(ADMISSION);
+        let seeker = seeker.seed(address(host).to_string()).join_timeout(ADMISSION_TIMEOUT);
         let seeker = tokio::spawn(seeker.start());
         let (connection, mut lane, hello) = hello(&listener).await;
         // The layout is: 6 bytes of magic, 4 of versions, 8 of tag, then the proof.
@@ -83,7 +83,7 @@ async fn listener_without_the_cookie_receives_only_the_hello() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_listener_does_not_delay_the_node_for_long() {
+async fn unresponsive_listener_does_not_delay_the_node_for_long() {
     let victim = Victim::new().await;
     let listener = listen(&victim, 50, &SecretKey::generate());
     let seeker = member(&victim.network, "seeker", 60);
@@ -131,12 +131,12 @@ async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
 
 /// Two nodes have the same key, as when an identity file is copied.
 #[tokio::test(start_paused = true)]
-async fn a_peer_with_the_key_of_this_node_is_refused() {
+async fn peer_with_the_key_of_this_node_is_rejected() {
     let victim = Victim::new().await;
     let key = SecretKey::generate();
     let start = |host| member(&victim.network, "twin", host).identity(key.clone());
     let first = start(60).start().await.unwrap();
-    let second = start(61).seed(first.addr().to_string()).join_timeout(ADMISSION);
+    let second = start(61).seed(first.addr().to_string()).join_timeout(ADMISSION_TIMEOUT);
     let second = second.start().await.unwrap();
     let refused = async {
         while first.refusals().is_empty() {

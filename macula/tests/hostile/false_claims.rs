@@ -35,7 +35,7 @@ impl Liar {
     }
 
     /// Returns the identities of the victim and of the honest node, as members know them.
-    async fn lives(&mut self) -> (MemberIdentity, MemberIdentity) {
+    async fn identities(&mut self) -> (MemberIdentity, MemberIdentity) {
         let (mesh, honest) = (&self.victim.mesh, &self.victim.honest);
         let of = async |lane: &mut FrameStream, id: NodeId| {
             lane.send_frame(&[&[PULL][..], id.as_bytes()].concat()).await;
@@ -79,7 +79,7 @@ impl Liar {
 #[tokio::test(start_paused = true)]
 async fn node_that_answers_probes_is_not_declared_dead_by_others() {
     let mut liar = Liar::new().await;
-    let (victim, honest) = liar.lives().await;
+    let (victim, honest) = liar.identities().await;
     for _ in 0..30 {
         liar.claim(victim, &[(honest, 0, State::Down)]).await;
         liar.claim(victim, &[(honest, u16::MAX, State::Down)]).await;
@@ -93,7 +93,7 @@ async fn node_that_answers_probes_is_not_declared_dead_by_others() {
 #[tokio::test(start_paused = true)]
 async fn generation_without_a_signed_record_is_ignored() {
     let mut liar = Liar::new().await;
-    let (victim, honest) = liar.lives().await;
+    let (victim, honest) = liar.identities().await;
     let elsewhere = address(99);
     for state in [State::Alive, State::Suspect, State::Down] {
         for generation in [honest.2 + 1, honest.2 + 1000, u64::MAX - 1, u64::MAX] {
@@ -113,7 +113,7 @@ async fn generation_without_a_signed_record_is_ignored() {
 #[tokio::test(start_paused = true)]
 async fn node_keeps_its_generation_when_a_member_sends_false_claims_about_it() {
     let mut liar = Liar::new().await;
-    let (victim, _) = liar.lives().await;
+    let (victim, _) = liar.identities().await;
     for state in [State::Alive, State::Suspect, State::Down] {
         for generation in [victim.2 + 1, u64::MAX] {
             let member_identity = MemberIdentity(victim.0, victim.1, generation);
@@ -124,25 +124,25 @@ async fn node_keeps_its_generation_when_a_member_sends_false_claims_about_it() {
     }
     sleep(3 * SECOND).await;
     assert_eq!(liar.losses(), 0);
-    assert_eq!(liar.lives().await.0, victim, "the victim keeps its identity");
+    assert_eq!(liar.identities().await.0, victim, "the victim keeps its identity");
     liar.expect_both_healthy().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_that_is_declared_dead_renews_its_generation_at_most_once_a_second() {
     let mut liar = Liar::new().await;
-    let (mut victim, _) = liar.lives().await;
+    let (mut victim, _) = liar.identities().await;
     let first = victim.2;
     let began = Instant::now();
     while began.elapsed() < 3 * SECOND {
-        victim = liar.lives().await.0;
+        victim = liar.identities().await.0;
         liar.rude.gossip(packet((liar.rude.member_identity(), victim), Kind::TurnUndead, &[], &[]));
         liar.claim(victim, &[(victim, 0, State::Down)]).await;
         sleep(SECOND / 50).await;
     }
-    let (victim, _) = liar.lives().await;
-    let lives = victim.2 - first;
-    assert!((1..=4).contains(&lives), "{lives} generations in three seconds");
+    let (victim, _) = liar.identities().await;
+    let identities = victim.2 - first;
+    assert!((1..=4).contains(&identities), "{lives} generations in three seconds");
     // The honest node is never marked as down in the meantime.
     liar.expect_both_healthy().await;
     assert_eq!(liar.losses(), 0);
@@ -151,7 +151,7 @@ async fn node_that_is_declared_dead_renews_its_generation_at_most_once_a_second(
 #[tokio::test(start_paused = true)]
 async fn packet_with_a_false_sender_is_ignored() {
     let mut liar = Liar::new().await;
-    let (victim, honest) = liar.lives().await;
+    let (victim, honest) = liar.identities().await;
     let last = MemberIdentity(honest.0, address(99), u64::MAX);
     for from in [honest, last] {
         // A node that leaves sends the same claim.
@@ -168,7 +168,7 @@ async fn packet_with_a_false_sender_is_ignored() {
 #[tokio::test(start_paused = true)]
 async fn node_corrects_false_claims_from_before_it_joined() {
     let mut liar = Liar::new().await;
-    let (victim, _) = liar.lives().await;
+    let (victim, _) = liar.identities().await;
     let keys: Vec<_> = (0..3).map(|_| SecretKey::generate()).collect();
     let states = [State::Alive, State::Suspect, State::Down];
     let claims: Vec<_> = (keys.iter().zip(states))
@@ -196,7 +196,7 @@ async fn node_corrects_false_claims_from_before_it_joined() {
 #[tokio::test(start_paused = true)]
 async fn invented_members_do_not_displace_real_ones() {
     let mut liar = Liar::new().await;
-    let (victim, honest) = liar.lives().await;
+    let (victim, honest) = liar.identities().await;
     let invented = |n: u32| {
         let mut id = [7; 32];
         id[..4].copy_from_slice(&n.to_be_bytes());

@@ -23,7 +23,7 @@ pub(crate) const KEY: [u8; 8] = *b"a shape!";
 /// Timeout for expected events; only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// The time within which an incoming peer must authenticate.
-pub(crate) const ADMISSION: Duration = Duration::from_millis(700);
+pub(crate) const ADMISSION_TIMEOUT: Duration = Duration::from_millis(700);
 const HONEST: &[u8] = b"from an honest client";
 
 pub(crate) struct Victim {
@@ -81,7 +81,7 @@ impl Victim {
 
     pub(crate) async fn with(change: impl FnOnce(&mut Limits)) -> Self {
         let mut limits = Limits::default();
-        limits.admission_timeout = ADMISSION;
+        limits.admission_timeout = ADMISSION_TIMEOUT;
         limits.max_body = 64 << 10;
         change(&mut limits);
         let network = MemoryNetwork::new(3);

@@ -53,7 +53,7 @@ async fn streams_held_open_by_a_member_affect_only_it_and_end_with_its_connectio
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_are_cancelled_at_once_leave_no_running_handler_or_taken_slot() {
+async fn immediately_cancelled_calls_leak_no_handler_or_slot() {
     let victim = Victim::new().await;
     let (_rude, mut lane) = RawPeer::member(&victim, 10).await;
     let mut seen = 0;
@@ -120,7 +120,7 @@ async fn early_cancellation_is_kept_when_many_others_follow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_number_tells_whether_the_request_has_its_own_stream() {
+async fn request_id_indicates_whether_the_request_has_its_own_stream() {
     let victim = Victim::new().await;
     // On a faster path, the longer body would use the lane too.
     victim.network.faults(|_| macula::Faults::none().delay(Duration::from_millis(20)));
@@ -235,7 +235,7 @@ async fn changed_valid_frames_do_no_harm() {
 
 /// A valid `Hello` of this connection with one changed byte, sent before admission.
 #[tokio::test(start_paused = true)]
-async fn hello_with_one_changed_byte_is_refused() {
+async fn hello_with_one_changed_byte_is_rejected() {
     let victim = Victim::new().await;
     for at in 0..54_u8 {
         let rude = RawPeer::connect(&victim, 10 + at).await;

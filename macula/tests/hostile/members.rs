@@ -15,7 +15,7 @@ use crate::raw_client::{RawPeer, tag};
 const VIOLATION: u64 = 2;
 
 #[tokio::test(start_paused = true)]
-async fn invalid_frames_end_the_connection() {
+async fn invalid_frames_close_the_connection() {
     let victim = Victim::new().await;
     let overlong = [&[REPLY][..], &[0xff; 11]].concat();
     let mut too_often = request(1, ECHO, KEY, 9, b"");
@@ -59,7 +59,7 @@ async fn invalid_frames_end_the_connection() {
 /// Too many, too long or invalid headers in a reply close the connection before they are processed.
 /// Headers within the limits are harmless, even if no call is waiting for the reply.
 #[tokio::test(start_paused = true)]
-async fn reply_with_invalid_or_excessive_headers_ends_the_connection() {
+async fn reply_with_invalid_or_excessive_headers_closes_the_connection() {
     let victim = Victim::new().await;
     let reply = |block: &[u8]| {
         let length = [block.len() as u8 & 0x7f | 0x80, (block.len() >> 7) as u8];
@@ -108,7 +108,7 @@ async fn random_bytes_do_no_harm_inside_and_outside_of_frames() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frame_over_the_limit_ends_the_connection_unless_it_is_a_long_request() {
+async fn oversized_frame_closes_the_connection_unless_it_is_a_long_request() {
     let victim = Victim::new().await;
     for (host, length) in [(10, u32::MAX), (11, (128 << 10) + 1)] {
         let (rude, mut lane) = RawPeer::member(&victim, host).await;
@@ -150,7 +150,7 @@ async fn streams_that_end_early_are_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_calls_are_refused_and_run_nothing() {
+async fn invalid_calls_are_rejected_and_run_nothing() {
     let victim = Victim::new().await;
     let (_rude, mut lane) = RawPeer::member(&victim, 10).await;
     let calls = [
@@ -173,7 +173,7 @@ async fn invalid_calls_are_refused_and_run_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reused_request_number_ends_the_connection_and_its_calls() {
+async fn reused_request_id_closes_the_connection_and_cancels_its_calls() {
     let victim = Victim::new().await;
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&long_request(7, HANG)).await;
@@ -188,7 +188,7 @@ async fn reused_request_number_ends_the_connection_and_its_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_a_member_over_its_limit_are_refused() {
+async fn calls_of_a_member_over_its_limit_are_rejected() {
     let victim = Victim::with(|limits| limits.max_calls_per_peer = 3).await;
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
     for id in 0..10 {
@@ -205,7 +205,7 @@ async fn calls_of_a_member_over_its_limit_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn record_without_the_signature_of_its_node_is_refused() {
+async fn record_without_the_signature_of_its_node_is_rejected() {
     let victim = Victim::new().await;
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&[&[PULL][..], victim.honest.id().as_bytes()].concat()).await;

@@ -109,9 +109,9 @@ async fn reply_with_long_headers_becomes_an_error_when_the_caller_has_an_old_rel
 
 /// A handler that has forwarded its call to a node that was then lost. The field is `true` if items
 /// were already streaming.
-struct LosesItsWay(bool);
+struct FailedForwarder(bool);
 
-impl Handler for LosesItsWay {
+impl Handler for FailedForwarder {
     fn handle(
         &self,
         call: Incoming,
@@ -125,12 +125,12 @@ impl Handler for LosesItsWay {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_release_is_told_that_a_method_began_only_when_that_is_known() {
+async fn old_release_gets_a_started_status_only_when_the_method_is_known_to_have_started() {
     const ABORTED: u8 = 11;
     let victim = Victim::new().await;
     for (name, id, has_begun) in [("Unknown", TOKEN, false), ("Begun", TOKEN + 1, true)] {
         let method = Method::new("pass", id, KEY, Gate::new(1, 0));
-        victim.mesh.serve(Service::new(name, [method], Arc::new(LosesItsWay(has_begun)))).unwrap();
+        victim.mesh.serve(Service::new(name, [method], Arc::new(FailedForwarder(has_begun)))).unwrap();
     }
     let (_old, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&long_request(2, TOKEN)).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use macula::identity::{Cookie, SecretKey};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{ADMISSION, COOKIE, PATIENCE, REALM, Victim, member};
+use crate::fixture::{ADMISSION_TIMEOUT, COOKIE, PATIENCE, REALM, Victim, member};
 use crate::raw_client::{RawPeer, hello};
 
 /// The close code for peers that are not admitted.
@@ -26,19 +26,19 @@ async fn client_without_a_key_gets_no_stream() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_stranger_is_disconnected_after_the_admission_timeout() {
+async fn idle_unauthenticated_peer_is_disconnected_after_the_admission_timeout() {
     let victim = Victim::new().await;
     let began = Instant::now();
     let rude = RawPeer::connect(&victim, 9).await;
     assert_eq!(rude.closed().await, REFUSED);
     let took = began.elapsed();
-    assert!((ADMISSION..ADMISSION + ADMISSION / 2).contains(&took), "{took:?}");
+    assert!((ADMISSION_TIMEOUT..ADMISSION_TIMEOUT + ADMISSION_TIMEOUT / 2).contains(&took), "{took:?}");
     assert_eq!(victim.refusal(rude.addr).await, "it took too long to prove itself");
     victim.expect_healthy(0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn stranger_that_sends_its_proof_slowly_is_disconnected() {
+async fn peer_that_sends_its_proof_slowly_is_disconnected() {
     let victim = Victim::new().await;
     let began = Instant::now();
     let rude = RawPeer::connect(&victim, 9).await;
@@ -48,16 +48,16 @@ async fn stranger_that_sends_its_proof_slowly_is_disconnected() {
         if lane.send.write_all(&[byte]).await.is_err() {
             break;
         }
-        sleep(ADMISSION / 5).await;
+        sleep(ADMISSION_TIMEOUT / 5).await;
     }
     assert_eq!(rude.closed().await, REFUSED);
-    assert!(began.elapsed() < 2 * ADMISSION, "{:?}", began.elapsed());
+    assert!(began.elapsed() < 2 * ADMISSION_TIMEOUT, "{:?}", began.elapsed());
     assert_eq!(victim.refusal(rude.addr).await, "it took too long to prove itself");
     victim.expect_healthy(0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_hello_ends_the_connection() {
+async fn invalid_hello_closes_the_connection() {
     let victim = Victim::new().await;
     let frame = |length: u32, content: &[u8]| [&length.to_le_bytes()[..], content].concat();
     let attacks = [
@@ -75,7 +75,7 @@ async fn invalid_hello_ends_the_connection() {
         let began = Instant::now();
         let _ = lane.send.write_all(&bytes).await;
         assert_eq!(rude.closed().await, REFUSED);
-        assert!(began.elapsed() < ADMISSION / 2, "the peer is rejected before the timeout");
+        assert!(began.elapsed() < ADMISSION_TIMEOUT / 2, "the peer is rejected before the timeout");
         let reason = victim.refusal(rude.addr).await;
         assert!(reason.contains(expected), "{reason}");
         assert!(lane.frame().await.is_none(), "the victim must not reply");
@@ -108,7 +108,7 @@ async fn invalid_proof_gets_no_reply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hello_with_another_version_or_a_false_name_is_refused() {
+async fn hello_with_another_version_or_a_false_id_is_rejected() {
     let victim = Victim::new().await;
     let rude = RawPeer::connect(&victim, 9).await;
     let mut said = hello(REALM, &rude.proof(1, COOKIE));
@@ -129,11 +129,11 @@ async fn hello_with_another_version_or_a_false_name_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stranger_can_open_only_one_stream_and_is_disconnected_without_a_proof() {
+async fn unauthenticated_peer_can_open_only_one_stream_and_is_disconnected_without_a_proof() {
     let victim = Victim::new().await;
     let rude = RawPeer::connect(&victim, 9).await;
     let mut lane = rude.open().await;
-    let soon = ADMISSION / 4;
+    let soon = ADMISSION_TIMEOUT / 4;
     assert!(timeout(soon, rude.connection.open_bi()).await.is_err(), "opened a second stream");
     assert!(timeout(soon, rude.connection.open_uni()).await.is_err(), "opened a body stream");
     for kind in 0..=255 {
@@ -147,7 +147,7 @@ async fn stranger_can_open_only_one_stream_and_is_disconnected_without_a_proof()
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_strangers_do_not_block_a_member_for_long() {
+async fn many_unauthenticated_peers_do_not_block_a_member_for_long() {
     let victim = Victim::with(|limits| limits.max_admissions = 4).await;
     let mut crowd = Vec::new();
     for host in 10..14 {
@@ -170,10 +170,10 @@ async fn many_strangers_do_not_block_a_member_for_long() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_with_another_cookie_is_refused_as_a_stranger() {
+async fn node_with_another_cookie_is_rejected() {
     let victim = Victim::new().await;
     let stranger = member(&victim.network, "stranger", 9).cookie(Cookie::generate());
-    let stranger = stranger.seed(victim.mesh.addr().to_string()).join_timeout(ADMISSION);
+    let stranger = stranger.seed(victim.mesh.addr().to_string()).join_timeout(ADMISSION_TIMEOUT);
     let stranger = stranger.start().await.unwrap();
     let reason = victim.refusal(stranger.addr()).await;
     assert_eq!(reason, "its cookie is not that of this realm");

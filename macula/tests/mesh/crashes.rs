@@ -22,7 +22,7 @@ use crate::fixture::{KEY, PATIENCE, Site, request, until};
 const HANG: u64 = 1;
 /// Shorter than membership's failure detection, which needs a timeout to distinguish a dead node
 /// from a bad path.
-const SOON: Duration = Duration::from_secs(3);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Counts calls in flight. The calls never complete on their own.
 #[derive(Clone, Default)]
@@ -102,7 +102,7 @@ fn endless() -> macula::rpc::Request {
 }
 
 #[tokio::test]
-async fn caller_learns_at_once_when_the_process_of_a_server_ends() {
+async fn caller_detects_a_server_crash_immediately() {
     let (site, hanging) = (Site::new(), Hanging::default());
     let client = site.builder("client").start().await.unwrap();
     let server = CrashableNode::start(&site, "server", &hanging).await;
@@ -122,14 +122,14 @@ async fn caller_learns_at_once_when_the_process_of_a_server_ends() {
     println!("the caller detected the crash after {:?}", crashed.elapsed());
     assert_eq!((lost.executed(), lost), (Executed::Unknown, RpcError::Disconnected));
     until(&client, PATIENCE, "the server is removed", |mesh| mesh.view().nodes().len() == 1).await;
-    assert!(crashed.elapsed() < SOON, "{:?}", crashed.elapsed());
+    assert!(crashed.elapsed() < DETECTION_TIMEOUT, "{:?}", crashed.elapsed());
     // A new call to the node does not wait for it either.
     let refused = client.call_to(id, endless()).await.result.unwrap_err();
     assert_eq!(refused.executed(), Executed::No, "{refused}");
 }
 
 #[tokio::test]
-async fn server_stops_a_handler_at_once_when_the_process_of_its_caller_ends() {
+async fn server_cancels_a_handler_immediately_when_its_caller_crashes() {
     let (site, hanging) = (Site::new(), Hanging::default());
     let server = CrashableNode::start(&site, "server", &hanging).await;
     let client = CrashableNode::start(&site, "client", &Hanging::default()).await;
@@ -142,11 +142,11 @@ async fn server_stops_a_handler_at_once_when_the_process_of_its_caller_ends() {
     let crashed = Instant::now();
     until_running(&hanging, 0).await;
     println!("the handler was stopped after {:?}", crashed.elapsed());
-    assert!(crashed.elapsed() < SOON, "{:?}", crashed.elapsed());
+    assert!(crashed.elapsed() < DETECTION_TIMEOUT, "{:?}", crashed.elapsed());
 }
 
 #[tokio::test]
-async fn all_of_many_lost_nodes_are_noticed_at_once_when_one_was_called() {
+async fn all_crashed_nodes_are_detected_immediately_when_one_was_called() {
     let (site, hanging) = (Site::new(), Hanging::default());
     let client = site.builder("client").start().await.unwrap();
     let mut servers = Vec::new();
@@ -166,5 +166,5 @@ async fn all_of_many_lost_nodes_are_noticed_at_once_when_one_was_called() {
     assert_eq!(lost, RpcError::Disconnected);
     until(&client, PATIENCE, "all servers are removed", |mesh| mesh.view().nodes().len() == 1).await;
     println!("all servers were removed after {:?}", crashed.elapsed());
-    assert!(crashed.elapsed() < SOON, "{:?}", crashed.elapsed());
+    assert!(crashed.elapsed() < DETECTION_TIMEOUT, "{:?}", crashed.elapsed());
 }

@@ -102,7 +102,7 @@ fn ordered_keys<const N: usize>() -> [SecretKey; N] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_of_a_hidden_node_goes_on_while_its_contact_does_not_know_the_restarted_member() {
+async fn call_of_a_hidden_node_continues_while_its_contact_does_not_know_the_restarted_member() {
     let (site, network) = (Site::new(), MemoryNetwork::new(1));
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
     let [contact_key, key] = ordered_keys();
@@ -161,7 +161,7 @@ async fn hidden_node_keeps_a_restarted_member_while_its_contact_lists_the_former
 }
 
 #[tokio::test(start_paused = true)]
-async fn member_that_the_contact_does_not_know_leaves_the_view_when_it_is_silent_or_says_goodbye() {
+async fn member_unknown_to_the_contact_is_removed_when_it_is_unresponsive_or_leaves() {
     let (site, network) = (Site::new(), MemoryNetwork::new(1));
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
     let mut hidden = site.builder("tool").memory(network.clone(), addr(4)).hidden(true);

@@ -24,7 +24,7 @@ const HANG: u64 = 4;
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 /// The number of handlers that ran outside the runtime that started the node.
-static ASTRAY: AtomicUsize = AtomicUsize::new(0);
+static HANDLERS_ON_WRONG_RUNTIME: AtomicUsize = AtomicUsize::new(0);
 
 struct Tester(tokio::runtime::Id);
 
@@ -34,7 +34,7 @@ impl Handler for Tester {
         call: Incoming,
     ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
         let home = self.0;
-        let look = move || ASTRAY.fetch_add((Handle::current().id() != home).into(), SeqCst);
+        let look = move || HANDLERS_ON_WRONG_RUNTIME.fetch_add((Handle::current().id() != home).into(), SeqCst);
         look();
         Box::pin(async move {
             look();
@@ -91,11 +91,11 @@ impl Site {
     }
 }
 
-fn single() -> Runtime {
+fn current_thread_runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-fn several() -> Runtime {
+fn multi_thread_runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
 }
 
@@ -125,7 +125,7 @@ fn threads() -> usize {
 }
 
 /// Waits for the I/O threads to exit. A joined thread may still be listed for a moment.
-fn threads_end() {
+fn wait_for_threads_to_exit() {
     let began = Instant::now();
     while threads() > 0 {
         assert!(began.elapsed() < PATIENCE, "{} threads are left", threads());
@@ -133,15 +133,15 @@ fn threads_end() {
     }
 }
 
-fn nothing_went_wrong() {
-    assert_eq!((ASTRAY.swap(0, SeqCst), PANICS.swap(0, SeqCst)), (0, 0));
+fn assert_no_failures() {
+    assert_eq!((HANDLERS_ON_WRONG_RUNTIME.swap(0, SeqCst), PANICS.swap(0, SeqCst)), (0, 0));
 }
 
 #[test]
 fn handlers_run_on_the_starting_runtime_and_io_threads_end_with_their_nodes() {
     test_support::isolate!();
     let site = Site::new();
-    for runtime in [single(), several()] {
+    for runtime in [current_thread_runtime(), multi_thread_runtime()] {
         for (ours, theirs) in
             [(Io::Thread, Io::Thread), (Io::Thread, Io::Shared), (Io::Shared, Io::Thread)]
         {
@@ -155,36 +155,36 @@ fn handlers_run_on_the_starting_runtime_and_io_threads_end_with_their_nodes() {
                 server.shutdown(Duration::ZERO).await;
                 // A second shutdown is a no-op.
                 server.shutdown(Duration::ZERO).await;
-                threads_end();
+                wait_for_threads_to_exit();
                 let gone = call(&client, ECHO, Bytes::new()).await;
                 assert!(gone.result.is_err());
             });
         }
     }
-    nothing_went_wrong();
+    assert_no_failures();
 }
 
 #[test]
 fn node_that_is_aborted_or_does_not_start_leaves_no_thread() {
     test_support::isolate!();
     let site = Site::new();
-    let runtime = single();
+    let runtime = current_thread_runtime();
     runtime.block_on(async {
         let server = site.server(Io::Thread).await;
         let taken = site.of.builder("other").listen(server.addr()).io(Io::Thread).start().await;
         assert!(taken.is_err());
         server.abort();
     });
-    threads_end();
-    nothing_went_wrong();
+    wait_for_threads_to_exit();
+    assert_no_failures();
 }
 
 #[test]
 fn io_thread_ends_with_the_runtime_of_its_handlers() {
     test_support::isolate!();
     let site = Site::new();
-    for runtime in [single(), several()] {
-        let elsewhere = several();
+    for runtime in [current_thread_runtime(), multi_thread_runtime()] {
+        let elsewhere = multi_thread_runtime();
         let server = runtime.block_on(site.server(Io::Thread));
         let client = elsewhere.block_on(site.client(Io::Shared));
         elsewhere.block_on(async {
@@ -202,16 +202,16 @@ fn io_thread_ends_with_the_runtime_of_its_handlers() {
             server.shutdown(Duration::ZERO).await;
             client.shutdown(Duration::ZERO).await;
         });
-        threads_end();
+        wait_for_threads_to_exit();
     }
-    nothing_went_wrong();
+    assert_no_failures();
 }
 
 #[test]
 fn io_thread_answers_calls_while_no_thread_drives_the_runtime_of_the_node() {
     test_support::isolate!();
     let site = Site::new();
-    let (runtime, elsewhere) = (single(), single());
+    let (runtime, elsewhere) = (current_thread_runtime(), current_thread_runtime());
     let server = runtime.block_on(site.server(Io::Thread));
     // From here on, no thread drives that runtime.
     elsewhere.block_on(async {
@@ -221,6 +221,6 @@ fn io_thread_answers_calls_while_no_thread_drives_the_runtime_of_the_node() {
         client.shutdown(Duration::ZERO).await;
     });
     runtime.block_on(server.shutdown(Duration::ZERO));
-    threads_end();
-    nothing_went_wrong();
+    wait_for_threads_to_exit();
+    assert_no_failures();
 }

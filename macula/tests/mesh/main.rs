@@ -244,7 +244,7 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
 /// A crashed node does not announce its departure. Callers of its previous generation detect the
 /// crash when the next generation appears.
 #[tokio::test(start_paused = true)]
-async fn calls_to_a_crashed_node_end_when_it_is_back() {
+async fn calls_to_a_crashed_node_fail_when_it_restarts() {
     let site = Site::new();
     let network = MemoryNetwork::new(7);
     let [at, elsewhere, from] = [1, 2, 3].map(|n| std::net::SocketAddr::from(([10, 0, 0, n], 1)));
@@ -281,7 +281,7 @@ async fn calls_to_a_crashed_node_end_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn request_over_the_limit_of_the_server_or_of_the_client_is_refused() {
+async fn request_over_the_limit_of_the_server_or_of_the_client_is_rejected() {
     let site = Site::new();
     let mut small = Limits::default();
     small.max_body = 100_000;
@@ -309,7 +309,7 @@ fn client_limit() -> usize {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_and_only_the_refusing_node_knows_the_reason() {
+async fn non_members_are_rejected_and_only_the_rejecting_node_knows_the_reason() {
     let site = Site::new();
     let server = site.server("server").0.start().await.unwrap();
     let addr = server.addr().to_string();

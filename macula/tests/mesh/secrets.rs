@@ -40,7 +40,7 @@ fn forms(secret: &[u8]) -> Vec<Vec<u8>> {
     vec![secret.to_vec(), hex.to_uppercase().into(), hex.into(), list.into()]
 }
 
-fn holds(text: &[u8], secret: &[u8]) -> bool {
+fn contains_secret(text: &[u8], secret: &[u8]) -> bool {
     // A third of the secret already counts as a leak. Fewer than eight bytes may match by chance.
     let part = &secret[..(secret.len() / 3).max(8).min(secret.len())];
     let found = |form: &Vec<u8>| text.windows(form.len()).any(|window| window == form);
@@ -91,14 +91,14 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
     told.extend_from_slice(&log.0.lock().unwrap());
 
     assert!(told.len() > 10_000, "the log was not captured: {} bytes", told.len());
-    assert!(holds(&told, keys[0].id().as_bytes()), "the search must find the public node id");
+    assert!(contains_secret(&told, keys[0].id().as_bytes()), "the search must find the public node id");
     let text = String::from_utf8_lossy(&told);
     assert_eq!(text.matches("the cookie has fewer than 16 bytes").count(), 1, "one warning");
     for secret in [&cookie, &other, &short] {
-        assert!(!holds(&told, secret), "a cluster secret leaked");
+        assert!(!contains_secret(&told, secret), "a cluster secret leaked");
     }
     for key in &keys {
-        assert!(!holds(&told, &key.to_bytes()), "a private key leaked");
+        assert!(!contains_secret(&told, &key.to_bytes()), "a private key leaked");
     }
     #[cfg(unix)]
     for entry in std::fs::read_dir(directory.path()).unwrap() {

@@ -50,7 +50,7 @@ async fn nodes_with_the_same_key_log_the_name_and_address_of_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_says_why_it_does_not_join_when_its_seed_has_the_same_key() {
+async fn node_reports_why_it_cannot_join_when_its_seed_has_the_same_key() {
     let (site, network, key) = (Site::new(), MemoryNetwork::new(1), SecretKey::generate());
     let builder =
         |host| site.builder("twin").memory(network.clone(), addr(host)).identity(key.clone());

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use crate::fixture::{SECOND, Shelf, Shop, StockClient, World, offered, until};
 
 #[tokio::test(start_paused = true)]
-async fn call_goes_far_only_when_no_near_node_is_left() {
+async fn call_crosses_bridge_only_when_no_local_node_is_left() {
     let mut shop = Shop::start(2).await;
-    let (near, _) = shop.add_near("near").await;
+    let (near, _) = shop.add_local_provider("near").await;
     for _ in 0..50 {
         assert_eq!(shop.stock.left(0).await.unwrap(), "near");
     }
@@ -21,17 +21,17 @@ async fn call_goes_far_only_when_no_near_node_is_left() {
     let reply = shop.stock.take(0, false).reply().await.unwrap();
     assert_eq!((&*reply.value, shop.far.runs()), ("far", 1));
     assert!(reply.node.name.ends_with(" → hq"), "{}", reply.node);
-    shop.add_near("again").await;
+    shop.add_local_provider("again").await;
     assert_eq!(shop.stock.left(0).await.unwrap(), "again");
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_goes_far_within_its_deadline_when_the_near_nodes_fall_silent() {
+async fn call_crosses_bridge_within_deadline_when_local_nodes_are_unresponsive() {
     for count in 1..=3 {
         let mut shop = Shop::start(1).await;
         let mut nodes = Vec::new();
         for name in &["near-1", "near-2", "near-3"][..count] {
-            let (node, _) = shop.add_near(name).await;
+            let (node, _) = shop.add_local_provider(name).await;
             shop.stock.left(0).to(node.id()).await.unwrap();
             nodes.push(node);
         }
@@ -44,13 +44,13 @@ async fn call_goes_far_within_its_deadline_when_the_near_nodes_fall_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_stays_near_when_the_next_node_is_silent_and_a_later_one_answers() {
+async fn call_stays_local_when_only_the_next_node_is_unresponsive() {
     // One of the two nodes that were not called is next in line.
     for silent in 0..2 {
         let mut shop = Shop::start(1).await;
         let mut near = Vec::new();
         for name in ["near-1", "near-2", "near-3"] {
-            near.push(shop.add_near(name).await);
+            near.push(shop.add_local_provider(name).await);
         }
         let kill = async {
             until(|| near.iter().any(|(_, shelf)| shelf.runs() == 1)).await;
@@ -68,9 +68,9 @@ async fn call_stays_near_when_the_next_node_is_silent_and_a_later_one_answers() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_stays_near_when_it_may_have_run_there() {
+async fn call_stays_local_when_it_may_have_run() {
     let mut shop = Shop::start(1).await;
-    let (node, near) = shop.add_near("near").await;
+    let (node, near) = shop.add_local_provider("near").await;
     let kill = async {
         until(|| near.runs() == 1).await;
         shop.world.kill(&node);
@@ -80,7 +80,7 @@ async fn call_stays_near_when_it_may_have_run_there() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_goes_far_when_the_near_node_or_its_own_refuses_it() {
+async fn call_crosses_bridge_when_rejected_in_the_local_cluster() {
     let mut shop = Shop::start(1).await;
     let node = shop.world.start("shop", "near").await;
     let near = node.serve(Service::new(Shelf::new("near"))).await.unwrap();
@@ -113,7 +113,7 @@ async fn call_stays_in_its_cluster_when_it_is_near_only_or_names_nodes() {
 async fn bridge_is_no_replica_for_a_fan_out_a_quorum_or_an_older_caller() {
     let mut shop = Shop::start(2).await;
     assert!(shop.stock.left(0).first().await.is_err());
-    shop.add_near("near").await;
+    shop.add_local_provider("near").await;
     assert_eq!(shop.stock.left(0).all().await.unwrap().len(), 1);
     assert!(shop.stock.left(0).quorum(at_least(2)).await.is_err());
     assert!(shop.stock.left(0).quorum(majority()).await.is_ok());
@@ -156,7 +156,7 @@ async fn deadline_and_its_extension_hold_when_the_call_crosses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn far_handler_is_cancelled_when_its_caller_gives_up() {
+async fn remote_handler_is_cancelled_with_its_caller() {
     let shop = Shop::start(1).await;
     tokio::select! {
         result = shop.stock.left(3_600_000).timeout(3600 * SECOND) => panic!("{result:?}"),
@@ -166,7 +166,7 @@ async fn far_handler_is_cancelled_when_its_caller_gives_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn version_requirement_applies_to_the_far_service() {
+async fn version_requirement_applies_to_the_remote_service() {
     let shop = Shop::start(1).await;
     let wanting = |text: &str| shop.stock.with(|options| options.version(text.parse().unwrap()));
     assert_eq!(wanting("^1.1").left(0).await.unwrap(), "far");

@@ -48,13 +48,13 @@ async fn start(world: &mut World) -> ([Node; 2], Vec<Bridge>) {
     for node in &nodes {
         offered(node, "nebula.imports.Price@*", 2).await;
     }
-    flowing(&bridges[..2]).await;
-    flowing(&bridges[2..]).await;
+    wait_until_streaming(&bridges[..2]).await;
+    wait_until_streaming(&bridges[2..]).await;
     (nodes, bridges)
 }
 
 /// Waits until exactly one stream is being read from these bridges, and then two more seconds.
-async fn flowing(bridges: &[Bridge]) {
+async fn wait_until_streaming(bridges: &[Bridge]) {
     let is_read =
         || bridges.iter().map(|bridge| bridge.outer().mesh().serving()).sum::<usize>() == 1;
     until(is_read).await;
@@ -63,7 +63,7 @@ async fn flowing(bridges: &[Bridge]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_arrives_once_and_in_order_when_two_bridges_lead_both_ways() {
+async fn event_arrives_once_and_in_order_with_two_bidirectional_bridges() {
     let ([office, till], _) = start(&mut World::new()).await;
     let mut own = office.subscribe::<Price>().await.unwrap();
     let mut all = till.subscribe::<Price>().await.unwrap();
@@ -82,7 +82,7 @@ async fn event_arrives_once_and_in_order_when_two_bridges_lead_both_ways() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscription_learns_how_many_events_were_lost_when_a_far_bridge_is_killed() {
+async fn subscription_reports_missed_events_when_a_remote_bridge_is_killed() {
     let mut world = World::new();
     let ([office, till], bridges) = start(&mut world).await;
     let mut prices = till.subscribe::<Price>().await.unwrap();
@@ -91,26 +91,26 @@ async fn subscription_learns_how_many_events_were_lost_when_a_far_bridge_is_kill
     let used = bridges[..2].iter().position(|it| it.outer().mesh().serving() == 1).unwrap();
     world.kill_bridge(&bridges[used]);
     publish(&office, "tea", [2, 3, 4]).await;
-    flowing(&bridges[1 - used..=1 - used]).await;
+    wait_until_streaming(&bridges[1 - used..=1 - used]).await;
     publish(&office, "tea", [5]).await;
     assert_eq!(received(&mut prices).await, [Err(3), Ok(5)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_bridge_goes_on_with_the_events_when_the_reading_one_stops() {
+async fn event_import_fails_over_when_the_reading_bridge_stops() {
     let ([office, till], bridges) = start(&mut World::new()).await;
     let mut prices = till.subscribe::<Price>().await.unwrap();
     publish(&office, "tea", [1]).await;
     let first = prices.next().await.unwrap().unwrap();
     let reading = nebula::pubsub::Received::publisher(&first).id;
     bridges.iter().find(|it| it.inner().id() == reading).unwrap().shutdown().await.unwrap();
-    flowing(&bridges[..2]).await;
+    wait_until_streaming(&bridges[..2]).await;
     publish(&office, "tea", [2]).await;
     assert_eq!(received(&mut prices).await, [Ok(2)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_crosses_when_its_publisher_has_just_started_and_stops_at_once() {
+async fn event_of_a_short_lived_publisher_crosses_the_bridge() {
     let mut world = World::new();
     let ([_, till], _) = start(&mut world).await;
     let mut prices = till.subscribe::<Price>().await.unwrap();
@@ -132,7 +132,7 @@ async fn import_is_reported_and_begins_later_when_the_record_of_the_bridge_is_fu
     let hq = world.bridge("hq", "hq-1").export_events(["Price"]).start().await.unwrap();
     until(|| mesh.incidents().iter().any(|it| it.subject == "Price@hq")).await;
     mesh.remove_service("Filler0");
-    flowing(&[hq]).await;
+    wait_until_streaming(&[hq]).await;
 }
 
 #[event(key = tank, keep_last)]
@@ -142,7 +142,7 @@ struct Level {
 }
 
 #[tokio::test(start_paused = true)]
-async fn group_gets_new_events_and_not_those_that_were_kept() {
+async fn group_gets_new_events_but_not_retained_events() {
     let mut world = World::new();
     let (office, till) = (world.start("hq", "office").await, world.start("shop", "till").await);
     office.publish(Level { tank: 1 }).await.unwrap();
@@ -155,7 +155,7 @@ async fn group_gets_new_events_and_not_those_that_were_kept() {
     group.each(work).await.unwrap();
     let hq = world.bridge("hq", "hq-1").export_events(["Level"]).start().await.unwrap();
     world.bridge("shop", "shop-1").import_events(["Level@hq"]).start().await.unwrap();
-    flowing(&[hq]).await;
+    wait_until_streaming(&[hq]).await;
     office.publish(Level { tank: 2 }).await.unwrap();
     assert_eq!(timeout(9 * SECOND, handled.recv()).await.unwrap(), Some(2));
 }

@@ -34,7 +34,7 @@ async fn under_load(shop: &Shop, is_idempotent: bool, change: impl Future<Output
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_repeatable_call_is_lost_when_one_of_two_bridges_is_killed() {
+async fn no_idempotent_call_is_lost_when_one_of_two_bridges_is_killed() {
     for side in ["shop", "hq", "both"] {
         let shop = Shop::start(2).await;
         let kill = async {
@@ -51,7 +51,7 @@ async fn no_repeatable_call_is_lost_when_one_of_two_bridges_is_killed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_repeatable_call_is_lost_when_a_bridge_is_cut_off_from_the_outer_realm() {
+async fn no_idempotent_call_is_lost_when_a_bridge_is_partitioned_from_the_outer_realm() {
     let shop = Shop::start(2).await;
     let cut = async { shop.world.network.unplug(shop.shop_bridges[0].outer().local_addr()) };
     under_load(&shop, true, cut).await;
@@ -59,7 +59,7 @@ async fn no_repeatable_call_is_lost_when_a_bridge_is_cut_off_from_the_outer_real
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_call_runs_once_when_bridges_stop_in_order() {
+async fn each_call_runs_once_when_bridges_stop_gracefully() {
     let shop = Shop::start(2).await;
     let stop = async {
         shop.shop_bridges[0].shutdown().await.unwrap();
@@ -93,7 +93,7 @@ async fn caller_learns_that_the_method_may_have_run_when_a_node_behind_the_bridg
 }
 
 #[tokio::test(start_paused = true)]
-async fn far_service_is_withdrawn_within_three_seconds_when_it_is_gone_or_cut_off() {
+async fn remote_service_is_withdrawn_within_three_seconds_when_gone_or_partitioned() {
     for is_cut in [false, true] {
         let shop = Shop::start(1).await;
         let (near, far) = (shop.shop_bridges[0].outer(), shop.hq_bridges[0].outer());
@@ -163,7 +163,7 @@ async fn drain_withdraws_the_offers_of_a_bridge_and_waits_for_its_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bridge_ends_a_call_at_its_deadline_when_the_caller_is_lost() {
+async fn bridge_cancels_a_call_at_its_deadline_when_the_caller_is_lost() {
     let shop = Shop::start(1).await;
     let bridge = shop.shop_bridges[0].inner().mesh();
     let lose = async {

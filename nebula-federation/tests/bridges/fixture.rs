@@ -176,7 +176,7 @@ impl Shop {
     }
 
     /// Starts a `Stock` provider in the shop.
-    pub(crate) async fn add_near(&mut self, name: &'static str) -> (Node, Shelf) {
+    pub(crate) async fn add_local_provider(&mut self, name: &'static str) -> (Node, Shelf) {
         let before = self.till.cluster().instances("Stock").len();
         let near = self.world.stock("shop", name).await;
         offered(&self.till, "Stock", before + 1).await;
@@ -205,14 +205,14 @@ pub(crate) fn offered(node: &Node, service: &str, count: usize) -> impl Future<O
 
 /// A service whose only method has the wire id of another method, to simulate a hash collision.
 pub(crate) fn with_id_of(name: &str, other: &str, method: &str) -> rpc::Service {
-    struct NeverAnswers;
+    struct HangingHandler;
 
-    impl Handler for NeverAnswers {
+    impl Handler for HangingHandler {
         fn handle(&self, _: rpc::Incoming) -> HandlerFuture {
             Box::pin(std::future::pending())
         }
     }
 
     let method = Method::new("same_hash", method_id(other, method), [0; 8], Gate::new(1, 0));
-    rpc::Service::new(name, [method], Arc::new(NeverAnswers))
+    rpc::Service::new(name, [method], Arc::new(HangingHandler))
 }

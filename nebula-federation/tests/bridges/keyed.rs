@@ -75,7 +75,7 @@ async fn start(far_nodes: usize) -> Clusters {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_goes_straight_to_the_far_object_when_it_names_the_cluster() {
+async fn call_goes_straight_to_the_remote_actor_when_it_names_the_cluster() {
     let clusters = start(6).await;
     let carts = CartClient::named(&clusters.near, "Cart@hq").unwrap();
     for key in 0..20 {
@@ -88,7 +88,7 @@ async fn call_goes_straight_to_the_far_object_when_it_names_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_gets_no_far_object_when_its_own_cluster_takes_no_calls() {
+async fn call_does_not_fail_over_to_a_remote_actor() {
     let clusters = start(1).await;
     let ada = CartClient::new(&clusters.near).key("ada");
     assert_eq!(ada.count().await, Ok(("shop".into(), 1)));

@@ -32,7 +32,7 @@ async fn items_arrive_in_order_in_both_directions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn far_handler_waits_for_a_reader_that_stands_still_and_ends_with_it() {
+async fn stalled_reader_backpressures_remote_handler_and_cancels_it_on_drop() {
     let shop = Shop::start(1).await;
     let pieces = shop.stock.pieces(u32::MAX, 10_000, true).await.unwrap();
     sleep(20 * SECOND).await;
@@ -42,7 +42,7 @@ async fn far_handler_waits_for_a_reader_that_stands_still_and_ends_with_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn far_handler_does_not_finish_when_its_input_fails() {
+async fn remote_handler_does_not_finish_when_its_input_fails() {
     let shop = Shop::start(1).await;
     let input = stream::iter([Ok(1_u64), Err(std::io::Error::other("the disk"))]);
     let input = input.then(async |item| {
@@ -72,9 +72,9 @@ async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
 }
 
 /// Reads one item, and then claims that the method has not run.
-struct RefusesLate;
+struct RejectsLate;
 
-impl Handler for RefusesLate {
+impl Handler for RejectsLate {
     fn handle(&self, call: rpc::Incoming) -> HandlerFuture {
         Box::pin(async move {
             let mut items = call.lease.input_items().unwrap();
@@ -89,12 +89,12 @@ impl Handler for RefusesLate {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_goes_to_no_other_node_when_one_refuses_it_after_reading_its_input() {
+async fn call_does_not_fail_over_after_its_input_was_read() {
     let mut shop = Shop::start(1).await;
     let (id, node) = (method_id("Stock", "sum"), shop.world.start("hq", "late").await);
     let key = shop.far_node.mesh().view().providers(id)[0].key;
     let method = Method::new("sum", id, key, Gate::new(1, 0));
-    node.mesh().serve(rpc::Service::new("Stock", [method], Arc::new(RefusesLate))).unwrap();
+    node.mesh().serve(rpc::Service::new("Stock", [method], Arc::new(RejectsLate))).unwrap();
     offered(shop.hq_bridges[0].inner(), "Stock", 2).await;
     sleep(SECOND).await;
     // The bridge alternates between the two nodes.

@@ -93,7 +93,7 @@ async fn bridge_keeps_its_offers_when_another_cluster_drains_its_outer_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn method_is_not_imported_when_its_id_is_that_of_a_near_service() {
+async fn method_is_not_imported_when_its_id_collides_with_a_local_service() {
     let shop = Shop::start(1).await;
     shop.till.mesh().serve(with_id_of("Near", "Stock@hq", "take")).unwrap();
     let nodes = || shop.till.mesh().view().providers(method_id("Stock@hq", "take")).len();
@@ -125,7 +125,7 @@ async fn callee_sees_the_bridge_as_caller_and_the_origin_as_its_claim() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_is_refused_or_slowed_beyond_its_quota_and_another_is_not() {
+async fn quota_rejects_or_throttles_only_the_cluster_that_exceeds_it() {
     let mut world = World::new();
     let (_, far) = world.stock("hq", "far").await;
     let mut quota = Quota::default();
@@ -175,7 +175,7 @@ impl Ring for Link {
 }
 
 /// Forwards a call around this ring of clusters, each of which imports from all others.
-async fn go_round(clusters: &[&'static str]) -> String {
+async fn call_around_ring(clusters: &[&'static str]) -> String {
     let (mut world, mut nodes) = (World::new(), Vec::new());
     for (at, cluster) in clusters.iter().enumerate() {
         let next = Arc::new(OnceLock::new());
@@ -193,13 +193,13 @@ async fn go_round(clusters: &[&'static str]) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_is_refused_when_handlers_pass_it_round_a_ring_or_too_far() {
+async fn call_is_rejected_on_routing_loop_or_hop_limit() {
     assert_eq!(
-        go_round(&["a", "b", "c"]).await,
+        call_around_ring(&["a", "b", "c"]).await,
         "a b c did not run: the call comes from the cluster `a`, and would go there in a loop"
     );
     assert_eq!(
-        go_round(&["a", "b", "c", "d", "e", "f"]).await,
+        call_around_ring(&["a", "b", "c", "d", "e", "f"]).await,
         "a b c d e did not run: the call has left 4 clusters, and may leave no more"
     );
 }

@@ -41,7 +41,7 @@ release!(new { tax: Option<u32> = Some(1), cents: u32 = 7 });
 release!(other { euros: String = "seven".into() });
 
 #[tokio::test(start_paused = true)]
-async fn call_crosses_when_the_types_differ_and_is_refused_when_they_do_not_fit() {
+async fn call_crosses_with_compatible_types_and_is_rejected_otherwise() {
     let mut world = World::new();
     world.node("hq", "new").serve(new::List).start().await.unwrap();
     let till = world.start("shop", "till").await;
@@ -65,7 +65,7 @@ async fn call_crosses_when_the_types_differ_and_is_refused_when_they_do_not_fit(
 }
 
 #[tokio::test(start_paused = true)]
-async fn far_service_is_described_and_called_by_name() {
+async fn remote_service_is_described_and_called_by_name() {
     let mut shop = Shop::start(1).await;
     let tool = shop.world.start("shop", "tool").await;
     offered(&tool, "Stock@hq", 1).await;

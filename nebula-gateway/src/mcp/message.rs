@@ -34,7 +34,7 @@ pub(super) fn versions() -> Vec<&'static str> {
 
 /// The two families of protocol versions.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Era {
+pub(super) enum ProtocolFamily {
     /// A client begins with `initialize`.
     Handshake,
     /// Each request declares its version.
@@ -46,7 +46,7 @@ pub(super) enum Era {
 pub(super) struct Fields<'j>(BTreeMap<String, &'j RawValue>);
 
 impl<'j> Fields<'j> {
-    fn of(object: &'j RawValue) -> Option<Self> {
+    fn from_object(object: &'j RawValue) -> Option<Self> {
         serde_json::from_str(object.get()).ok().map(Self)
     }
 
@@ -62,7 +62,7 @@ impl<'j> Fields<'j> {
     /// The fields of a nested object: empty if it is missing, and `None` if the value is not an
     /// object.
     fn object(&self, name: &str) -> Option<Self> {
-        self.get(name).map_or_else(|| Some(Self::default()), Self::of)
+        self.get(name).map_or_else(|| Some(Self::default()), Self::from_object)
     }
 }
 
@@ -82,7 +82,7 @@ impl<'j> Message<'j> {
             RpcError::new(400, PARSE_ERROR, format!("invalid JSON body: {error}"))
         })?;
         let invalid = |text: &str| RpcError::new(400, INVALID_REQUEST, text);
-        let fields = Fields::of(json).ok_or_else(|| invalid("the body must be one object, not a batch"))?;
+        let fields = Fields::from_object(json).ok_or_else(|| invalid("the body must be one object, not a batch"))?;
         if fields.text("jsonrpc").as_deref() != Some("2.0") {
             return Err(invalid("`jsonrpc` must be \"2.0\""));
         }
@@ -98,26 +98,26 @@ impl<'j> Message<'j> {
     }
 
     /// Validates the protocol version of a request, and the requirements of that version.
-    pub(super) fn era(&self, headers: &HeaderMap) -> Result<Era, RpcError> {
+    pub(super) fn era(&self, headers: &HeaderMap) -> Result<ProtocolFamily, RpcError> {
         const VERSION_HEADER: &str = "mcp-protocol-version";
         let stated = self.meta.text(META_VERSION);
         if stated.is_some() {
             check_header(headers, VERSION_HEADER, stated.as_deref())?;
         } else if self.method == "initialize" {
-            return Ok(Era::Handshake);
+            return Ok(ProtocolFamily::Handshake);
         }
         // The oldest version has no such header.
-        let Some(version) = headers.get(VERSION_HEADER) else { return Ok(Era::Handshake) };
+        let Some(version) = headers.get(VERSION_HEADER) else { return Ok(ProtocolFamily::Handshake) };
         let version = String::from_utf8_lossy(version.as_bytes());
         if HANDSHAKE_VERSIONS.contains(&&*version) {
-            return Ok(Era::Handshake);
+            return Ok(ProtocolFamily::Handshake);
         }
         if version != VERSION {
             let text = "unsupported protocol version";
             let data = Some(json!({ "supported": versions(), "requested": version }));
             return Err(RpcError { data, ..RpcError::new(400, UNSUPPORTED_VERSION, text) });
         }
-        if stated.is_none() || self.meta.get(META_CAPABILITIES).and_then(Fields::of).is_none() {
+        if stated.is_none() || self.meta.get(META_CAPABILITIES).and_then(Fields::from_object).is_none() {
             let text = format!("`_meta` must contain `{META_VERSION}` and `{META_CAPABILITIES}`");
             return Err(RpcError::new(400, INVALID_PARAMS, text));
         }
@@ -126,7 +126,7 @@ impl<'j> Message<'j> {
             // Clients use Base64 here only for characters that no tool name contains.
             check_header(headers, "mcp-name", self.params.text("name").as_deref())?;
         }
-        Ok(Era::Stateless)
+        Ok(ProtocolFamily::Stateless)
     }
 
     /// The arguments for a tool.
@@ -171,9 +171,9 @@ impl RpcError {
         Self::new(200, INVALID_PARAMS, message)
     }
 
-    pub(super) fn unknown_method(era: Era) -> Self {
+    pub(super) fn unknown_method(era: ProtocolFamily) -> Self {
         // After a handshake, 404 would mean that the session has ended.
-        let http = if era == Era::Stateless { 404 } else { 200 };
+        let http = if era == ProtocolFamily::Stateless { 404 } else { 200 };
         Self::new(http, METHOD_NOT_FOUND, "method not found; this gateway supports only tools")
     }
 

@@ -19,8 +19,8 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use self::message::{Era, HANDSHAKE_VERSIONS, Message, RpcError, versions};
-use crate::call::{AdmittedRequest, ExposedMethod, RequestReader, TRACE, TRACE_STATE};
+use self::message::{ProtocolFamily, HANDSHAKE_VERSIONS, Message, RpcError, versions};
+use crate::call::{AdmittedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER};
 use crate::descriptions::MAX_AGE;
 use crate::response::{CallFailure, json_response};
 
@@ -104,7 +104,7 @@ impl McpServer {
         let era = message.era(&request.parts.headers)?;
         let capabilities = json!({ "tools": {} });
         let mut result: RpcResult = match (&*message.method, era) {
-            ("initialize", Era::Handshake) => {
+            ("initialize", ProtocolFamily::Handshake) => {
                 let wanted = message.params.text("protocolVersion");
                 let known = wanted.as_deref().filter(|wanted| HANDSHAKE_VERSIONS.contains(wanted));
                 json!({
@@ -114,8 +114,8 @@ impl McpServer {
                 })
                 .into()
             }
-            ("ping", Era::Handshake) => json!({}).into(),
-            ("server/discover", Era::Stateless) => {
+            ("ping", ProtocolFamily::Handshake) => json!({}).into(),
+            ("server/discover", ProtocolFamily::Stateless) => {
                 let found =
                     json!({ "supportedVersions": versions(), "capabilities": capabilities });
                 cached(found, true).into()
@@ -124,7 +124,7 @@ impl McpServer {
             ("tools/call", _) => self.call(message, request).await?,
             _ => return Err(RpcError::unknown_method(era)),
         };
-        if era == Era::Stateless {
+        if era == ProtocolFamily::Stateless {
             result.fields["resultType"] = "complete".into();
             result.fields["_meta"] = json!({ "io.modelcontextprotocol/serverInfo": self.info });
         }
@@ -134,7 +134,7 @@ impl McpServer {
     async fn list(
         &self,
         message: &Message<'_>,
-        era: Era,
+        era: ProtocolFamily,
         request: &AdmittedRequest,
     ) -> Result<Value, RpcError> {
         if message.params.get("cursor").is_some() {
@@ -157,7 +157,7 @@ impl McpServer {
             }
         }
         let list = json!({ "tools": tools });
-        Ok(if era == Era::Stateless { cached(list, is_complete) } else { list })
+        Ok(if era == ProtocolFamily::Stateless { cached(list, is_complete) } else { list })
     }
 
     async fn call(
@@ -170,8 +170,8 @@ impl McpServer {
             RpcError::invalid_params("unknown tool; call `tools/list` for the available tools")
         })?;
         let arguments = message.arguments()?;
-        if let Some(parent) = message.meta.text(TRACE) {
-            request.continue_trace(&parent, &message.meta.text(TRACE_STATE).unwrap_or_default());
+        if let Some(parent) = message.meta.text(TRACEPARENT_HEADER) {
+            request.continue_trace(&parent, &message.meta.text(TRACESTATE_HEADER).unwrap_or_default());
         }
         let (text, structured) =
             match tool::call(tool, arguments, &mut request, self.reader.max_body).await {

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_differ_and_fit_when_those_of_the_methods_are_alike_or_long() {
+    fn colliding_or_long_method_names_get_unique_valid_tool_names() {
         let long = "ä".repeat(70);
         let methods = [
             ("Users", "find"),

@@ -13,7 +13,7 @@ use crate::descriptions::{DESCRIBE_TIMEOUT, SCHEMAS_TIMEOUT};
 /// A schema is refreshed after this time, since the publishers may have been replaced.
 const MAX_AGE: Duration = Duration::from_secs(30);
 /// Retry delay for an event type that no node knows.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct EventSchemas {
     node: Node,
@@ -33,7 +33,7 @@ impl EventSchemas {
         };
         let limit = if old.is_some() { DESCRIBE_TIMEOUT } else { SCHEMAS_TIMEOUT };
         let new = timeout(limit, self.node.cluster().describe_event(name)).await.ok().flatten();
-        let stale = Instant::now() + if new.is_some() { MAX_AGE } else { PAUSE };
+        let stale = Instant::now() + if new.is_some() { MAX_AGE } else { RETRY_DELAY };
         // The publishers may just be restarting.
         let schema = new.or(old);
         self.known.lock().insert(name.to_owned(), (schema.clone(), stale));

@@ -97,7 +97,7 @@ impl OpenApiDocument {
         }
         let schemas = definitions.iter().map(|(name, schema)| (name.to_owned(), schema.clone()));
         let mut schemas = schemas.collect();
-        paths.values_mut().for_each(|item| name_own_error(item, &mut schemas));
+        paths.values_mut().for_each(|item| name_application_error(item, &mut schemas));
         let mut document = json!({
             "openapi": "3.1.0",
             "info": { "title": self.title, "version": env!("CARGO_PKG_VERSION") },
@@ -135,7 +135,7 @@ fn operations(
 
 /// Moves the response for a method's application error into `components`, so that client generators
 /// name it well.
-fn name_own_error(path_item: &mut Value, schemas: &mut Map<String, Value>) {
+fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value>) {
     let id = path_item["post"]["operationId"].as_str().unwrap_or_default();
     let words =
         id.split(|c: char| !c.is_ascii_alphanumeric()).filter_map(|it| it.split_at_checked(1));

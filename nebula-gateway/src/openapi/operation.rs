@@ -46,7 +46,7 @@ fn result(method: &MethodDescription) -> Value {
 pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>) -> Value {
     let unknown = || json!({ "description": "Not described: no node serves this method" });
     let returns = method.map_or_else(unknown, result);
-    let mut responses = failures(method);
+    let mut responses = error_responses(method);
     let result = match method {
         Some(method) if method.returns_stream => response(
             "One line per stream item. The schema describes one line",
@@ -77,7 +77,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
 }
 
 /// The error responses of a method, by HTTP status code.
-fn failures(method: Option<&MethodDescription>) -> Map<String, Value> {
+fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
     let mut all = Map::from_iter([("default".to_owned(), status("The call failed"))]);
     let schemas = method.and_then(|method| method.schemas.as_ref());
     match schemas.map(|schemas| (&schemas.error, &schemas.statuses)) {
@@ -89,16 +89,16 @@ fn failures(method: Option<&MethodDescription>) -> Map<String, Value> {
             }
             all.extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
         }
-        Some((Some(error), None)) => drop(all.insert("422".to_owned(), own_error(error))),
+        Some((Some(error), None)) => drop(all.insert("422".to_owned(), application_error(error))),
         None => {
             let unknown = json!({ "description": "Not described: the method's error type" });
-            all.insert("422".to_owned(), own_error(&unknown));
+            all.insert("422".to_owned(), application_error(&unknown));
         }
     }
     all
 }
 
-fn own_error(error: &Value) -> Value {
+fn application_error(error: &Value) -> Value {
     let schema = json!({
         "type": "object",
         "properties": {

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn argument_is_optional_however_its_option_is_written() {
+    fn every_spelling_of_option_is_optional() {
         for ty in ["Option<u8>", "core::option::Option<Vec<u8>>", "::std::option::Option<a::B>"] {
             assert!(is_optional(ty), "{ty}");
         }

@@ -13,9 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 /// Timeout for a request head, from its first byte to its last.
-const HEAD: Duration = Duration::from_secs(30);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Write timeout: how long a client may read nothing of a pending response.
-const UNREAD: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags shared between the parts of a connection.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl ConnectionStream {
         (Self { stream, connection: shared, is_shut_down: false, unread: None }, connection)
     }
 
-    /// Fails a write that has been blocked for [`UNREAD`].
+    /// Fails a write that has been blocked for [`WRITE_TIMEOUT`].
     fn limit(
         &mut self,
         written: Poll<io::Result<usize>>,
@@ -61,7 +61,7 @@ impl ConnectionStream {
             self.unread = None;
             return written;
         }
-        let unread = self.unread.get_or_insert_with(|| Box::pin(tokio::time::sleep(UNREAD)));
+        let unread = self.unread.get_or_insert_with(|| Box::pin(tokio::time::sleep(WRITE_TIMEOUT)));
         unread.as_mut().poll(task).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -124,7 +124,7 @@ impl AsyncWrite for ConnectionStream {
 }
 
 /// Times out a connection that waits too long for a request. Once the first byte arrives, the
-/// timeout is [`HEAD`].
+/// timeout is [`HEAD_TIMEOUT`].
 pub(super) struct RequestTimer(Arc<ConnectionFlags>);
 
 impl RequestTimer {
@@ -176,7 +176,7 @@ impl Future for RequestTimeout {
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
         if !self.has_begun && self.connection.has_received.load(Ordering::Relaxed) {
             self.has_begun = true;
-            self.sleep.as_mut().reset(tokio::time::Instant::now() + HEAD);
+            self.sleep.as_mut().reset(tokio::time::Instant::now() + HEAD_TIMEOUT);
         }
         self.sleep.as_mut().poll(task)
     }
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn request_has_less_time_once_it_has_begun() {
+    async fn head_timeout_applies_after_the_first_byte() {
         let connection = Arc::<ConnectionFlags>::default();
         let timer = RequestTimer::new(&connection);
         let began = tokio::time::Instant::now();
@@ -202,7 +202,7 @@ mod tests {
             assert!(waited.is_err(), "{received_after:?}");
             connection.has_received.store(true, Ordering::Relaxed);
             timeout.as_mut().await;
-            assert_eq!(began.elapsed(), received_after + HEAD);
+            assert_eq!(began.elapsed(), received_after + HEAD_TIMEOUT);
         }
     }
 }

@@ -35,17 +35,17 @@ use self::syn_filter::{close, ignore_new};
 
 /// Keep-alive timeout. Proxies close idle connections earlier, so they do not send a request on a
 /// connection that is being closed.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long idle connections stay open during shutdown, for the same reason.
 const LINGER: Duration = Duration::from_secs(1);
 /// How long to wait for a TCP handshake in progress to complete.
-const HANDSHAKE: Duration = Duration::from_millis(50);
+const HANDSHAKE_WAIT: Duration = Duration::from_millis(50);
 /// Deadline for draining the accept backlog at shutdown.
-const BACKLOG: Duration = Duration::from_secs(1);
+const BACKLOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Default grace period for in-flight requests.
 const GRACE: Duration = Duration::from_secs(10);
 /// Backoff after `accept` fails, for example because the process has too many open files.
-const PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Serves `app` until `stop` resolves, then shuts down gracefully and returns the output of `stop`.
 ///
@@ -140,8 +140,8 @@ impl<T> Serve<'_, T> {
         phase.send_replace(StopPhase::Stopping);
         // Closing a listener resets the connections in its backlog, and a proxy cannot tell whether
         // their requests ran.
-        let wait = if ignore_new(&listener) { HANDSHAKE } else { Duration::ZERO };
-        let until = Instant::now() + BACKLOG;
+        let wait = if ignore_new(&listener) { HANDSHAKE_WAIT } else { Duration::ZERO };
+        let until = Instant::now() + BACKLOG_DRAIN_TIMEOUT;
         while Instant::now() < until
             && let Ok(stream) = timeout(wait, accept(&listener)).await
         {
@@ -215,7 +215,7 @@ impl ServerState {
 
     /// Applies the server's guarantees to a response of the app.
     fn complete(self, method: &Method, mut response: Response) -> Response {
-        if response.status() == StatusCode::NOT_FOUND && is_bare(&response) {
+        if response.status() == StatusCode::NOT_FOUND && has_no_body(&response) {
             let status = Status::not_found("no route matches this path").into_response();
             let (status, body) = status.into_parts();
             response.headers_mut().remove(CONTENT_LENGTH);
@@ -238,7 +238,7 @@ impl ServerState {
 }
 
 /// Whether a response has no content.
-fn is_bare(response: &Response) -> bool {
+fn has_no_body(response: &Response) -> bool {
     response.body().is_end_stream() && !response.headers().contains_key(CONTENT_TYPE)
 }
 
@@ -254,7 +254,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
                     %error,
                     "cannot accept an HTTP connection; retrying"
                 );
-                sleep(PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -279,7 +279,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
         async move { Ok::<_, Infallible>(server.complete(&method, response.await?)) }
     });
     let mut http = http1::Builder::new();
-    http.timer(timer).header_read_timeout(IDLE);
+    http.timer(timer).header_read_timeout(IDLE_TIMEOUT);
     let served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut served = pin!(served);
     tokio::select! {

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn path_loses_only_the_escapes_that_mean_nothing() {
+    fn only_unreserved_characters_are_decoded() {
         for (written, normal) in [
             ("/%53hop/a%2db%7E?key=%61%26", "/Shop/a-b~?key=%61%26"),
             ("http://shop.example/%61", "http://shop.example/a"),

@@ -145,7 +145,7 @@ async fn late_browser_gets_the_last_event_of_each_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn browser_that_connects_again_gets_what_it_has_missed_or_is_told() {
+async fn reconnecting_browser_gets_missed_events_or_a_notification() {
     let mut cluster = Cluster::new(8);
     let hall = cluster.node("hall").start().await;
     let gateway = cluster.node("gateway").start().await;

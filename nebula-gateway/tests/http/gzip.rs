@@ -110,7 +110,7 @@ async fn result_is_compressed_when_it_is_long_and_the_client_accepts_gzip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn items_and_events_are_not_held_back_when_the_client_accepts_gzip() {
+async fn items_and_events_are_not_buffered_when_the_client_accepts_gzip() {
     let mut cluster = Cluster::new(7);
     let app = gateway(&mut cluster).await;
     let items = post(&app, "once", ("accept-encoding", "gzip"), arguments(5000)).await;
@@ -124,7 +124,7 @@ async fn items_and_events_are_not_held_back_when_the_client_accepts_gzip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn body_is_unpacked_up_to_the_limit_when_it_is_gzip() {
+async fn gzip_body_is_decompressed_up_to_the_limit() {
     let mut cluster = Cluster::new(7);
     let app = gateway(&mut cluster).await;
     let short = packed(br#"["tea"]"#);

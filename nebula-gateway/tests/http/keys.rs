@@ -77,7 +77,7 @@ async fn name(router: &Router, key: Option<&[u8]>) -> (u16, String) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_reaches_the_object_of_its_header_unless_the_gateway_chooses_the_key() {
+async fn header_selects_the_actor_unless_the_gateway_chooses_the_key() {
     let (_cluster, _server, web) = start().await;
     let gateway = || Gateway::new(&web).expose("Named", ["name"]);
     let open = gateway().router();
@@ -92,7 +92,7 @@ async fn request_reaches_the_object_of_its_header_unless_the_gateway_chooses_the
 }
 
 #[tokio::test(start_paused = true)]
-async fn key_is_not_passed_on_when_the_service_is_not_keyed() {
+async fn key_is_not_forwarded_when_the_service_is_not_keyed() {
     let (_cluster, _server, web) = start().await;
     let router = Gateway::new(&web).expose("Plain", ["has_key"]).router();
     let request = Request::post("/Plain/has_key").header("nebula-key", "ada");

@@ -160,7 +160,7 @@ async fn tools_are_listed_with_the_docs_and_schemas_of_their_methods() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn method_is_no_tool_unless_it_is_listed_as_one() {
+async fn only_listed_methods_are_tools() {
     let nodes = Nodes::start().await;
     let over_http = || Gateway::new(&nodes.gateway).expose("Bank", ["pay"]);
     assert_eq!(post(&over_http().router(), "/mcp", &[], &pay()).await.0, 404);
@@ -203,7 +203,7 @@ async fn tool_returns_the_results_and_errors_of_http() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tools_are_hidden_and_not_called_when_the_caller_is_refused() {
+async fn tools_are_hidden_and_not_called_when_the_caller_is_rejected() {
     let nodes = Nodes::start().await;
     let user_of = async |request: Parts| {
         request.headers.get("authorization").ok_or(Status::unauthorized("Log in first"))?;
@@ -227,7 +227,7 @@ async fn tools_are_hidden_and_not_called_when_the_caller_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tool_is_not_called_when_the_request_is_beyond_a_limit_or_from_another_site() {
+async fn tool_is_not_called_when_the_request_exceeds_a_limit_or_is_cross_origin() {
     let nodes = Nodes::start().await;
     let app = nodes.with_tools().max_body(300).origins(["https://shop.example"]).router();
     for (headers, body, status) in [
@@ -294,7 +294,7 @@ async fn tool_is_not_called_when_the_message_breaks_the_protocol() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handshake_chooses_the_version_of_the_client_or_the_newest_that_has_one() {
+async fn handshake_chooses_the_client_version_or_the_newest_handshake_version() {
     let nodes = Nodes::start().await;
     let app = nodes.with_tools().title("Bank").router();
     for (wanted, chosen) in [("2025-06-18", "2025-06-18"), ("2024-11-05", "2025-11-25")] {

@@ -199,7 +199,7 @@ async fn document_has_the_types_of_arguments_results_errors_and_items() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn document_names_a_gap_in_the_result_when_a_type_writes_another_form() {
+async fn document_reports_a_gap_when_a_type_serializes_and_deserializes_differently() {
     let mut cluster = Cluster::new(7);
     let server = cluster.node("server").serve(Shop).start().await;
     let document = document(&Gateway::new(&server).expose("Orders", ["secret"]).router()).await;
@@ -238,7 +238,7 @@ async fn document_has_the_type_of_an_event_once_a_node_knows_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn schemas_are_found_once_however_often_a_service_is_described() {
+async fn schemas_are_derived_once_per_service() {
     let mut cluster = Cluster::new(7);
     let server = cluster.node("server").serve(stock::Shelf).start().await;
     let tool = cluster.node("tool").start().await;
@@ -305,7 +305,7 @@ async fn errors_of_streams_are_sent_as_their_public_status() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn numbers_are_taken_as_the_schema_says_and_named_when_json_has_none() {
+async fn numbers_follow_the_schema_and_non_finite_results_are_reported() {
     let mut cluster = Cluster::new(7);
     let server = cluster.node("server").serve(Shop).start().await;
     let gateway = cluster.node("gateway").start().await;

@@ -61,7 +61,7 @@ impl RunningGateway {
 
 const NAMES: [&str; 2] = ["one", "two"];
 /// The interval between restarts. nginx skips an unreachable upstream for 10 s.
-const APART: Duration = Duration::from_secs(12);
+const RESTART_INTERVAL: Duration = Duration::from_secs(12);
 
 fn served_by(response: &str) -> &str {
     response.lines().find_map(|line| line.strip_prefix("served-by: ")).unwrap()
@@ -74,7 +74,7 @@ fn play(script: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs nginx"]
-async fn nginx_passes_items_and_events_on_at_once_and_shows_what_was_cut() {
+async fn nginx_forwards_items_and_events_immediately_and_reveals_truncation() {
     let realm = TestRealm::new();
     let server = realm.node("server").serve(Recorder).start().await.unwrap();
     let reserved = NAMES.map(|_| reserve_address());
@@ -180,7 +180,7 @@ async fn restarts_of_gateways_behind_nginx_lose_no_request() {
         until(&|| nginx.failures(at) > 0).await;
         served.lock().unwrap().clear();
         gateways.insert(name, RunningGateway::start(&realm, name, at).await);
-        sleep(APART).await;
+        sleep(RESTART_INTERVAL).await;
         until(&are_both_used).await;
     }
     is_over.store(true, Ordering::Relaxed);

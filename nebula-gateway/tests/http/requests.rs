@@ -290,7 +290,7 @@ async fn document_says_what_is_optional_and_what_a_result_contains() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn token_of_a_user_reaches_the_method_when_it_has_8_kib() {
+async fn token_of_8_kib_reaches_the_method() {
     let mut cluster = Cluster::new(7);
     let server = cluster.node("server").serve(Echo).start().await;
     let gateway = cluster.node("gateway").start().await;
@@ -311,16 +311,16 @@ async fn token_of_a_user_reaches_the_method_when_it_has_8_kib() {
 }
 
 /// Rejects all calls with this reason.
-struct Refusing(String);
+struct Rejecting(String);
 
-impl Handler for Refusing {
+impl Handler for Rejecting {
     fn handle(&self, _: macula::rpc::Incoming) -> HandlerFuture {
         Box::pin(std::future::ready(Err(HandlerError::Malformed(self.0.clone()))))
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn status_is_502_when_the_program_of_a_node_lacks_what_the_call_needs() {
+async fn status_is_502_when_a_node_lacks_a_required_feature() {
     // All programs of a workspace have the same features, so the test mocks the rejections.
     let without_json = "they are JSON, and the program of this node is built without the feature \
                         `json` of nebula: add it there";
@@ -335,7 +335,7 @@ async fn status_is_502_when_the_program_of_a_node_lacks_what_the_call_needs() {
         let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         let id = "Plain/ping".bytes().fold(0xcbf2_9ce4_8422_2325, fnv);
         let method = RpcMethod::new("ping", id, [1; 8], Gate::new(8, 0));
-        server.mesh().serve(Service::new("Plain", [method], Arc::new(Refusing(reason)))).unwrap();
+        server.mesh().serve(Service::new("Plain", [method], Arc::new(Rejecting(reason)))).unwrap();
         cluster.settle().await;
         let app = Gateway::new(&gateway).expose("Plain", ["ping"]).router();
         let response = app.oneshot(post("/Plain/ping", &[], "")).await.unwrap();

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct User {
@@ -136,7 +136,7 @@ async fn node(test: &str) -> Node {
 async fn another(test: &str) -> Node {
     let realm = format!("gateway-{test}-{}", std::process::id());
     let node = Node::builder("gateway").realm(realm).start().await.unwrap();
-    node.wait_for_services(["Users"], PATIENCE).await.unwrap();
+    node.wait_for_services(["Users"], WAIT_TIMEOUT).await.unwrap();
     node
 }
 
@@ -156,7 +156,7 @@ async fn json_of(response: Response<Body>) -> Value {
 }
 
 #[tokio::test]
-async fn requests_are_answered_by_the_table() {
+async fn requests_get_the_expected_responses() {
     let store = Store::default();
     let hangs = Arc::clone(&store.hangs);
     let node = serving("table", store).await;
@@ -228,7 +228,7 @@ async fn check_answers(node: &Node, hangs: &Notify) {
 }
 
 #[tokio::test]
-async fn stream_is_sent_as_lines_and_cut_off_when_it_fails() {
+async fn stream_is_sent_as_lines_and_aborted_when_it_fails() {
     let node = node("lines").await;
     let app = Gateway::new(&node).expose("Users", METHODS).router();
     let names = app.clone().oneshot(post("/Users/names", "[3]")).await.unwrap();
@@ -252,7 +252,7 @@ async fn user_of(request: Parts) -> Result<Headers, Status> {
 }
 
 #[tokio::test]
-async fn identity_of_the_client_goes_along_or_refuses_the_request() {
+async fn caller_hook_forwards_the_identity_or_rejects_the_request() {
     let node = node("caller").await;
     let gateway = another("caller").await;
     for through in [&node, &gateway] {
@@ -279,7 +279,7 @@ async fn check_identity(node: &Node) {
 }
 
 #[tokio::test]
-async fn probes_tell_whether_the_node_takes_calls() {
+async fn probes_report_whether_the_node_accepts_calls() {
     let node = node("probes").await;
     let app = nebula_gateway::probes(&node);
     let status = async |path: &str| {
@@ -301,10 +301,10 @@ async fn probes_tell_whether_the_node_takes_calls() {
 
 /// A plugin that can start only once.
 #[derive(Default)]
-struct OneDisk(AtomicBool);
+struct StartsOnce(AtomicBool);
 
 #[plugin]
-impl Plugin for OneDisk {
+impl Plugin for StartsOnce {
     async fn start(&self, _: &Host) -> nebula::Result<Children> {
         match self.0.swap(true, Ordering::Relaxed) {
             true => Err(nebula::Error::msg("the disk is missing")),
@@ -314,10 +314,10 @@ impl Plugin for OneDisk {
 }
 
 #[tokio::test]
-async fn process_lives_on_while_one_of_its_services_is_started_again() {
+async fn liveness_probe_passes_while_a_service_restarts() {
     let realm = format!("gateway-retried-{}", std::process::id());
     let node = Node::builder("server").realm(realm).start().await.unwrap();
-    let users = Service::new(Store::default()).plugin(OneDisk::default());
+    let users = Service::new(Store::default()).plugin(StartsOnce::default());
     let users = node.serve(users).await.unwrap();
     users.restart_plugin("OneDisk").await.unwrap_err();
     let failed = async {
@@ -325,7 +325,7 @@ async fn process_lives_on_while_one_of_its_services_is_started_again() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, failed).await.unwrap();
+    timeout(WAIT_TIMEOUT, failed).await.unwrap();
     let app = nebula_gateway::probes(&node);
     for (path, status) in [("/live", 200), ("/ready", 503)] {
         let request = Request::get(path).body(Body::empty()).unwrap();
@@ -443,7 +443,7 @@ async fn events_reach_a_client_over_http() {
     };
     let text = tokio::select! {
         () = publish => unreachable!(),
-        text = timeout(PATIENCE, read) => text.unwrap(),
+        text = timeout(WAIT_TIMEOUT, read) => text.unwrap(),
     };
     assert!(
         text.contains("text/event-stream") && text.contains(r#"data: {"room":"lobby""#),
@@ -463,8 +463,8 @@ async fn call_is_cancelled_when_its_client_disconnects() {
     let request = "POST /Users/hang HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n\
                    content-length: 0\r\n\r\n";
     client.write_all(request.as_bytes()).await.unwrap();
-    timeout(PATIENCE, hangs.notified()).await.unwrap();
+    timeout(WAIT_TIMEOUT, hangs.notified()).await.unwrap();
     drop(client);
-    timeout(PATIENCE, dropped.notified()).await.unwrap();
+    timeout(WAIT_TIMEOUT, dropped.notified()).await.unwrap();
     node.shutdown().await.unwrap();
 }

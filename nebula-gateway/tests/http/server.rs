@@ -57,7 +57,7 @@ async fn answer(connection: TcpStream) -> String {
 }
 
 #[tokio::test]
-async fn connections_that_wait_when_the_server_stops_are_served() {
+async fn accept_backlog_is_served_at_shutdown() {
     let server = start(Router::new().route("/", get(async || "done"))).await;
     let mut waiting: Vec<_> = (0..100).map(|_| TcpStream::connect(server.at).unwrap()).collect();
     // Half of the connections have sent their request.
@@ -73,7 +73,7 @@ async fn connections_that_wait_when_the_server_stops_are_served() {
 }
 
 #[tokio::test]
-async fn requests_that_run_when_the_server_stops_are_answered() {
+async fn in_flight_requests_finish_at_shutdown() {
     let (begun, go) = (Arc::<Notify>::default(), Arc::<Notify>::default());
     let slow = get({
         let (begun, go) = (Arc::clone(&begun), Arc::clone(&go));
@@ -114,7 +114,7 @@ async fn requests_that_run_when_the_server_stops_are_answered() {
 }
 
 #[tokio::test]
-async fn request_that_does_not_end_is_cut_off_after_the_grace_period() {
+async fn hanging_request_is_aborted_after_the_grace_period() {
     let begun = Arc::<Notify>::default();
     let endless = get({
         let begun = Arc::clone(&begun);
@@ -141,7 +141,7 @@ async fn request_that_does_not_end_is_cut_off_after_the_grace_period() {
 struct Tick(u32);
 
 #[tokio::test]
-async fn streams_of_events_end_when_the_server_stops() {
+async fn event_streams_close_at_shutdown() {
     let realm = TestRealm::new();
     let node = realm.node("gateway").start().await.unwrap();
     let own = get(async || {
@@ -181,7 +181,7 @@ async fn fetch(at: SocketAddr, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn server_goes_on_and_is_not_ready_during_its_delay() {
+async fn server_keeps_serving_but_is_not_ready_during_its_delay() {
     let realm = TestRealm::new();
     let node = realm.node("web").start().await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -202,7 +202,7 @@ async fn server_goes_on_and_is_not_ready_during_its_delay() {
 }
 
 #[tokio::test]
-async fn path_is_found_with_needless_escapes_and_an_unknown_one_gets_json() {
+async fn paths_are_normalized_and_unknown_paths_get_a_json_404() {
     let realm = TestRealm::new();
     let node = realm.node("gateway").start().await.unwrap();
     let gateway = Gateway::new(&node).expose("Bücher", ["lend"]).router();

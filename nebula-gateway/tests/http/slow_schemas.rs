@@ -20,7 +20,7 @@ struct Tick {
     second: u8,
 }
 
-fn hold_up_the_schema<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
+fn block_schema_derivation<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
     if std::any::type_name::<D>().contains("SampleReader") {
         MAY_FINISH.wait();
     }

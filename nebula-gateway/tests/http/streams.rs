@@ -17,14 +17,14 @@ use super::{Recorder, exchange, post};
 /// A response: its status, the body received, whether it ended cleanly, and the seconds until the
 /// status and until the end.
 #[derive(Debug, PartialEq)]
-struct Seen {
+struct ObservedResponse {
     status: u16,
     body: String,
     is_whole: bool,
     seconds: (u64, u64),
 }
 
-async fn play(app: &axum::Router, script: &str, version: Version, asks_end: bool) -> Seen {
+async fn play(app: &axum::Router, script: &str, version: Version, asks_end: bool) -> ObservedResponse {
     let request = Request::post("/Player/play").header("content-type", "application/json");
     let request = if asks_end { request.header("nebula-end", "line") } else { request };
     let request = request.version(version).body(Body::from(json!([script]).to_string())).unwrap();
@@ -39,7 +39,7 @@ async fn play(app: &axum::Router, script: &str, version: Version, asks_end: bool
             Err(_) => is_whole = false,
         }
     }
-    Seen { status, body, is_whole, seconds: (first, began.elapsed().as_secs()) }
+    ObservedResponse { status, body, is_whole, seconds: (first, began.elapsed().as_secs()) }
 }
 
 #[tokio::test(start_paused = true)]
@@ -65,7 +65,7 @@ async fn response_says_how_its_stream_has_ended() {
             assert_eq!(error["http"], status, "{script}");
             seen.body.clear();
         }
-        let expected = Seen { status, body: body.to_owned(), is_whole, seconds };
+        let expected = ObservedResponse { status, body: body.to_owned(), is_whole, seconds };
         assert_eq!(seen, expected, "{script}");
 
         let seen = play(&app, script, Version::HTTP_11, true).await;
@@ -92,7 +92,7 @@ async fn response_says_how_its_stream_has_ended() {
 }
 
 #[tokio::test]
-async fn failed_stream_is_cut_for_clients_of_each_version_of_http() {
+async fn failed_stream_is_aborted_for_each_http_version() {
     let realm = TestRealm::new();
     let node = realm.node("server").serve(Recorder).start().await.unwrap();
     let app = Gateway::new(&node).expose("Player", ["play"]).router();

@@ -32,29 +32,29 @@ enum End {
     ClientTimeout,
     /// The method's idle timeout.
     Idle,
-    ClientLeaves,
+    ClientDisconnects,
     ServerStops,
     ServerIsKilled,
-    NetworkIsCut,
+    NetworkIsPartitioned,
     GatewayStops,
     GatewayIsKilled,
 }
 
 /// Each cause, the seconds within which the response and the handler must end, and the HTTP status
 /// of the error.
-const TABLE: [(End, u64, Option<u64>); 12] = [
+const CASES: [(End, u64, Option<u64>); 12] = [
     (End::Method(Act::Finish), 1, None),
     (End::Method(Act::Fail), 1, Some(422)),
     (End::Method(Act::Panic), 1, Some(500)),
     (End::Timeout, 41, Some(504)),
     (End::ClientTimeout, 4, Some(504)),
     (End::Idle, 21, Some(504)),
-    (End::ClientLeaves, 1, None),
+    (End::ClientDisconnects, 1, None),
     // The grace period, plus the time to leave the cluster.
     (End::ServerStops, 13, Some(503)),
     // The time until an unresponsive node is declared lost.
     (End::ServerIsKilled, 15, Some(503)),
-    (End::NetworkIsCut, 15, Some(503)),
+    (End::NetworkIsPartitioned, 15, Some(503)),
     (End::GatewayStops, 13, Some(503)),
     (End::GatewayIsKilled, 15, None),
 ];
@@ -80,7 +80,7 @@ impl Case {
             End::Timeout | End::ClientTimeout => !self.is_open(),
             End::Idle => self.is_open(),
             // With a single node, these are the same as the gateway cases.
-            End::ServerStops | End::ServerIsKilled | End::NetworkIsCut => !self.is_local,
+            End::ServerStops | End::ServerIsKilled | End::NetworkIsPartitioned => !self.is_local,
             _ => true,
         }
     }
@@ -169,12 +169,12 @@ async fn check(
     let deadline = Instant::now() + limit;
     let cause = async {
         match case.end {
-            End::ClientLeaves => client.abort(),
+            End::ClientDisconnects => client.abort(),
             // Shutdown returns an error when it aborts calls.
             End::ServerStops => drop(cluster.shutdown(&server).await),
             End::GatewayStops => drop(cluster.shutdown(&gateway).await),
             End::ServerIsKilled => cluster.kill(&server),
-            End::NetworkIsCut => cluster.partition(&[&server], &[&gateway]),
+            End::NetworkIsPartitioned => cluster.partition(&[&server], &[&gateway]),
             End::GatewayIsKilled => {
                 cluster.kill(&gateway);
                 client.abort();
@@ -210,9 +210,9 @@ async fn check(
 }
 
 #[test]
-fn call_ends_within_its_limit_and_says_that_it_ran_when_any_part_ends() {
+fn call_terminates_in_time_and_reports_execution_for_every_cause() {
     let mut faults = Vec::new();
-    for (end, seconds, http) in TABLE {
+    for (end, seconds, http) in CASES {
         for phase in PHASES {
             for (is_local, asks_end) in [(true, true), (true, false), (false, true), (false, false)]
             {
@@ -231,14 +231,14 @@ fn call_ends_within_its_limit_and_says_that_it_ran_when_any_part_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_does_not_say_that_it_ran_when_a_node_has_ended_before_it() {
+async fn call_does_not_report_execution_when_a_node_stopped_before_it() {
     for (end, is_local, answers) in [
         (End::ServerStops, false, &["no"][..]),
         (End::GatewayStops, false, &["no"]),
         (End::GatewayStops, true, &["no"]),
         // The request may be sent before the loss is noticed.
         (End::ServerIsKilled, false, &["no", "unknown"]),
-        (End::NetworkIsCut, false, &["no", "unknown"]),
+        (End::NetworkIsPartitioned, false, &["no", "unknown"]),
     ] {
         for phase in [Phase::Plain, Phase::Sending] {
             let (mut cluster, actor) = (Cluster::new(7), Actor::default());

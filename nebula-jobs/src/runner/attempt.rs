@@ -10,14 +10,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_postgres::Row;
 
-use super::ends::End;
+use super::ends::AttemptResult;
 use super::leases::Renewal;
-use super::logic::{History, Outcome, safe_time, storable, time_for_call};
+use super::logic::{History, Outcome, safe_time, sanitize_error, time_for_call};
 use crate::jobs::Queue;
 use crate::{JobId, metrics};
 
 /// Minimum interval between renewals of a lease.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A job that this runner has claimed.
 pub(super) struct Attempt {
@@ -57,7 +57,7 @@ impl Attempt {
         mut self,
         queue: &Queue,
         renewals: &mpsc::UnboundedSender<Renewal>,
-    ) -> End {
+    ) -> AttemptResult {
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.call), Format::Cbor);
         // The application's interceptors and metrics recorder run in this task.
         let made = AssertUnwindSafe(async {
@@ -72,9 +72,9 @@ impl Attempt {
         let (outcome, error) = made.catch_unwind().await.unwrap_or_else(panicked);
         let pause = self.history.pause(outcome, &queue.settings, rand::random());
         let Self { id, token, has_key, is_recurring, .. } = self;
-        let (is_finished, error) = (outcome == Outcome::Done && !is_recurring, storable(&error));
+        let (is_finished, error) = (outcome == Outcome::Done && !is_recurring, sanitize_error(&error));
         let end =
-            End { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() };
+            AttemptResult { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() };
         // The process's panic hook has already reported any panic.
         let _ = catch_unwind(AssertUnwindSafe(|| report(queue, call.as_ref().ok(), &end)));
         end
@@ -86,7 +86,7 @@ impl Attempt {
         queue: &Queue,
         renewals: &mpsc::UnboundedSender<Renewal>,
     ) -> (Outcome, String) {
-        if self.history.is_spent() {
+        if self.history.is_exhausted() {
             return (Outcome::Refused, "the runner of the final attempt was lost".to_owned());
         }
         let Some(timeout) = time_for_call(self.timeout, self.asked.elapsed()) else {
@@ -101,7 +101,7 @@ impl Attempt {
             }
             made = call.make(&queue.node, timeout) => match made {
                 Ok(()) => (Outcome::Done, String::new()),
-                Err(error) => (Outcome::of(&error), error.to_string()),
+                Err(error) => (Outcome::from_error(&error), error.to_string()),
             },
         }
     }
@@ -112,7 +112,7 @@ impl Attempt {
         let Self { id, token, timeout, asked, .. } = *self;
         let (mut until, mut next) = (asked + safe_time(timeout), asked + timeout / 2);
         loop {
-            sleep_until(until.min(next.max(Instant::now() + RENEWAL_PAUSE))).await;
+            sleep_until(until.min(next.max(Instant::now() + MIN_RENEWAL_INTERVAL))).await;
             let (asked, (reply, renewed)) = (Instant::now(), oneshot::channel());
             if asked >= until || renewals.send(Renewal { id, token, timeout, reply }).is_err() {
                 return;
@@ -127,7 +127,7 @@ impl Attempt {
     }
 }
 
-fn report(queue: &Queue, call: Option<&StoredCall>, end: &End) {
+fn report(queue: &Queue, call: Option<&StoredCall>, end: &AttemptResult) {
     if let Some(call) = call {
         metrics::ended(queue, call, end.outcome.as_str());
     }

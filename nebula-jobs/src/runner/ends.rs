@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::types::{ToSql, Type};
 
 use super::logic::Outcome;
-use super::{RETRY_PAUSE, Runner};
+use super::{RETRY_DELAY, Runner};
 use crate::add::millis;
 use crate::connection::Connection;
 use crate::error::JobsError;
@@ -20,9 +20,9 @@ use crate::{JobId, metrics};
 
 const MAX_BATCH: usize = 256;
 /// Results that the database keeps rejecting for this long are dropped, and their jobs run again.
-const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct End {
+pub(super) struct AttemptResult {
     pub(super) id: JobId,
     pub(super) token: i64,
     pub(super) has_key: bool,
@@ -36,7 +36,7 @@ pub(super) struct End {
 
 impl Runner {
     /// Returns when all senders are dropped. The window bounds the number of queued results.
-    pub(super) async fn store_ends(&self, ends: &Mutex<mpsc::UnboundedReceiver<End>>) {
+    pub(super) async fn store_results(&self, ends: &Mutex<mpsc::UnboundedReceiver<AttemptResult>>) {
         let (connection, mut batch) = (self.queue.database.connection(), Vec::new());
         while ends.lock().await.recv_many(&mut batch, MAX_BATCH).await > 0 {
             let queue = &self.queue.name;
@@ -50,7 +50,7 @@ impl Runner {
                         ends,
                         "discarding stale results: jobs were reclaimed before their attempts finished"
                     );
-                    metrics::late_ends(&self.queue, ends);
+                    metrics::stale_results(&self.queue, ends);
                 }
                 Err(error) => {
                     let jobs = batch.len();
@@ -74,7 +74,7 @@ impl Runner {
     }
 
     /// Stores the results, with retries. Returns how many had a valid token.
-    async fn store(&self, connection: &Connection, ends: &[End]) -> Result<usize, JobsError> {
+    async fn store(&self, connection: &Connection, ends: &[AttemptResult]) -> Result<usize, JobsError> {
         let mut stored = send(connection, ends).await;
         if stored.is_ok() {
             return stored;
@@ -83,9 +83,9 @@ impl Runner {
         let began = Instant::now();
         while let Err(error) = &stored {
             let is_hopeless =
-                matches!(error, JobsError::Refused { .. }) && began.elapsed() > REFUSAL_LIMIT;
+                matches!(error, JobsError::Refused { .. }) && began.elapsed() > REJECTION_TIMEOUT;
             let is_last = self.stop.is_cancelled();
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_DELAY).await;
             stored = send(connection, ends).await;
             if is_hopeless || is_last {
                 break;
@@ -96,10 +96,10 @@ impl Runner {
     }
 }
 
-async fn send(connection: &Connection, ends: &[End]) -> Result<usize, JobsError> {
-    let (done, others): (Vec<&End>, Vec<&End>) = ends.iter().partition(|end| end.is_finished);
-    let ids = |ends: &[&End]| Vec::from_iter(ends.iter().map(|end| end.id));
-    let tokens = |ends: &[&End]| Vec::from_iter(ends.iter().map(|end| end.token));
+async fn send(connection: &Connection, ends: &[AttemptResult]) -> Result<usize, JobsError> {
+    let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) = ends.iter().partition(|end| end.is_finished);
+    let ids = |ends: &[&AttemptResult]| Vec::from_iter(ends.iter().map(|end| end.id));
+    let tokens = |ends: &[&AttemptResult]| Vec::from_iter(ends.iter().map(|end| end.token));
     let params: [(&(dyn ToSql + Sync), Type); 8] = [
         (&done.iter().any(|end| end.has_key), Type::BOOL),
         (&ids(&done), Type::INT8_ARRAY),

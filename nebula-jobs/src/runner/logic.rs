@@ -9,15 +9,15 @@ use nebula::{CallError, Executed};
 /// How much longer a lease lasts than the timeout of its call. Half covers the claim statement, and
 /// half the call's transit to its handler.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
-const MAX_PAUSE: Duration = Duration::from_secs(3600);
+const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// Maximum backoff while no node accepts a call.
-const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(60);
+const MAX_REJECTED_BACKOFF: Duration = Duration::from_secs(60);
 /// Maximum size of an error in a job's log, in bytes.
-const MAX_ERROR: usize = 1024;
+const MAX_ERROR_BYTES: usize = 1024;
 /// Initial and minimum window size, unless the runner's concurrency is lower.
-const FIRST_WINDOW: usize = 32;
+const INITIAL_WINDOW: usize = 32;
 /// The window grows while results are stored within this time.
-const QUICK_END: Duration = Duration::from_millis(50);
+const FAST_STORE_LATENCY: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
@@ -62,7 +62,7 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn of(error: &CallError<String>) -> Self {
+    pub(crate) fn from_error(error: &CallError<String>) -> Self {
         match error {
             CallError::App(_) | CallError::Panicked { .. } => Self::Failed,
             _ if error.executed() == Executed::No => Self::Refused,
@@ -93,7 +93,7 @@ pub(crate) struct History {
 
 impl History {
     /// Whether the final attempt was lost with its runner, which the call may have crashed.
-    pub(crate) fn is_spent(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.attempts > self.max_attempts
     }
 
@@ -107,13 +107,13 @@ impl History {
     ) -> Option<Duration> {
         let pause = match outcome {
             Outcome::Done => return None,
-            Outcome::Refused if self.is_spent() => return None,
+            Outcome::Refused if self.is_exhausted() => return None,
             Outcome::Refused if self.refused_for >= settings.give_up_after => return None,
-            Outcome::Refused => self.refused_for.max(settings.first_pause).min(MAX_REFUSED_PAUSE),
+            Outcome::Refused => self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF),
             _ if self.attempts >= self.max_attempts => return None,
             Outcome::Failed | Outcome::Unknown => {
                 let factor = 2_u32.saturating_pow(self.attempts.saturating_sub(1));
-                settings.first_pause.saturating_mul(factor).min(MAX_PAUSE)
+                settings.first_pause.saturating_mul(factor).min(MAX_BACKOFF)
             }
         };
         Some(pause.mul_f64(1.0 - random / 4.0))
@@ -121,8 +121,8 @@ impl History {
 }
 
 /// Truncates and sanitizes an error message so that Postgres can store it.
-pub(crate) fn storable(error: &str) -> String {
-    error[..error.floor_char_boundary(MAX_ERROR)].replace('\0', " ")
+pub(crate) fn sanitize_error(error: &str) -> String {
+    error[..error.floor_char_boundary(MAX_ERROR_BYTES)].replace('\0', " ")
 }
 
 /// Adaptive limit on claimed jobs whose results are not stored yet. A crash reruns at most these
@@ -138,7 +138,7 @@ pub(crate) struct Window {
 
 impl Window {
     pub(crate) fn new(most: usize) -> Self {
-        Self { used: 0, size: FIRST_WINDOW.min(most), most, stuck: 0 }
+        Self { used: 0, size: INITIAL_WINDOW.min(most), most, stuck: 0 }
     }
 
     /// How many jobs to claim next. At most half the window, so that the database finds the next
@@ -156,8 +156,8 @@ impl Window {
     /// Records that the results of `jobs` jobs were stored or dropped, the oldest after `waited`.
     pub(crate) fn ended(&mut self, jobs: usize, waited: Duration) {
         self.used -= jobs;
-        let size = if waited <= QUICK_END { self.size + jobs } else { self.size / 2 };
-        self.size = size.max(FIRST_WINDOW).min(self.most);
+        let size = if waited <= FAST_STORE_LATENCY { self.size + jobs } else { self.size / 2 };
+        self.size = size.max(INITIAL_WINDOW).min(self.most);
     }
 
     pub(crate) fn set_stuck(&mut self, is_stuck: bool) {
@@ -180,20 +180,20 @@ mod tests {
     }
 
     #[test]
-    fn pause_doubles_up_to_an_hour_until_no_attempt_is_left() {
+    fn backoff_doubles_up_to_an_hour_until_no_attempt_is_left() {
         let pauses = [1, 2, 3, 13, 99, 100].map(|attempts| pause(Outcome::Failed, attempts, 0));
         assert_eq!(pauses, [Some(1), Some(2), Some(4), Some(3600), Some(3600), None]);
     }
 
     #[test]
-    fn refusal_is_no_attempt_and_ends_the_job_after_a_day() {
+    fn rejection_uses_no_attempt_and_fails_the_job_after_a_day() {
         let pauses = [0, 8, 500, 86_400].map(|seconds| pause(Outcome::Refused, 100, seconds));
         assert_eq!(pauses, [Some(1), Some(8), Some(60), None]);
         assert_eq!(pause(Outcome::Refused, 101, 0), None);
     }
 
     #[test]
-    fn call_ends_before_its_lease_however_late_it_begins() {
+    fn call_times_out_before_its_lease_expires() {
         let timeout = 4 * SECOND;
         assert_eq!(time_for_call(timeout, SECOND / 2), Some(timeout));
         assert_eq!(time_for_call(timeout, 3 * SECOND), None);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn window_grows_only_while_ends_are_stored_quickly() {
+    fn window_grows_only_while_results_are_stored_quickly() {
         let mut window = Window::new(256);
         let mut round = |waited| {
             let jobs = window.room();
@@ -213,7 +213,7 @@ mod tests {
             window.size
         };
         assert_eq!([SECOND; 2].map(&mut round), [32, 32]);
-        assert_eq!([QUICK_END; 7].map(&mut round), [48, 72, 108, 162, 243, 256, 256]);
+        assert_eq!([FAST_STORE_LATENCY; 7].map(&mut round), [48, 72, 108, 162, 243, 256, 256]);
         assert_eq!([SECOND; 4].map(&mut round), [128, 64, 32, 32]);
     }
 

@@ -24,7 +24,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_util::sync::CancellationToken;
 
 use self::attempt::Attempt;
-use self::ends::End;
+use self::ends::AttemptResult;
 use self::leases::Renewal;
 use self::logic::{LEASE_MARGIN, Window};
 use crate::add::millis;
@@ -37,9 +37,9 @@ use crate::writer::JobsChanged;
 /// Grace period for the in-flight calls of a stopping runner.
 const GRACE: Duration = Duration::from_secs(30);
 /// Retry delay after a database error.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay when a due job could not be claimed, usually because another runner is claiming it.
-const CONTENDED_PAUSE: Duration = Duration::from_millis(10);
+const CONTENDED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Runs jobs for the lifetime of its service.
 pub(crate) struct RunnerPlugin(pub(crate) Jobs);
@@ -72,7 +72,7 @@ async fn run(jobs: Jobs, stop: CancellationToken) {
     let ((ended, ends), (renew, renewals)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let ends = tokio::sync::Mutex::new(ends);
     let work = async {
-        tokio::join!(runner.store_ends(&ends), runner.store_ends(&ends), runner.take(ended, renew))
+        tokio::join!(runner.store_results(&ends), runner.store_results(&ends), runner.take(ended, renew))
     };
     let support = async {
         let renew = leases::renew(runner.queue.database.connection(), renewals);
@@ -87,7 +87,7 @@ async fn run(jobs: Jobs, stop: CancellationToken) {
 
 impl Runner {
     /// Claims jobs until the runner stops, then waits for the in-flight calls.
-    async fn take(&self, ended: mpsc::UnboundedSender<End>, renew: mpsc::UnboundedSender<Renewal>) {
+    async fn take(&self, ended: mpsc::UnboundedSender<AttemptResult>, renew: mpsc::UnboundedSender<Renewal>) {
         let Queue { node, name, database, .. } = &*self.queue;
         let (connection, mut running, mut is_failing) =
             (database.connection(), JoinSet::new(), false);
@@ -103,7 +103,7 @@ impl Runner {
                 let run = async move { drop(ended.send(attempt.run(&queue, &renew).await)) };
                 running.spawn(run.boxed());
             };
-            match self.take_some(&connection, room, start).await {
+            match self.claim_batch(&connection, room, start).await {
                 Ok(pause) => {
                     if std::mem::take(&mut is_failing) {
                         tracing::info!(
@@ -127,7 +127,7 @@ impl Runner {
                             "cannot claim jobs; retrying"
                         );
                     }
-                    self.stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
+                    self.stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
                 }
             }
         }
@@ -135,7 +135,7 @@ impl Runner {
     }
 
     /// Starts at most `room` jobs. Returns how long to wait if no more are due.
-    async fn take_some(
+    async fn claim_batch(
         &self,
         connection: &Connection,
         room: usize,
@@ -170,7 +170,7 @@ impl Runner {
         let next = connection.query("select nebula_jobs_next_due()", &[]).await?;
         let seconds = next.first().and_then(|row| row.get::<_, Option<f64>>(0));
         let pause = match seconds {
-            Some(..=0.0) => Some(CONTENDED_PAUSE),
+            Some(..=0.0) => Some(CONTENDED_RETRY_DELAY),
             seconds => seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
         };
         Ok(Some(pause.unwrap_or(Duration::MAX).min(self.queue.settings.poll_interval)))

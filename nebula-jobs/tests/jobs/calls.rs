@@ -96,7 +96,7 @@ pub(crate) fn stored(call: impl TryInto<StoredCall, Error: std::fmt::Debug>) -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn values_arrive_and_errors_become_text_on_the_own_node_and_on_another() {
+async fn values_arrive_and_errors_become_strings_locally_and_remotely() {
     let mut cluster = Cluster::new(1);
     let server = cluster.node("server").serve(Checker).start().await;
     let other = cluster.node("other").start().await;

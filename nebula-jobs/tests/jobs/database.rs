@@ -10,12 +10,12 @@ use rustls::pki_types::CertificateDer;
 use test_support::postgres::Postgres;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::fixture::{HOUR, PATIENCE, Site, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, TEST_TIMEOUT, TestQueue, eventually, outcomes, shared_server};
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn table_is_created_once_when_many_nodes_start_together() {
-    let site = Site::new("first_start").await;
+    let site = TestQueue::new("first_start").await;
     let server = shared_server();
     let url = server.database("together");
     for jobs in join_all((0..16).map(|_| Jobs::connect(&site.node, &url).into_future())).await {
@@ -27,8 +27,8 @@ async fn table_is_created_once_when_many_nodes_start_together() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn table_is_used_without_the_right_to_create_unless_its_format_is_too_late() {
-    let site = Site::new("formats").await;
+async fn table_is_usable_without_create_privilege_unless_its_format_is_too_new() {
+    let site = TestQueue::new("formats").await;
     let sql = |sql| shared_server().sql("formats", sql);
     sql("create role app login; revoke create on schema public from public;
          grant select, insert, update, delete on nebula_jobs to app;
@@ -46,8 +46,8 @@ async fn table_is_used_without_the_right_to_create_unless_its_format_is_too_late
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn database_is_refused_when_it_cannot_store_all_text() {
-    let site = Site::new("encodings").await;
+async fn database_is_rejected_when_its_encoding_is_not_utf8() {
+    let site = TestQueue::new("encodings").await;
     let server = shared_server();
     server.sql("postgres", "create database latin encoding 'LATIN1' template template0");
     let refused = Jobs::connect(&site.node, server.url("latin")).await;
@@ -59,9 +59,9 @@ async fn database_is_refused_when_it_cannot_store_all_text() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
+async fn add_fails_and_results_are_stored_later_when_the_database_is_stopped() {
     let server = Postgres::for_test();
-    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     site.jobs.run().await.unwrap();
     site.add("running").await.unwrap();
     let run = site.runs.expect("running").await;
@@ -89,13 +89,13 @@ async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
     server.set("fsync = off\nshared_buffers = 1MB\ndynamic_shared_memory_type = sysv");
     // File size is limited to 1.5 MiB.
     assert!(server.start_with_file_limit(Some(3072)));
-    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     let mut stored = Vec::new();
     let error = loop {
         let name = format!("{:04}{}", stored.len(), "x".repeat(1500));
         // The stop below may drop the response to a runner. Those jobs are requeued when their
         // leases expire.
-        match site.jobs.add(site.work.step(name.clone()).timeout(PATIENCE / 6)).await {
+        match site.jobs.add(site.work.step(name.clone()).timeout(TEST_TIMEOUT / 6)).await {
             Ok(_) => stored.push(name),
             Err(error) => break error,
         }
@@ -115,8 +115,8 @@ async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_restored() {
-    let site = Site::new("restored").await;
+async fn restored_backup_keeps_its_jobs_and_ignores_stale_results() {
+    let site = TestQueue::new("restored").await;
     let server = shared_server();
     site.add("in the backup").await.unwrap();
     server.run("pg_dump", &["-d", &site.url, "-f", "backup.sql"]);
@@ -137,7 +137,7 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
         &["-Xq", "-v", "ON_ERROR_STOP=1", "-d", &server.url("restoring"), "-f", "backup.sql"],
     );
     server.sql("postgres", "alter database restoring rename to restored");
-    let new = Site::at(site.url.clone(), |jobs| jobs).await;
+    let new = TestQueue::at(site.url.clone(), |jobs| jobs).await;
     // The new jobs reuse the ids and attempt numbers of the jobs that are still running.
     let mut running = Vec::new();
     for (id, _) in &late {
@@ -186,7 +186,7 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
         MakeRustlsConnect::new(config.with_root_certificates(roots).with_no_client_auth())
     };
 
-    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     let connect = || Jobs::connect(&site.node, &url);
     for refused in [connect().await, connect().tls(connector(None)).await] {
         assert!(matches!(refused, Err(JobsError::Unreachable(_))), "{refused:?}");
@@ -205,7 +205,7 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
 #[ignore = "needs Postgres"]
 async fn error_names_the_server_and_no_password_when_there_is_no_connection() {
     let server = Postgres::for_test();
-    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     let error = async |url: &str| Jobs::connect(&site.node, url).await.unwrap_err().to_string();
     let refused = error(&server.url("shop")).await;
     assert!(refused.contains("refuses it: database \"shop\" does not exist"), "{refused}");

@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 /// Only a failing test waits this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 /// The Postgres server shared by the tests that do not disrupt it.
@@ -33,7 +33,7 @@ pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Opti
             }
         }
     };
-    timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
+    timeout(TEST_TIMEOUT, answer).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 #[service(global)]
@@ -80,7 +80,7 @@ impl Runs {
     }
 
     pub(crate) async fn next(&self) -> Run {
-        timeout(PATIENCE, self.0.lock().await.recv()).await.expect("no handler started").unwrap()
+        timeout(TEST_TIMEOUT, self.0.lock().await.recv()).await.expect("no handler started").unwrap()
     }
 
     pub(crate) async fn expect(&self, name: &str) -> Run {
@@ -101,7 +101,7 @@ pub(crate) fn node_in(network: &MemoryNetwork, number: u8) -> NodeBuilder {
 }
 
 /// A node that serves [`Work`] and has a queue, but is not yet a runner for it.
-pub(crate) struct Site {
+pub(crate) struct TestQueue {
     pub(crate) network: MemoryNetwork,
     pub(crate) node: Node,
     pub(crate) url: String,
@@ -110,7 +110,7 @@ pub(crate) struct Site {
     pub(crate) runs: Runs,
 }
 
-impl Site {
+impl TestQueue {
     /// Creates a site with a new database on the shared server. Its runner does not poll, so a job
     /// runs only if the runner is notified of it.
     pub(crate) async fn new(database: &str) -> Self {
@@ -119,7 +119,7 @@ impl Site {
 
     pub(crate) async fn at(url: String, options: fn(JobsBuilder) -> JobsBuilder) -> Self {
         let (network, (worker, runs)) = (MemoryNetwork::new(1), Runs::new());
-        let node = node_in(&network, 1).grace(PATIENCE).serve(worker).start().await.unwrap();
+        let node = node_in(&network, 1).grace(TEST_TIMEOUT).serve(worker).start().await.unwrap();
         let jobs = Jobs::connect(&node, &url).first_pause(Duration::from_millis(1));
         let jobs = options(jobs).await.unwrap();
         Self { network, work: WorkClient::new(&node), node, url, jobs, runs }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use nebula_jobs::admin::{Change, JobState};
 use nebula_jobs::{Jobs, Priority};
 
-use crate::fixture::{HOUR, Site, client, node_in, shared_server};
+use crate::fixture::{HOUR, TestQueue, client, node_in, shared_server};
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn later_job_of_a_key_waits_until_the_earlier_one_is_done_or_deleted() {
-    let site = Site::new("key_order").await;
+    let site = TestQueue::new("key_order").await;
     let first = site.add("first").key("k").attempts(1).await.unwrap();
     let second = site.add("second").key("k").priority(Priority::High).await.unwrap();
     let third = site.add("third").key("k").await.unwrap();
@@ -32,7 +32,7 @@ async fn later_job_of_a_key_waits_until_the_earlier_one_is_done_or_deleted() {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_waits_for_a_later_one_of_its_key_when_that_was_committed_first() {
-    let site = Site::new("key_commits").await;
+    let site = TestQueue::new("key_commits").await;
     site.jobs.run().await.unwrap();
     let mut db = client(&site.url).await;
     let slow = db.transaction().await.unwrap();
@@ -48,7 +48,7 @@ async fn job_waits_for_a_later_one_of_its_key_when_that_was_committed_first() {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_without_a_key_runs_while_an_open_transaction_deletes_a_job_with_one() {
-    let site = Site::new("key_lock").await;
+    let site = TestQueue::new("key_lock").await;
     site.add("deleted").key("k").after(HOUR).await.unwrap();
     let mut db = client(&site.url).await;
     db.batch_execute("select nebula_jobs_give_turns()").await.unwrap();
@@ -71,7 +71,7 @@ async fn jobs_keep_the_order_of_their_keys_when_three_runners_race_with_the_adde
         "postgres",
         "alter database key_race set default_transaction_isolation = serializable",
     );
-    let site = Site::at(url, |jobs| jobs).await;
+    let site = TestQueue::at(url, |jobs| jobs).await;
     site.jobs.run().await.unwrap();
     for number in [2, 3] {
         let node = node_in(&site.network, number).start().await.unwrap();

@@ -8,17 +8,17 @@ use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use nebula_jobs::admin::JobState;
 
-use crate::fixture::{Site, eventually, shared_server};
+use crate::fixture::{TestQueue, eventually, shared_server};
 
 /// Counters and gauges, keyed by name and label values.
 #[derive(Default)]
-struct Figures {
+struct TestRecorder {
     cells: Mutex<BTreeMap<String, Arc<AtomicU64>>>,
     /// The recorder panics once on each of these metrics, from last to first.
     panics_at: Mutex<Vec<&'static str>>,
 }
 
-impl Figures {
+impl TestRecorder {
     fn cell(&self, key: &Key) -> Arc<AtomicU64> {
         let panics = self.panics_at.lock().unwrap().pop_if(|name| *name == key.name()).is_some();
         assert!(!panics, "intentional recorder panic");
@@ -31,7 +31,7 @@ impl Figures {
     }
 }
 
-impl Recorder for Figures {
+impl Recorder for TestRecorder {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
@@ -53,9 +53,9 @@ impl Recorder for Figures {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn metrics_count_jobs_and_attempts_when_a_job_fails() {
-    let figures = Figures::default();
+    let figures = TestRecorder::default();
     let _installed = metrics::set_default_local_recorder(&figures);
-    let site = Site::new("shop").await;
+    let site = TestQueue::new("shop").await;
     let runner = site.jobs.run().await.unwrap();
     let id = site.add("a").attempts(2).await.unwrap();
     site.runs.next().await.fail("no");
@@ -73,12 +73,12 @@ async fn metrics_count_jobs_and_attempts_when_a_job_fails() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn runner_goes_on_when_the_recorder_panics_before_and_after_a_call() {
+async fn runner_survives_recorder_panics_before_and_after_a_call() {
     let panics_at = Mutex::new(vec!["nebula_jobs_attempts_total", "nebula_jobs_delay_seconds"]);
-    let figures = Figures { panics_at, ..Figures::default() };
+    let figures = TestRecorder { panics_at, ..TestRecorder::default() };
     let _installed = metrics::set_default_local_recorder(&figures);
     let server = shared_server();
-    let site = Site::at(server.database("recorder"), |jobs| jobs.concurrency(1)).await;
+    let site = TestQueue::at(server.database("recorder"), |jobs| jobs.concurrency(1)).await;
     site.add("a").await.unwrap();
     site.add("b").await.unwrap();
     site.jobs.run().await.unwrap();

@@ -11,7 +11,7 @@ use nebula_jobs::Jobs;
 use tokio::sync::mpsc;
 
 use crate::calls::stored;
-use crate::fixture::{HOUR, Runs, Site, WorkClient, shared_server};
+use crate::fixture::{HOUR, Runs, TestQueue, WorkClient, shared_server};
 
 #[service(global, keyed)]
 trait Cart {
@@ -72,7 +72,7 @@ async fn serve(node: &Node, store: Store) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stored_call_goes_to_its_object_and_has_nothing_of_the_objects_that_stored_it() {
+async fn stored_call_reaches_its_actor_without_headers_of_the_storing_actors() {
     let (mut cluster, (worker, runs)) = (Cluster::new(1), Runs::new());
     let ((sender, mut calls), mut nodes) = (mpsc::unbounded_channel(), Vec::new());
     for name in ["a", "b", "c"] {
@@ -109,9 +109,9 @@ async fn stored_call_goes_to_its_object_and_has_nothing_of_the_objects_that_stor
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn timer_calls_its_object_when_that_has_added_it() {
+async fn timer_calls_the_actor_that_added_it() {
     let server = shared_server();
-    let site = Site::at(server.database("timers"), |jobs| jobs).await;
+    let site = TestQueue::at(server.database("timers"), |jobs| jobs).await;
     serve(&site.node, Store::Queue(site.jobs.clone())).await;
     site.jobs.run().await.unwrap();
     let ada = CartClient::new(&site.node).key("ada");

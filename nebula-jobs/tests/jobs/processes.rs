@@ -17,7 +17,7 @@ use test_support::process::{Signal, signal};
 use test_support::{by_profile, rerun_args};
 use tokio::time::{interval, sleep};
 
-use crate::fixture::{HOUR, Site, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, TestQueue, eventually, outcomes, shared_server};
 
 /// 400 jobs a second.
 const ADD_PERIOD: Duration = Duration::from_micros(2500);
@@ -52,9 +52,9 @@ impl Journal {
 }
 
 /// Records how a handler ends, even if it is dropped.
-struct Ending<'a>(&'a Journal, &'static str, u64);
+struct ExitRecorder<'a>(&'a Journal, &'static str, u64);
 
-impl Drop for Ending<'_> {
+impl Drop for ExitRecorder<'_> {
     fn drop(&mut self) {
         self.0.note(self.1, std::process::id(), self.2);
     }
@@ -63,7 +63,7 @@ impl Drop for Ending<'_> {
 impl Mail for Journal {
     async fn send(&self, cx: &Context, job: u64, takes: Duration) {
         self.note("began", std::process::id(), job);
-        let mut ending = Ending(self, "dropped", job);
+        let mut ending = ExitRecorder(self, "dropped", job);
         if takes > cx.remaining() {
             let _ = cx.extend(takes);
         }
@@ -73,7 +73,7 @@ impl Mail for Journal {
 }
 
 /// In a process spawned by [`Runner::start`], runs jobs until stdin is closed.
-async fn has_been_runner() -> bool {
+async fn run_if_child_process() -> bool {
     let Ok(url) = std::env::var("JOBS_RUNNER_OF") else { return false };
     let (name, journal) = (format!("runner-{}", std::process::id()), Journal::open(Path::new(".")));
     let node = Node::builder(name).realm("jobs").serve(journal).start().await.unwrap();
@@ -99,7 +99,7 @@ impl Runner {
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
     }
 
-    async fn until_noted(&self, home: &Path, what: &str) {
+    async fn until_recorded(&self, home: &Path, what: &str) {
         let is_it = |entry: &(String, u32, u64)| entry.0 == what && entry.1 == self.0.id();
         eventually(what, async || Journal::read(home).iter().any(is_it).then_some(())).await;
     }
@@ -117,15 +117,15 @@ fn key_of(job: u64) -> Option<u64> {
 }
 
 #[derive(Debug, Default)]
-struct Verdict {
+struct JournalSummary {
     completed: BTreeSet<u64>,
     cut_off: u64,
     twice: u64,
 }
 
 /// Panics if a job or a key ran concurrently with itself, or if the jobs of a key ran out of order.
-fn judge(journal: &[(String, u32, u64)]) -> Verdict {
-    let mut verdict = Verdict::default();
+fn check_journal(journal: &[(String, u32, u64)]) -> JournalSummary {
+    let mut verdict = JournalSummary::default();
     let (mut running, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
     for (what, process, job) in journal {
         match what.as_str() {
@@ -153,14 +153,14 @@ fn judge(journal: &[(String, u32, u64)]) -> Verdict {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
-    if has_been_runner().await {
+async fn no_job_is_lost_or_overlaps_itself_when_runners_are_killed() {
+    if run_if_child_process().await {
         return;
     }
     let server = shared_server();
     let (kills, calls): (u64, u64) = (by_profile(4, 4, 100), by_profile(800, 800, 20_000));
     let (site, home) =
-        (Site::at(server.database("kills"), |it| it).await, tempfile::tempdir().unwrap());
+        (TestQueue::at(server.database("kills"), |it| it).await, tempfile::tempdir().unwrap());
     let (home, mail, mut ticks) = (home.path(), MailClient::new(&site.node), interval(ADD_PERIOD));
     let start = || Runner::start(home, &site.url);
     let mut runners = Vec::from_iter((0..by_profile(3, 3, 5)).map(|_| start()));
@@ -169,7 +169,7 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     for round in 0..kills {
         let jobs = round * calls / kills..(round + 1) * calls / kills;
         let victim = round as usize % runners.len();
-        runners[victim].until_noted(home, "ready").await;
+        runners[victim].until_recorded(home, "ready").await;
         ticks.reset();
         for job in jobs {
             ticks.tick().await;
@@ -185,7 +185,7 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     }
     site.until_empty().await;
 
-    let Verdict { completed, cut_off, twice } = judge(&Journal::read(home));
+    let JournalSummary { completed, cut_off, twice } = check_journal(&Journal::read(home));
     println!("{kills} kills, {calls} calls: {cut_off} aborted, {twice} completed twice");
     assert_eq!(completed, (0..calls).collect());
     // How many results a kill loses depends on machine load, so the bound is checked only for many
@@ -195,25 +195,25 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() {
-    if has_been_runner().await {
+async fn runner_changes_nothing_when_it_resumes_after_a_10_s_freeze() {
+    if run_if_child_process().await {
         return;
     }
     let server = shared_server();
     let (site, home) =
-        (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
+        (TestQueue::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
     let home = home.path();
     // The longest lease that expires within 10 s, so that a busy machine has time to renew it.
     let mail = MailClient::new(&site.node);
     let id = site.jobs.add(mail.send(1, HOUR).timeout(Duration::from_secs(9))).await.unwrap();
     let mut still = Runner::start(home, &site.url);
-    still.until_noted(home, "began").await;
+    still.until_recorded(home, "began").await;
     signal(still.0.id(), Signal::STOP);
     let other = Runner::start(home, &site.url);
-    tokio::join!(sleep(Duration::from_secs(10)), other.until_noted(home, "began"));
+    tokio::join!(sleep(Duration::from_secs(10)), other.until_recorded(home, "began"));
 
     signal(still.0.id(), Signal::CONT);
-    still.until_noted(home, "dropped").await;
+    still.until_recorded(home, "dropped").await;
     // The runner records its results before it stops.
     drop(still.0.stdin.take());
     assert!(eventually("the runner to exit", async || still.0.try_wait().unwrap()).await.success());

@@ -8,14 +8,14 @@ use nebula::prelude::*;
 use nebula_jobs::admin::{self, Change, JobFilter, JobState};
 use nebula_jobs::{Jobs, JobsError, Priority};
 
-use crate::fixture::{HOUR, Runs, Site, WorkClient, eventually, node_in, outcomes, shared_server};
+use crate::fixture::{HOUR, Runs, TestQueue, WorkClient, eventually, node_in, outcomes, shared_server};
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_runs_with_its_headers_and_is_deleted_when_it_is_done() {
-    let site = Site::new("headers").await;
+    let site = TestQueue::new("headers").await;
     site.jobs.run().await.unwrap();
     let call = site.work.step("a".into()).header("tenant", "acme").header("traceparent", TRACE);
     let id = site.jobs.add(call).await.unwrap();
@@ -31,8 +31,8 @@ async fn job_runs_with_its_headers_and_is_deleted_when_it_is_done() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn each_caller_gets_the_id_of_its_job_when_many_add_at_once() {
-    let site = Site::new("many").await;
+async fn each_caller_gets_the_id_of_its_job_when_many_add_concurrently() {
+    let site = TestQueue::new("many").await;
     let ids = join_all((0..600).map(|n| site.add(&n.to_string()).into_future())).await;
     for (n, id) in ids.into_iter().enumerate().step_by(37) {
         let shown = site.jobs.show(id.unwrap()).await.unwrap().unwrap();
@@ -51,7 +51,7 @@ async fn each_caller_gets_the_id_of_its_job_when_many_add_at_once() {
 async fn jobs_run_by_priority_and_not_before_their_time() {
     let server = shared_server();
     let one_by_one = |jobs: nebula_jobs::JobsBuilder| jobs.concurrency(1).poll_interval(HOUR);
-    let site = Site::at(server.database("priorities"), one_by_one).await;
+    let site = TestQueue::at(server.database("priorities"), one_by_one).await;
     let later = site.add("later").priority(Priority::High).after(HOUR).await.unwrap();
     let dated = site.add("dated").at(SystemTime::now() + HOUR).await.unwrap();
     site.add("low").priority(Priority::Low).await.unwrap();
@@ -70,8 +70,8 @@ async fn jobs_run_by_priority_and_not_before_their_time() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn job_stays_with_its_errors_until_it_is_repeated_when_all_attempts_fail() {
-    let site = Site::new("failing").await;
+async fn failed_job_keeps_its_errors_until_it_is_retried() {
+    let site = TestQueue::new("failing").await;
     site.jobs.run().await.unwrap();
     let id = site.add("a").attempts(22).await.unwrap();
     for attempt in 1..=22 {
@@ -100,7 +100,7 @@ async fn job_stays_with_its_errors_until_it_is_repeated_when_all_attempts_fail()
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end() {
-    let site = Site::new("unserved").await;
+    let site = TestQueue::new("unserved").await;
     let service = site.node.service("Work").unwrap();
     service.pause("test").await.unwrap();
     let runner = site.jobs.run().await.unwrap();
@@ -121,7 +121,7 @@ async fn job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end() {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_keeps_its_lease_when_its_handler_may_still_run() {
-    let site = Site::new("unknown").await;
+    let site = TestQueue::new("unknown").await;
     let (worker, runs) = Runs::new();
     let other = node_in(&site.network, 2).grace(Duration::from_millis(1)).serve(worker);
     let other = other.start().await.unwrap();
@@ -141,7 +141,7 @@ async fn job_keeps_its_lease_when_its_handler_may_still_run() {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
-    let site = Site::new("extended").await;
+    let site = TestQueue::new("extended").await;
     site.jobs.run().await.unwrap();
     let call = site.work.step("a".into()).timeout(Duration::from_secs(6)).max_extensions(100);
     let id = site.jobs.add(call).await.unwrap();
@@ -160,7 +160,7 @@ async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_fails_without_running_when_its_last_attempt_was_lost() {
-    let site = Site::new("spent").await;
+    let site = TestQueue::new("spent").await;
     let id = site.add("a").attempts(1).await.unwrap();
     // Simulate a runner that crashes, and whose lease expires immediately.
     shared_server().sql("spent", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
@@ -173,8 +173,8 @@ async fn job_fails_without_running_when_its_last_attempt_was_lost() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn runner_finishes_its_calls_and_takes_no_more_when_its_node_shuts_down() {
-    let site = Site::new("shutdown").await;
+async fn runner_drains_its_calls_and_stops_claiming_on_shutdown() {
+    let site = TestQueue::new("shutdown").await;
     let runner = node_in(&site.network, 2).grace(HOUR).start().await.unwrap();
     let jobs = Jobs::connect(&runner, &site.url).concurrency(1).await.unwrap();
     runner.wait_for_services(["Work"], HOUR).await.unwrap();
@@ -193,8 +193,8 @@ async fn runner_finishes_its_calls_and_takes_no_more_when_its_node_shuts_down() 
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn recurring_job_keeps_its_rhythm_when_it_is_stored_again_or_fails() {
-    let site = Site::new("rhythm").await;
+async fn recurring_job_keeps_its_schedule_when_it_is_stored_again_or_fails() {
+    let site = TestQueue::new("rhythm").await;
     site.jobs.run().await.unwrap();
     let every = |name: &str, period| site.jobs.every("report", period, site.work.step(name.into()));
     let id = every("a", HOUR).await.unwrap();
@@ -227,8 +227,8 @@ async fn recurring_job_keeps_its_rhythm_when_it_is_stored_again_or_fails() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn tool_holds_repeats_and_deletes_jobs_through_a_runner() {
-    let site = Site::new("tool").await;
+async fn admin_client_holds_retries_and_deletes_jobs_through_a_runner() {
+    let site = TestQueue::new("tool").await;
     let (held, deleted) =
         (site.add("held").await.unwrap(), site.add("x").after(HOUR).await.unwrap());
     site.jobs.change(Change::Hold, &[held]).await.unwrap();
@@ -262,8 +262,8 @@ async fn tool_holds_repeats_and_deletes_jobs_through_a_runner() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn invalid_job_is_refused_and_not_stored() {
-    let site = Site::new("invalid").await;
+async fn invalid_job_is_rejected_and_not_stored() {
+    let site = TestQueue::new("invalid").await;
     let (jobs, step) = (&site.jobs, || site.work.step("a".into()));
     for result in [
         site.add("a").key("").await,

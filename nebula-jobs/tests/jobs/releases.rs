@@ -10,7 +10,7 @@ use nebula_jobs::admin::{Change, JobFilter, JobState};
 use tokio::sync::mpsc;
 
 use crate::calls::stored;
-use crate::fixture::{HOUR, Site, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, TestQueue, eventually, outcomes, shared_server};
 
 mod old {
     use nebula::prelude::*;
@@ -114,7 +114,7 @@ async fn call_runs_in_another_release_unless_its_contract_breaks() {
 }
 
 async fn write_sample(path: &str) {
-    let site = Site::new("sample_source").await;
+    let site = TestQueue::new("sample_source").await;
     site.node.serve(old::Office).await.unwrap();
     let (jobs, mail) = (&site.jobs, old::MailClient::new(&site.node));
     let send = |to: &str| mail.send(to.into(), letter());
@@ -155,7 +155,7 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
                           lease = case when token is not null then now() end where id <> 4",
     );
     let (site, (sent, mut received)) =
-        (Site::at(url, |jobs| jobs).await, mpsc::unbounded_channel());
+        (TestQueue::at(url, |jobs| jobs).await, mpsc::unbounded_channel());
     site.node.serve(new::Office(sent)).await.unwrap();
     site.jobs.run().await.unwrap();
 

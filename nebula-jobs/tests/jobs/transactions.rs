@@ -4,10 +4,10 @@
 use nebula_jobs::{Jobs, JobsError};
 use sqlx::Connection as _;
 
-use crate::fixture::{Site, client, eventually, node_in};
+use crate::fixture::{TestQueue, client, eventually, node_in};
 
 /// Waits until the runner has queried the table after everything enqueued so far.
-async fn pass_the_runner(site: &Site) {
+async fn wait_for_runner_query(site: &TestQueue) {
     site.add("marker").await.unwrap();
     site.runs.expect("marker").await.succeed();
     site.until_empty().await;
@@ -16,7 +16,7 @@ async fn pass_the_runner(site: &Site) {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
-    let site = Site::new("tokio_postgres").await;
+    let site = TestQueue::new("tokio_postgres").await;
     site.jobs.run().await.unwrap();
     let mut db = client(&site.url).await;
     let transaction = db.transaction().await.unwrap();
@@ -25,7 +25,7 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
 
     let transaction = db.transaction().await.unwrap();
     site.add("committed").within(&transaction).await.unwrap();
-    pass_the_runner(&site).await;
+    wait_for_runner_query(&site).await;
     transaction.commit().await.unwrap();
     site.runs.expect("committed").await.succeed();
     site.until_empty().await;
@@ -42,7 +42,7 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
 #[tokio::test]
 #[ignore = "needs Postgres"]
 async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
-    let site = Site::new("sqlx").await;
+    let site = TestQueue::new("sqlx").await;
     site.jobs.run().await.unwrap();
     let mut db = sqlx::PgConnection::connect(&site.url).await.unwrap();
     let mut transaction = db.begin().await.unwrap();
@@ -51,7 +51,7 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
 
     let mut transaction = db.begin().await.unwrap();
     site.add("committed").key("k").within(&mut *transaction).await.unwrap();
-    pass_the_runner(&site).await;
+    wait_for_runner_query(&site).await;
     transaction.commit().await.unwrap();
     site.runs.expect("committed").await.succeed();
     site.until_empty().await;
@@ -67,10 +67,10 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
 
 #[tokio::test]
 #[ignore = "needs Postgres"]
-async fn runner_hears_of_a_commit_when_another_node_has_added_the_job() {
-    let site = Site::new("other_node").await;
+async fn runner_is_notified_of_a_commit_on_another_node() {
+    let site = TestQueue::new("other_node").await;
     site.jobs.run().await.unwrap();
-    pass_the_runner(&site).await;
+    wait_for_runner_query(&site).await;
     let web = node_in(&site.network, 2).start().await.unwrap();
     let is_subscription = |service: &String| service.starts_with("event:nebula.jobs");
     eventually("the runner", async || web.cluster().services().into_iter().find(is_subscription))
@@ -79,7 +79,7 @@ async fn runner_hears_of_a_commit_when_another_node_has_added_the_job() {
     let mut db = client(&site.url).await;
     let transaction = db.transaction().await.unwrap();
     jobs.add(site.work.step("a".into())).within(&transaction).await.unwrap();
-    pass_the_runner(&site).await;
+    wait_for_runner_query(&site).await;
     transaction.commit().await.unwrap();
     site.runs.expect("a").await.succeed();
 }

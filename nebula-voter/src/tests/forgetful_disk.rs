@@ -8,9 +8,9 @@ use crate::disk::JournalDisk;
 
 /// The durable content, and the bytes appended since the last sync.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ForgetfulDisk(Arc<Mutex<(Vec<u8>, Vec<u8>)>>, Arc<AtomicBool>);
+pub(crate) struct SimulatedDisk(Arc<Mutex<(Vec<u8>, Vec<u8>)>>, Arc<AtomicBool>);
 
-impl ForgetfulDisk {
+impl SimulatedDisk {
     /// The content after a crash in which `unsynced` bytes of the unsynced data reached the disk.
     pub(crate) fn after_crash(&self, unsynced: usize) -> Vec<u8> {
         let (synced, pending) = &*self.0.lock().unwrap();
@@ -33,7 +33,7 @@ impl ForgetfulDisk {
     }
 }
 
-impl JournalDisk for ForgetfulDisk {
+impl JournalDisk for SimulatedDisk {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.lock().unwrap().1.extend_from_slice(bytes);
         Ok(())

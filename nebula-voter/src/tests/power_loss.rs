@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::journal::Journal;
 use crate::store::{self, TableStore, VoterLogStore, VoterTypes};
 use crate::table::{Command, LockTable};
-use crate::tests::forgetful_disk::ForgetfulDisk;
+use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::voter::VoterStorage;
 use crate::writer::JournalWriter;
 use crate::{RunningVoter, Voter};
@@ -27,7 +27,7 @@ const MAX_WRITE_MILLIS: u64 = 60;
 const FAILURES: usize = 10;
 
 /// Opens a voter's stores on a disk with simulated write latency.
-pub(crate) fn open(disk: ForgetfulDisk, new_id: u64) -> (u64, VoterLogStore, TableStore) {
+pub(crate) fn open(disk: SimulatedDisk, new_id: u64) -> (u64, VoterLogStore, TableStore) {
     let journal = Journal::read(disk.clone(), &disk.after_crash(0)).unwrap();
     let start_writer = |journal| {
         let (writer, mut queue) = JournalWriter::with_queue(journal);
@@ -48,23 +48,23 @@ pub(crate) fn open(disk: ForgetfulDisk, new_id: u64) -> (u64, VoterLogStore, Tab
 
 pub(super) struct SimulatedVoter {
     pub(super) node: TestNode,
-    pub(super) disk: ForgetfulDisk,
+    pub(super) disk: SimulatedDisk,
     pub(super) running: RunningVoter,
 }
 
 impl SimulatedVoter {
-    pub(super) async fn start(node: TestNode, disk: ForgetfulDisk) -> Self {
+    pub(super) async fn start(node: TestNode, disk: SimulatedDisk) -> Self {
         Self::start_release(node, disk, false).await
     }
 
     /// Starts a voter that, if `is_old` is set, appears to the others as 0.1.0-beta.
-    pub(super) async fn start_release(node: TestNode, disk: ForgetfulDisk, is_old: bool) -> Self {
+    pub(super) async fn start_release(node: TestNode, disk: SimulatedDisk, is_old: bool) -> Self {
         Self::start_among(node, disk, is_old, NAMES).await
     }
 
     pub(super) async fn start_among(
         node: TestNode,
-        disk: ForgetfulDisk,
+        disk: SimulatedDisk,
         is_old: bool,
         names: [&str; 3],
     ) -> Self {
@@ -76,7 +76,7 @@ impl SimulatedVoter {
 
     /// The commands in the voter's log.
     pub(super) fn commands(&self) -> Vec<Command> {
-        let journal = Journal::read(ForgetfulDisk::default(), &self.disk.after_crash(0)).unwrap();
+        let journal = Journal::read(SimulatedDisk::default(), &self.disk.after_crash(0)).unwrap();
         let entries = journal.content().entries.values();
         let commands = entries.map(|entry| match postcard::from_bytes(entry).unwrap() {
             Entry::<VoterTypes> { payload: EntryPayload::Normal(commands), .. } => commands,
@@ -111,7 +111,7 @@ async fn lose_power(mut cluster: Cluster) {
     let mut voters = Vec::new();
     for name in NAMES {
         let node = cluster.node(name).start().await;
-        voters.push(SimulatedVoter::start(node, ForgetfulDisk::default()).await);
+        voters.push(SimulatedVoter::start(node, SimulatedDisk::default()).await);
     }
     let tokens = Arc::default();
     let mut clients = tokio::task::JoinSet::new();
@@ -155,7 +155,7 @@ async fn let_disk_hang(mut cluster: Cluster) {
     let mut voters = Vec::new();
     for name in NAMES {
         let node = cluster.node(name).start().await;
-        voters.push(SimulatedVoter::start(node, ForgetfulDisk::default()).await);
+        voters.push(SimulatedVoter::start(node, SimulatedDisk::default()).await);
     }
     let web = cluster.node("web").start().await;
     let lock = web.lock("invoices").timeout(30 * SECOND).await.unwrap();
@@ -171,7 +171,7 @@ async fn let_disk_hang(mut cluster: Cluster) {
 }
 
 #[test]
-fn locks_stay_when_the_disk_of_the_leading_voter_hangs() {
+fn locks_survive_when_the_leaders_disk_hangs() {
     for seed in 0..5 {
         testing::run(seed, async |cluster| {
             timeout(600 * SECOND, let_disk_hang(cluster)).await.expect("test timed out");
@@ -181,7 +181,7 @@ fn locks_stay_when_the_disk_of_the_leading_voter_hangs() {
 
 #[test]
 #[ignore = "slow"]
-fn voters_agree_when_they_lose_what_was_not_written() {
+fn voters_stay_consistent_after_losing_unsynced_writes() {
     for seed in 0..3 {
         testing::run(seed, async |cluster| {
             timeout(3600 * SECOND, lose_power(cluster)).await.expect("test timed out");

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Voter;
 use crate::role::NEW_COMMANDS_AFTER;
 use crate::table::Command;
-use crate::tests::forgetful_disk::ForgetfulDisk;
+use crate::tests::forgetful_disk::SimulatedDisk;
 use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
 
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
@@ -21,7 +21,7 @@ async fn start_voters(cluster: &mut Cluster, is_old: bool) -> Vec<SimulatedVoter
     let mut voters = Vec::new();
     for name in NAMES {
         let node = cluster.node(name).start().await;
-        voters.push(SimulatedVoter::start_release(node, ForgetfulDisk::default(), is_old).await);
+        voters.push(SimulatedVoter::start_release(node, SimulatedDisk::default(), is_old).await);
     }
     for voter in &voters {
         voter.running.ready(30 * SECOND).await.unwrap();
@@ -163,7 +163,7 @@ fn voter_that_was_removed_knows_the_others() {
 
 #[test]
 #[ignore = "slow"]
-fn tokens_rise_when_the_files_of_all_voters_have_lost_their_ends() {
+fn fencing_tokens_increase_when_all_voter_files_are_truncated() {
     for (seed, part) in [(320, 0.5), (321, 0.7), (322, 0.95)] {
         run(seed, async |mut cluster| {
             let mut voters = start_voters(&mut cluster, false).await;
@@ -180,7 +180,7 @@ fn tokens_rise_when_the_files_of_all_voters_have_lost_their_ends() {
                 let mut restarted = Vec::new();
                 for SimulatedVoter { node, disk, .. } in voters {
                     let file = disk.after_crash(0);
-                    let disk = ForgetfulDisk::with(&file[..(file.len() as f64 * part) as usize]);
+                    let disk = SimulatedDisk::with(&file[..(file.len() as f64 * part) as usize]);
                     let node = cluster.restart(&node).await;
                     restarted.push(SimulatedVoter::start(node, disk).await);
                 }

@@ -27,7 +27,7 @@ fn voters_of_leader(voters: &[(TestNode, RunningVoter)]) -> Vec<String> {
 /// end.
 #[test]
 #[ignore = "slow"]
-fn voters_stay_when_a_new_one_is_away() {
+fn membership_is_unchanged_when_a_new_voter_is_unavailable() {
     for (seed, away, cut_off) in
         [(1, 1..3, false), (2, 2..3, false), (3, 1..2, false), (4, 1..3, true), (5, 2..3, true)]
     {
@@ -72,7 +72,7 @@ fn voters_stay_when_a_new_one_is_away() {
 /// between the two steps.
 #[test]
 #[ignore = "slow"]
-fn change_that_is_disturbed_between_its_steps_is_repeated_or_undone() {
+fn interrupted_membership_change_is_retried_or_rolled_back() {
     for seed in 10..18 {
         run(seed, async |mut cluster| {
             let mut voters = start_voters(&mut cluster).await;
@@ -165,7 +165,7 @@ fn all_voters_are_replaced_one_after_the_other() {
 /// The leader of five voters steps down before another voter has responded, and must still transfer
 /// leadership to its successor.
 #[test]
-fn another_voter_leads_at_once_when_the_leader_of_five_is_voted_out() {
+fn leadership_transfers_immediately_when_the_leader_of_five_is_removed() {
     for seed in 60..64 {
         run(seed, async |mut cluster| {
             let mut voters = Vec::new();
@@ -197,7 +197,7 @@ fn another_voter_leads_at_once_when_the_leader_of_five_is_voted_out() {
 
 /// The old and new voter sets are disjoint.
 #[test]
-fn voters_are_replaced_all_at_once() {
+fn all_voters_are_replaced_in_one_change() {
     for (seed, before, after) in [
         (30, &["db-1"][..], &["db-2"][..]),
         (31, &["db-1"], &["db-2", "db-3", "db-4"]),

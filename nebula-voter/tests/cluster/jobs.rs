@@ -57,10 +57,10 @@ impl Runs {
 }
 
 /// Records when the singleton runs.
-struct Noted(String, Runs);
+struct RunRecorder(String, Runs);
 
 #[plugin]
-impl Plugin for Noted {
+impl Plugin for RunRecorder {
     async fn start(&self, _: &Host) -> nebula::Result<Children> {
         self.1.begin(&self.0);
         Ok(Children::new())
@@ -75,7 +75,7 @@ impl Plugin for Noted {
 async fn start(node: &TestNode, data: &Path, singleton: &Runs, runs: &Runs) -> RunningVoter {
     let name = node.name().to_owned();
     let voter = Voter::new(data.join(&name)).among(NAMES).start_on(node).await.unwrap();
-    let noted = Noted(name.clone(), singleton.clone());
+    let noted = RunRecorder(name.clone(), singleton.clone());
     node.serve(Service::new(Plain).plugin(noted)).await.unwrap();
     let runs = runs.clone();
     node.every("work", PERIOD * SECOND, move |_: FencingToken| {
@@ -89,7 +89,7 @@ async fn start(node: &TestNode, data: &Path, singleton: &Runs, runs: &Runs) -> R
     voter
 }
 
-fn restart_in_order(seed: u64, order: [usize; 3]) {
+fn rolling_restart(seed: u64, order: [usize; 3]) {
     let data = tempfile::tempdir().unwrap();
     let (singleton, runs) = (Runs::default(), Runs::default());
     run(seed, async |mut cluster| {
@@ -141,10 +141,10 @@ fn restart_in_order(seed: u64, order: [usize; 3]) {
 
 #[test]
 #[ignore = "slow"]
-fn no_run_is_lost_or_doubled_when_all_nodes_are_restarted_one_by_one() {
+fn no_run_is_lost_or_duplicated_in_a_rolling_restart() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
     for (seed, order) in (20..).zip(orders) {
-        restart_in_order(seed, order);
+        rolling_restart(seed, order);
     }
 }
 

@@ -47,7 +47,7 @@ async fn start(cluster: &mut Cluster, name: &str, ada: &Arc<Semaphore>) -> TestN
 }
 
 #[test]
-fn object_has_ended_before_the_next_one_is_made_when_its_node_is_cut_off() {
+fn partitioned_actor_is_deactivated_before_the_next_is_activated() {
     for (seed, is_busy) in [(1, true), (2, false)] {
         run(seed, async |mut cluster| {
             let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
@@ -79,7 +79,7 @@ fn object_has_ended_before_the_next_one_is_made_when_its_node_is_cut_off() {
 }
 
 #[test]
-fn parts_move_at_once_with_greater_tokens_when_nodes_come_and_go_in_order() {
+fn shards_move_immediately_with_greater_tokens_on_graceful_joins_and_leaves() {
     run(3, async |mut cluster| {
         let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
         let first = start(&mut cluster, "a", &ada).await;
@@ -107,7 +107,7 @@ fn parts_move_at_once_with_greater_tokens_when_nodes_come_and_go_in_order() {
 }
 
 #[test]
-fn call_says_what_to_write_when_the_cluster_has_no_voter() {
+fn call_error_names_the_remedy_when_the_cluster_has_no_voter() {
     run(4, async |mut cluster| {
         let node = start(&mut cluster, "a", &Arc::new(Semaphore::new(1))).await;
         let error = AccountClient::new(&node).key("ada").token().await.unwrap_err();

@@ -53,7 +53,7 @@ fn lock_of_a_crashed_node_is_free_after_its_session() {
 
 #[test]
 #[ignore = "slow"]
-fn lock_is_kept_while_the_voters_choose_another_leader() {
+fn lock_is_kept_during_a_leader_election() {
     for seed in 100..110 {
         run(seed, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;
@@ -70,7 +70,7 @@ fn lock_is_kept_while_the_voters_choose_another_leader() {
 }
 
 #[test]
-fn lock_is_kept_when_the_voter_that_leads_stops() {
+fn lock_is_kept_when_the_leader_stops() {
     run(11, async |mut cluster| {
         let voters = start_voters(&mut cluster).await;
         let web = cluster.node("web").start().await;
@@ -127,7 +127,7 @@ fn voter_answers_several_threads_while_its_role_changes() {
 }
 
 #[test]
-fn lock_without_voters_says_which_line_to_write() {
+fn lock_error_names_the_remedy_without_voters() {
     run(4, async |mut cluster| {
         let web = cluster.node("web").start().await;
         let error = web.lock("invoices").await.unwrap_err();
@@ -151,7 +151,7 @@ fn lock_names_the_voter_that_is_missing() {
 }
 
 #[test]
-fn lock_names_the_voters_that_cannot_be_reached_when_most_are_down() {
+fn lock_error_names_unreachable_voters_when_a_majority_is_down() {
     run(6, async |mut cluster| {
         let voters = start_voters(&mut cluster).await;
         let web = cluster.node("web").start().await;
@@ -234,7 +234,7 @@ fn lock_is_free_when_the_node_that_has_lost_it_is_back() {
 }
 
 #[test]
-fn recurring_job_goes_on_elsewhere_when_its_node_crashes() {
+fn periodic_job_fails_over_when_its_node_crashes() {
     run(7, async |mut cluster| {
         start_voters(&mut cluster).await;
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
@@ -325,7 +325,7 @@ fn node_finishes_the_run_of_a_recurring_job_when_it_stops() {
 }
 
 #[test]
-fn voter_without_its_directory_is_refused_until_it_is_replaced() {
+fn voter_without_its_directory_is_rejected_until_it_is_replaced() {
     run(9, async |mut cluster| {
         let voters = start_voters(&mut cluster).await;
         let node = cluster.restart(&voters[0].0).await;

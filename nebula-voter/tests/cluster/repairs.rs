@@ -42,7 +42,7 @@ fn voter_is_missing_and_then_replaced_when_it_has_lost_its_directory() {
 }
 
 #[test]
-fn recovery_is_refused_while_a_voter_leads() {
+fn recovery_is_rejected_while_there_is_a_leader() {
     run(2, async |mut cluster| {
         let voters = start_voters(&mut cluster).await;
         let web = cluster.node("web").start().await;
@@ -60,7 +60,7 @@ fn recovery_is_refused_while_a_voter_leads() {
 
 #[test]
 #[ignore = "slow"]
-fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
+fn last_voter_continues_with_higher_tokens_after_recovery() {
     for seed in 10..13 {
         run(seed, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;
@@ -91,7 +91,7 @@ fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
 
 #[test]
 #[ignore = "slow"]
-fn voters_that_were_given_up_grant_nothing_when_they_return() {
+fn expelled_voters_grant_nothing_when_they_return() {
     for seed in 20..23 {
         run(seed, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;

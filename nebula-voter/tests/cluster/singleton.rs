@@ -212,7 +212,7 @@ fn calls_wait_while_a_singleton_moves_because_its_lock_is_lost() {
 }
 
 #[test]
-fn singleton_moves_when_people_deactivate_it() {
+fn singleton_moves_when_an_operator_deactivates_it() {
     run(3, async |mut cluster| {
         start_voters(&mut cluster).await;
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);

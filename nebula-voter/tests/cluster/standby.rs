@@ -59,7 +59,7 @@ fn node_queues_few_requests_however_many_jobs_it_has() {
 }
 
 #[test]
-fn all_jobs_move_at_once_when_their_node_stops() {
+fn all_jobs_move_immediately_when_their_node_stops() {
     run(41, async |mut cluster| {
         let _voters = start_voters(&mut cluster).await;
         let workers = Workers::start(&mut cluster, 3).await;

@@ -332,7 +332,7 @@ impl NodeBuilder {
 
     pub(crate) fn serve_erased(mut self, service: Arc<dyn Dispatch>) -> Self {
         match service.info().is_singleton() {
-            true => self.managed.push(Service::of_erased(service)),
+            true => self.managed.push(Service::from_erased(service)),
             false => self.services.push(service),
         }
         self

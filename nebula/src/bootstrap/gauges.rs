@@ -10,7 +10,7 @@ use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, g
 use crate::service::slot::ServiceSlots;
 
 /// How long an incident counts as a warning after its last occurrence.
-const RECENT: Duration = Duration::from_secs(60);
+const WARNING_WINDOW: Duration = Duration::from_secs(60);
 
 /// The metrics that are updated every second.
 pub(crate) struct PeriodicNodeMetrics {
@@ -60,7 +60,7 @@ impl PeriodicNodeMetrics {
     pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, lost_nodes: usize) {
         self.lost_nodes.set(lost_nodes as f64);
         let incidents = mesh.incidents();
-        let recent = incidents.iter().take_while(|incident| incident.last < RECENT);
+        let recent = incidents.iter().take_while(|incident| incident.last < WARNING_WINDOW);
         for (kind, gauge) in &self.warnings {
             gauge.set(recent.clone().filter(|incident| incident.kind == *kind).count() as f64);
         }

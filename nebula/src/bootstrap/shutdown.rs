@@ -18,7 +18,7 @@ use crate::service::instance::ServiceHandle;
 use crate::service::serving_node::ServingNode;
 
 /// The minimum time for flushing the replies of calls that have just finished.
-const MIN_REPLY_TIME: Duration = Duration::from_millis(200);
+const MIN_REPLY_FLUSH_TIME: Duration = Duration::from_millis(200);
 
 /// The time that plugins have to stop after the grace period.
 const PLUGIN_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,7 +84,7 @@ impl Node {
                 );
             }
             let left = over.saturating_duration_since(Instant::now());
-            mesh.shutdown(left.max(MIN_REPLY_TIME)).await;
+            mesh.shutdown(left.max(MIN_REPLY_FLUSH_TIME)).await;
             calls.stopped.store(true, Ordering::SeqCst);
             follower.abort();
             self.shared.registry.clear();

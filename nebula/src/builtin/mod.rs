@@ -24,7 +24,7 @@ use crate::service::plugin::{Host, Plugin};
 /// How long a node waits for its peers' current records, to learn which peers participate.
 pub(crate) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a stopping node checks whether the services of the application have stopped.
-const STOP_PERIOD: Duration = Duration::from_millis(5);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Spawns a task on the node's runtime. The future is boxed to avoid monomorphizing tokio for it.
 pub(crate) fn spawn<T: Send + 'static>(
@@ -85,7 +85,7 @@ pub(crate) async fn other_services_stopped(node: &Node) {
     // Queue group workers count as services of the application.
     let is_other = |name: &str| name.contains('@') || !is_internal_service(name);
     while node.local_services().iter().any(|service| is_other(service.name())) {
-        sleep(STOP_PERIOD).await;
+        sleep(STOP_POLL_INTERVAL).await;
     }
 }
 

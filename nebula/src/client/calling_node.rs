@@ -128,7 +128,7 @@ impl fmt::Debug for CallingNode {
 
 /// The fallback runtime for clients without a node. Starts when such a client is first polled
 /// outside a runtime.
-static SPARE_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+static FALLBACK_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(1).thread_name("nebula-local").enable_all();
     builder.build().expect("cannot start the fallback runtime thread")
@@ -144,7 +144,7 @@ pub(crate) fn is_in_runtime() -> bool {
 /// Enters the node's runtime if this thread is not in a runtime.
 #[inline]
 pub(crate) fn enter(node: Option<&CallingNode>) -> Option<EnterGuard<'_>> {
-    let handle = || node.map_or_else(|| SPARE_RUNTIME.handle(), |node| &node.handle);
+    let handle = || node.map_or_else(|| FALLBACK_RUNTIME.handle(), |node| &node.handle);
     (!is_in_runtime()).then(|| handle().enter())
 }
 
@@ -171,11 +171,11 @@ pub(crate) async fn in_runtime<T>(
 }
 
 /// The maximum number of failed calls in the log.
-const KEPT: usize = 64;
+const MAX_FAILED_CALLS: usize = 64;
 /// The longest error that is kept, in bytes.
-const MAX_ERROR: usize = 1024;
+const MAX_ERROR_BYTES: usize = 1024;
 /// Formatting an error takes microseconds, so at most one failure per interval is recorded.
-const MIN_PAUSE: Duration = Duration::from_millis(5);
+const MIN_RECORD_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The last calls that failed.
 #[derive(Debug, Default)]
@@ -186,17 +186,17 @@ impl FailedCallLog {
     #[cold]
     pub(crate) fn note(&self, (service, method): (&str, &str), error: &CallError) {
         let now = Instant::now();
-        let is_recent = |(last, _): &(Instant, _)| now.duration_since(*last) < MIN_PAUSE;
+        let is_recent = |(last, _): &(Instant, _)| now.duration_since(*last) < MIN_RECORD_INTERVAL;
         if self.0.lock().back().is_some_and(is_recent) {
             return;
         }
         let mut text = error.to_string();
-        text.truncate(text.floor_char_boundary(MAX_ERROR));
+        text.truncate(text.floor_char_boundary(MAX_ERROR_BYTES));
         let (service, method) = (service.to_owned(), method.to_owned());
         let cause = outcome_of_error(error).to_owned();
         let failed = FailedCall { age: Duration::ZERO, service, method, error: text, cause };
         let mut failures = self.0.lock();
-        if failures.len() == KEPT {
+        if failures.len() == MAX_FAILED_CALLS {
             failures.pop_front();
         }
         failures.push_back((now, failed));

@@ -21,7 +21,7 @@ pub(crate) fn count(counter: &'static str, node: &str) {
 pub(crate) fn failed(node: &str, outcome: &Outcome) {
     #[cfg(feature = "metrics")]
     {
-        let (node, outcome) = (node.to_owned(), word(outcome));
+        let (node, outcome) = (node.to_owned(), outcome_label(outcome));
         let failed = metrics::counter!(
             "nebula_attempts_failed_total", "node" => node, "outcome" => outcome
         );
@@ -31,7 +31,7 @@ pub(crate) fn failed(node: &str, outcome: &Outcome) {
 }
 
 #[cfg(feature = "metrics")]
-fn word(outcome: &Outcome) -> &'static str {
+fn outcome_label(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Unreachable(_) => "unreachable",
         Outcome::Overloaded | Outcome::TooManyStreams => "overloaded",

@@ -162,7 +162,7 @@ impl CallDriver {
         let candidates = found
             .map_err(|none| none.into_call_error(&self.plan, self.log.take(&self.plan.method)))?;
         self.plan.bridged_id = candidates.bridged_id;
-        self.plan.settle_key(own_node, &candidates.nodes);
+        self.plan.pin_signature(own_node, &candidates.nodes);
         let order = candidates.order(own_node, &self.plan, &mut self.draw);
         match &self.order {
             None => {
@@ -193,7 +193,7 @@ impl CallDriver {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
             let ended = self.poll_attempts(payload, task);
-            let next = match ended.or_else(|| self.leave_silent_node(payload).map(Err)) {
+            let next = match ended.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
                 Some(Ok(())) => Some(NextStep::End(Ok(()))),
                 Some(Err(error)) => {
                     let can_repeat = self.args.kept.is_some() || has_args(payload);
@@ -237,14 +237,14 @@ impl CallDriver {
     /// Abandons the attempt on the only candidate if that node has become unresponsive, another
     /// candidate has appeared, and the call may be retried. If there were several candidates from
     /// the start, the connection aborts the attempt instead.
-    fn leave_silent_node(&mut self, payload: &dyn CallPayload) -> Option<Box<FailedAttempt>> {
+    fn abandon_unresponsive_node(&mut self, payload: &dyn CallPayload) -> Option<Box<FailedAttempt>> {
         let Self { own_node, plan, candidates, running, failover, .. } = self;
         let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
         else {
             return None;
         };
         let may_leave = plan.idempotent && candidates.nodes.len() == 1;
-        if !may_leave || !attempt.is_node_silent() || is_input_taken(payload) {
+        if !may_leave || !attempt.is_node_unresponsive() || is_input_taken(payload) {
             return None;
         }
         if !failover.may_lose_another(&own_node.retries) {
@@ -354,7 +354,7 @@ impl CallDriver {
             self.find_other_candidates();
         }
         if !is_waiting {
-            self.go_far_after(failed);
+            self.fail_over_to_bridges_after(failed);
         }
         let Self { own_node: Some(own_node), plan, candidates, draw, failover, .. } = self else {
             return Some(self.end(error));
@@ -405,7 +405,7 @@ impl CallDriver {
         own_node.retries.deposit();
         let others = Candidates::now(own_node, plan).unwrap_or_default();
         plan.bridged_id = others.bridged_id;
-        plan.settle_key(own_node, &others.nodes);
+        plan.pin_signature(own_node, &others.nodes);
         let order = others.order(own_node, plan, draw);
         self.failover = FailoverMachine::new(order.len() + 1, plan.idempotent);
         (self.candidates, self.order) = (others, Some(order));

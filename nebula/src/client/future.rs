@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::poll_proceed;
 
-use crate::client::attempt::local::{LocalStart, run_in_place};
+use crate::client::attempt::local::{LocalStart, run_inline};
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::CallingNode;
 use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
@@ -219,7 +219,7 @@ fn begin<'a>(
                     cold_path();
                     LocalStart::New(None)
                 }
-                _ => match run_in_place((&served, position), own_node, &start, payload, task) {
+                _ => match run_inline((&served, position), own_node, &start, payload, task) {
                     Ok(headers) => {
                         if let Some(metadata) = spec.options.metadata() {
                             metadata.put(NodeRef::own(own_node.map(Arc::as_ref)), headers);

@@ -28,12 +28,12 @@ pub struct Handle<S> {
 
 impl<S: Service> Handle<S> {
     /// Creates a handle that calls through `node`.
-    pub(crate) fn of_node(own_node: &Arc<CallingNode>) -> Self {
+    pub(crate) fn from_node(own_node: &Arc<CallingNode>) -> Self {
         Self::through(own_node, S::INFO)
     }
 
     /// Creates a handle that calls the service of this name through `node`.
-    pub(crate) fn of_service(
+    pub(crate) fn for_service(
         own_node: &Arc<CallingNode>,
         name: &str,
     ) -> Result<Self, BadServiceName> {
@@ -42,12 +42,12 @@ impl<S: Service> Handle<S> {
 
     /// Creates a handle that calls `service` in this process.
     pub fn local<Form>(service: impl IntoService<S, Form>) -> Self {
-        Self::alone(service.erase())
+        Self::without_node(service.erase())
     }
 
-    pub(crate) fn alone(service: Arc<dyn Dispatch>) -> Self {
+    pub(crate) fn without_node(service: Arc<dyn Dispatch>) -> Self {
         let place = ClientHome::Alone(ServedService::new(service));
-        Self::sharing(ClientState::new(S::INFO, place, None))
+        Self::from_state(ClientState::new(S::INFO, place, None))
     }
 
     fn through(own_node: &Arc<CallingNode>, info: &'static ServiceInfo) -> Self {
@@ -56,7 +56,7 @@ impl<S: Service> Handle<S> {
         own_node.contracts.add_client_contract(info);
         let local = own_node.slots.slot(info.service_name());
         let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
-        Self::sharing(ClientState::new(S::INFO, place, renamed))
+        Self::from_state(ClientState::new(S::INFO, place, renamed))
     }
 
     /// Returns a handle that calls only services whose version matches `requirement`.
@@ -67,7 +67,7 @@ impl<S: Service> Handle<S> {
 
     /// Returns a handle with other default options.
     pub fn with(&self, set: impl FnOnce(Options) -> Options) -> Self {
-        Self::sharing(self.shared.with_options(S::INFO, set(self.shared.options.clone())))
+        Self::from_state(self.shared.with_options(S::INFO, set(self.shared.options.clone())))
     }
 }
 
@@ -75,7 +75,7 @@ impl<S> Handle<S> {
     /// Returns a handle for calls on behalf of the handler with the context `cx`: they inherit its
     /// deadline, and are cancelled with it.
     pub fn within(&self, cx: &Context) -> Self {
-        Self::sharing(self.shared.within(cx.clone()))
+        Self::from_state(self.shared.within(cx.clone()))
     }
 
     /// Creates a call of the method `M`. Nothing happens before it is awaited.
@@ -92,7 +92,7 @@ impl<S> Handle<S> {
         Call::new(&self.shared, args, input)
     }
 
-    fn sharing(shared: ClientState) -> Self {
+    fn from_state(shared: ClientState) -> Self {
         Self { shared: Arc::new(shared), service: PhantomData }
     }
 }

@@ -51,6 +51,6 @@ pub(crate) fn merge(
     let own = call.and_then(|call| call.span);
     match outer.is_empty() && own.is_none() {
         true => (merged, fault),
-        false => (trace::continued(merged, outer, own), fault),
+        false => (trace::propagate(merged, outer, own), fault),
     }
 }

@@ -21,7 +21,7 @@ pub const MAX_KEY_BYTES: usize = 256;
 #[doc(hidden)]
 pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
 /// The maximum number of actors tracked in a call chain. The most recent are kept.
-const MAX_TURNS: usize = 8;
+const MAX_CALL_CHAIN: usize = 8;
 
 /// Returns the value of the header [`KEY_HEADER`] if it is a key.
 ///
@@ -161,7 +161,7 @@ impl<M: Method> Call<'_, M, OneObject> {
 /// # Errors
 ///
 /// Fails if the call targets one of those actors, because it would deadlock.
-pub(crate) fn pass_turns(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
+pub(crate) fn propagate_call_chain(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
     let name =
         |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
     let held = with_current_call(|own, outer| {
@@ -169,7 +169,7 @@ pub(crate) fn pass_turns(headers: &mut Headers, service: &str) -> Result<(), Ref
         let own = key.map(|(own, key)| name(own.service_name(), key));
         let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|turns| turns.split(','));
         let earlier = earlier.filter(|turn| turn.len() == 16).map(str::to_owned);
-        own.into_iter().chain(earlier).take(MAX_TURNS).collect::<Vec<_>>()
+        own.into_iter().chain(earlier).take(MAX_CALL_CHAIN).collect::<Vec<_>>()
     });
     let Some(held) = held.filter(|held| !held.is_empty()) else { return Ok(()) };
     if headers.get(KEY_HEADER).is_some_and(|key| held.contains(&name(service, key))) {

@@ -174,7 +174,7 @@ impl Options {
     }
 
     #[inline]
-    pub(crate) fn chosen_by(&self) -> Option<Policy> {
+    pub(crate) fn policy_option(&self) -> Option<Policy> {
         self.extra.as_ref()?.policy
     }
 
@@ -247,7 +247,7 @@ impl Options {
     }
 
     /// Requests the reply headers, and returns the slot that will hold them.
-    pub(crate) fn ask_metadata(&mut self) -> ReplyMetadataSlot {
+    pub(crate) fn request_metadata(&mut self) -> ReplyMetadataSlot {
         self.extra().metadata.get_or_insert_default().clone()
     }
 }

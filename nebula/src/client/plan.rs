@@ -16,7 +16,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
 use crate::client::history::MethodHistory;
-use crate::client::key::pass_turns;
+use crate::client::key::propagate_call_chain;
 use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
 use crate::cluster::topology_cell::DeclaredTopology;
@@ -175,7 +175,7 @@ impl CallPlan {
     }
 
     /// Whether a node that serves the method under this signature key is eligible.
-    pub(crate) fn takes(&self, key: [u8; 8]) -> bool {
+    pub(crate) fn accepts_signature(&self, key: [u8; 8]) -> bool {
         self.key.is_none_or(|own| own == key || self.shorter_keys().any(|shorter| shorter == key))
     }
 
@@ -219,7 +219,7 @@ impl CallPlan {
 
     /// Decides whether a call by name may be treated as idempotent, which requires that all of
     /// `nodes` serve the locally known signature. If so, pins the call to that signature.
-    pub(crate) fn settle_key(&mut self, own_node: &CallingNode, nodes: &[NodeRef]) {
+    pub(crate) fn pin_signature(&mut self, own_node: &CallingNode, nodes: &[NodeRef]) {
         if self.key.is_none() {
             let known = self.method.key().filter(|_| self.idempotent);
             let serves = |node: &NodeRef| Some(self.key_on(own_node, &node.id)) == known;
@@ -298,7 +298,7 @@ fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), C
     let (mut headers, fault) =
         headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
     let is_nested = !trace.is_empty() && !spec.is_cast;
-    let cycle = is_nested.then(|| pass_turns(&mut headers, spec.method.names().0).err()).flatten();
+    let cycle = is_nested.then(|| propagate_call_chain(&mut headers, spec.method.names().0).err()).flatten();
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
     };

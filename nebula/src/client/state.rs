@@ -86,7 +86,7 @@ impl ClientState {
     pub(crate) fn defaults(&self, method: &CalledMethod) -> &MethodDefaults {
         match self.methods.get(method.index()) {
             Some(defaults) => defaults,
-            None => MethodDefaults::usual(),
+            None => MethodDefaults::unset(),
         }
     }
 }
@@ -101,7 +101,7 @@ fn methods(
         info.by_index(|method| Some(MethodDefaults::new(place, options, Some((info, method)))));
     methods
         .into_iter()
-        .map(|known| known.unwrap_or_else(|| MethodDefaults::usual().clone()))
+        .map(|known| known.unwrap_or_else(|| MethodDefaults::unset().clone()))
         .collect()
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct MethodDefaults {
 
 impl MethodDefaults {
     /// Returns the defaults where no option is set.
-    pub(crate) fn usual() -> &'static Self {
+    pub(crate) fn unset() -> &'static Self {
         static USUAL: MethodDefaults = MethodDefaults {
             limits: CallTimeLimits::DEFAULT,
             policy: Policy::LocalFirst,

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
 use nebula_codec::Format;
-use nebula_codec::text::{MAX_TEXT, text_of};
+use nebula_codec::text::{MAX_TEXT, decode_string_key};
 use nebula_codec::wire::{Malformed, Unencodable, decode, split_result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -181,7 +181,7 @@ impl StoredCall {
 
     /// The arguments as a human-readable string, truncated to 1 KiB: `{"to": "ada"}`.
     pub fn describe_args(&self) -> String {
-        text_of(&self.args)
+        decode_string_key(&self.args)
     }
 
     /// Boxed, so that callers do not compile the call again.
@@ -300,7 +300,7 @@ impl CallPayload for StoredPayload {
 fn error_text(error: &[u8]) -> String {
     let mut text = decode::<String>(error, Format::Cbor)
         .or_else(|_| decode::<Status>(error, Format::Cbor).map(|status| status.to_string()))
-        .unwrap_or_else(|_| text_of(error));
+        .unwrap_or_else(|_| decode_string_key(error));
     text.truncate(text.floor_char_boundary(MAX_TEXT));
     text
 }
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stored_call_keeps_the_trace_but_not_the_way_when_its_handler_was_called_over_a_bridge()
+    async fn stored_call_keeps_the_trace_but_not_the_bridge_path_of_its_handler()
     {
         let builder = Node::builder("a").cookie("of this test");
         let network = macula::MemoryNetwork::new(1);

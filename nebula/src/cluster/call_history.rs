@@ -52,12 +52,12 @@ impl ServedCallHistory {
 
 /// Computes the call metrics in this node's samples.
 #[derive(Debug)]
-pub(super) struct CallFigureSampler {
+pub(super) struct CallMetricsSampler {
     before: CallCounts,
     at: time::Instant,
 }
 
-impl CallFigureSampler {
+impl CallMetricsSampler {
     pub(super) fn new() -> Self {
         Self { before: CallCounts::default(), at: time::Instant::now() }
     }

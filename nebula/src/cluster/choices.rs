@@ -41,12 +41,12 @@ pub(crate) struct RoundRobinKey {
 
 impl RoundRobinKey {
     /// The counter for calls without a selector.
-    pub(crate) fn of_method(method: u64) -> Self {
+    pub(crate) fn for_method(method: u64) -> Self {
         Self { method, selector_hash: 0 }
     }
 
     /// The counter for calls with this selector.
-    pub(crate) fn of_selector(method: u64, selector: &Selector) -> Self {
+    pub(crate) fn for_selector(method: u64, selector: &Selector) -> Self {
         Self { method, selector_hash: StickyKey::of(selector).number() }
     }
 }
@@ -91,7 +91,7 @@ impl CallRandomSource {
         let mut turns = self.turns.lock();
         if turns.len() >= MAX_COUNTERS && !turns.contains_key(&of) {
             // Programs that build a new selector for each call would fill the map.
-            of = RoundRobinKey::of_method(of.method);
+            of = RoundRobinKey::for_method(of.method);
         }
         let turn = turns.entry(of).or_insert_with(|| mix(self.seed ^ of.method ^ of.selector_hash));
         let now = *turn;
@@ -111,7 +111,7 @@ mod tests {
         let drawn = |seed| -> Vec<(u64, u64, u64)> {
             let choices = CallRandomSource::new(seed);
             let draw = |method| {
-                let mut draw = choices.draw(Some(RoundRobinKey::of_method(method)));
+                let mut draw = choices.draw(Some(RoundRobinKey::for_method(method)));
                 (draw.rng.next_u64(), draw.turn, choices.jitter().next_u64())
             };
             (0..20).map(|call| draw(call % 3)).collect()
@@ -130,28 +130,28 @@ mod tests {
         let choices = CallRandomSource::new(Some(7));
         let turn = |turns| choices.draw(Some(turns)).turn;
         let all = [
-            RoundRobinKey::of_method(1),
-            RoundRobinKey::of_method(2),
-            RoundRobinKey::of_selector(1, &tag("db")),
-            RoundRobinKey::of_selector(1, &tag("web")),
-            RoundRobinKey::of_selector(2, &tag("db")),
+            RoundRobinKey::for_method(1),
+            RoundRobinKey::for_method(2),
+            RoundRobinKey::for_selector(1, &tag("db")),
+            RoundRobinKey::for_selector(1, &tag("web")),
+            RoundRobinKey::for_selector(2, &tag("db")),
         ];
         let first = all.map(turn);
         assert_eq!(choices.draw(None).turn, 0);
         assert_eq!(all.map(turn), first.map(|turn| turn.wrapping_add(1)));
-        assert_eq!(turn(RoundRobinKey::of_selector(1, &tag("db"))), first[2].wrapping_add(2));
+        assert_eq!(turn(RoundRobinKey::for_selector(1, &tag("db"))), first[2].wrapping_add(2));
     }
 
     #[test]
     fn selectors_beyond_the_counter_limit_share_the_turns_of_their_method() {
         let choices = CallRandomSource::new(Some(7));
         let turn = |turns| choices.draw(Some(turns)).turn;
-        let selector = |number: usize| RoundRobinKey::of_selector(1, &tag(number.to_string()));
+        let selector = |number: usize| RoundRobinKey::for_selector(1, &tag(number.to_string()));
         let first = turn(selector(0));
         for number in 1..MAX_COUNTERS {
             turn(selector(number));
         }
-        let method = turn(RoundRobinKey::of_method(1));
+        let method = turn(RoundRobinKey::for_method(1));
         for (more, number) in (MAX_COUNTERS..MAX_COUNTERS + 10).zip(1..) {
             assert_eq!(turn(selector(more)), method.wrapping_add(number));
         }

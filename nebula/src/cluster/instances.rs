@@ -81,7 +81,7 @@ impl ServiceInstance {
     }
 
     /// Creates an instance from a service record.
-    pub(crate) fn of(record: &NodeRecord, service: &ServiceRecord, local: bool) -> Self {
+    pub(crate) fn from_record(record: &NodeRecord, service: &ServiceRecord, local: bool) -> Self {
         let method = |name: &String, key| InstanceMethod {
             name: name.clone(),
             key: SignatureKey::from_bytes(key),
@@ -108,7 +108,7 @@ impl ServiceInstance {
 
     /// Creates a local instance from a contract, without version, class, metadata or status.
     /// `started` is in milliseconds since the Unix epoch.
-    pub(crate) fn bare(info: &ServiceInfo, node: NodeId, node_name: &str, started: u64) -> Self {
+    pub(crate) fn from_contract(info: &ServiceInfo, node: NodeId, node_name: &str, started: u64) -> Self {
         let methods = info.methods().iter().map(|method| InstanceMethod {
             name: method.method_name().to_owned(),
             key: SignatureKey::from_bytes(method.key()),
@@ -278,7 +278,7 @@ mod tests {
             services: vec![service],
             topology: None,
         };
-        let shown = ServiceInstance::of(&record, &record.services[0], false);
+        let shown = ServiceInstance::from_record(&record, &record.services[0], false);
         assert_eq!(shown.started, SystemTime::UNIX_EPOCH + Duration::from_millis(1_500));
         assert_eq!(shown.metadata["zone"], "eu");
         assert_eq!(shown.method("find").unwrap().key, SignatureKey::from_bytes([7; 8]));
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!((shown.running(), shown.status.is_none()), (ServiceState::Running, true));
         assert!(shown.meets(&">=1.2".parse().unwrap()) && !shown.meets(&"^2".parse().unwrap()));
         record.services[0].started = u64::MAX;
-        let shown = ServiceInstance::of(&record, &record.services[0], false);
+        let shown = ServiceInstance::from_record(&record, &record.services[0], false);
         assert!(shown.started >= SystemTime::UNIX_EPOCH);
     }
 

@@ -12,7 +12,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;
 
-use super::call_history::{CallFigureSampler, ServedCallHistory};
+use super::call_history::{CallMetricsSampler, ServedCallHistory};
 use super::callers::{CallerDirectory, caller};
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
@@ -25,12 +25,12 @@ use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.
-const PERIOD: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a refresh, per node in the cluster, or per service of a node if there are more
 /// of those. It is more than ten times the duration of the refresh.
-const PAUSE_PER_NODE: Duration = Duration::from_micros(20);
+const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
 /// The maximum number of remembered nodes.
-const REMEMBERED: usize = 16_384;
+const MAX_REMEMBERED_NODES: usize = 16_384;
 
 /// The known state of the cluster.
 #[derive(Debug)]
@@ -237,7 +237,7 @@ impl LiveCluster {
                 if known.is_some_and(|seen| seen.record.node == record.node) {
                     seen.remove(&record.name);
                 }
-            } else if seen.len() < REMEMBERED || known.is_some() {
+            } else if seen.len() < MAX_REMEMBERED_NODES || known.is_some() {
                 let methods = record.services.iter().flat_map(|service| &service.methods);
                 let methods: BTreeSet<_> = methods.map(|method| method.id).collect();
                 let same = known.filter(|seen| seen.record.node == record.node);
@@ -285,9 +285,9 @@ pub(crate) async fn follow(
     mut observer: impl ClusterObserver,
 ) {
     let mut changed = mesh.watch_view();
-    let mut period = tokio::time::interval(PERIOD);
+    let mut period = tokio::time::interval(REFRESH_INTERVAL);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut sampler, mut calls) = (UsageSampler::new(), CallFigureSampler::new());
+    let (mut sampler, mut calls) = (UsageSampler::new(), CallMetricsSampler::new());
     loop {
         tokio::select! {
             news = changed.changed() => {
@@ -312,18 +312,18 @@ pub(crate) async fn follow(
         live.check_contracts(&mesh, &contracts);
         observer.refreshed(&mesh, live.nodes());
         // A refresh takes a while in a large cluster, so bursts of changes are coalesced.
-        let pause = pause_after_refresh(&mesh.view());
+        let pause = delay_after_refresh(&mesh.view());
         if pause >= Duration::from_millis(1) {
-            tokio::time::sleep(pause.min(PERIOD)).await;
+            tokio::time::sleep(pause.min(REFRESH_INTERVAL)).await;
         }
     }
 }
 
-fn pause_after_refresh(view: &View) -> Duration {
+fn delay_after_refresh(view: &View) -> Duration {
     let services =
         view.nodes().iter().filter_map(|node| Some(node.record.as_ref()?.services.len()));
     let size = services.fold(view.nodes().len(), usize::max);
-    PAUSE_PER_NODE * u32::try_from(size).unwrap_or(u32::MAX)
+    REFRESH_DELAY_PER_NODE * u32::try_from(size).unwrap_or(u32::MAX)
 }
 
 /// The facts of a node from its record and its last sample.
@@ -377,7 +377,7 @@ mod tests {
             assert_eq!(node.nodes().len(), 1);
             node.live().nodes.store(Arc::new(Nodes::new(Vec::new())));
             assert!(node.nodes().is_empty(), "reading must not refresh the snapshot");
-            tokio::time::sleep(PERIOD + Duration::from_millis(1)).await;
+            tokio::time::sleep(REFRESH_INTERVAL + Duration::from_millis(1)).await;
         }
         assert_eq!(node.nodes().len(), 1);
     }

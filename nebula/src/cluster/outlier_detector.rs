@@ -112,7 +112,7 @@ impl OutlierDetector {
     }
 
     /// Marks the ejected nodes among the candidates of a call as suspect.
-    pub(crate) fn pass_over(&self, candidates: &mut [Candidate], now: Instant) {
+    pub(crate) fn mark_ejected(&self, candidates: &mut [Candidate], now: Instant) {
         if self.any() {
             self.outliers.lock().pass_over(candidates, now);
         }

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn sample_has_all_figures() {
+    async fn sample_has_all_metrics() {
         // NOD-01
         let mut sampler = UsageSampler::new();
         let first = sampler.sample(3, 4);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn sample_has_zero_for_unavailable_figures() {
+    fn sample_has_zero_for_unavailable_metrics() {
         let mut sampler = UsageSampler { system: None, ..UsageSampler::new() };
         let sample = sampler.sample(1, 2);
         assert_eq!((sample.cpu_permille, sample.memory_used, sample.memory_total), (0, 0, 0));

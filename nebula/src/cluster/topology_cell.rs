@@ -123,7 +123,7 @@ pub(crate) enum UncountedVotesWarning {
 impl UncountedVotesWarning {
     /// The warning for the node `name`, if there is one. `serves` is whether it has a global
     /// service.
-    pub(crate) fn of(name: &str, serves: bool, topology: &Topology) -> Option<Self> {
+    pub(crate) fn for_node(name: &str, serves: bool, topology: &Topology) -> Option<Self> {
         match (topology.contains(name), serves) {
             (true, false) => Some(Self::ServesNothing),
             (false, true) => Some(Self::NotNamed),
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn topology_warning_needs_a_node_that_is_only_declared_or_only_serving() {
         let topology = Topology::new().node("db@h1", ["db"]).unwrap();
-        let warning = |name, serves| UncountedVotesWarning::of(name, serves, &topology);
+        let warning = |name, serves| UncountedVotesWarning::for_node(name, serves, &topology);
         assert_eq!(warning("db@h1", true), None);
         assert_eq!(warning("db@h1", false), Some(UncountedVotesWarning::ServesNothing));
         assert_eq!(warning("web@h1", true), Some(UncountedVotesWarning::NotNamed));

@@ -104,7 +104,7 @@ enum BadServiceNameReason {
 
 /// The renamed contracts, by the type of their client and the new name. Entries are never removed,
 /// like the contracts themselves. There are few, since the names are part of the program.
-static NAMED: Mutex<BTreeMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(BTreeMap::new());
+static RENAMED_CONTRACTS: Mutex<BTreeMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(BTreeMap::new());
 
 impl ServiceInfo {
     /// Returns this contract under another wire name. `client` is the type of its client.
@@ -125,7 +125,7 @@ impl ServiceInfo {
             BadServiceName { name: shown.to_owned(), fault }
         };
         check(name).map_err(bad)?;
-        let mut known = NAMED.lock();
+        let mut known = RENAMED_CONTRACTS.lock();
         if let Some(known) = known.get(&(client, name)) {
             return Ok(known);
         }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_service_name_is_refused_with_a_reason() {
+    fn invalid_service_name_is_rejected_with_a_reason() {
         let fault =
             |name: &str| SERVICE.named(TypeId::of::<Client>(), name).unwrap_err().to_string();
         assert_eq!(fault(""), "`` is no name of a service: it is empty");

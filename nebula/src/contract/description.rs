@@ -86,7 +86,7 @@ pub struct ArgumentDescription {
 }
 
 impl ServiceDescription {
-    pub(crate) fn of(info: &ServiceInfo, version: &str) -> Self {
+    pub(crate) fn new(info: &ServiceInfo, version: &str) -> Self {
         Self {
             name: info.service_name().to_owned(),
             version: version.to_owned(),

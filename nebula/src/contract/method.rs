@@ -241,7 +241,7 @@ impl MethodInfo {
 
     /// The reason to reject a call by name before it runs, if any. `reads_stream` is whether the
     /// caller reads a stream.
-    pub(crate) const fn refuses_call_by_name(&self, reads_stream: bool) -> Option<&'static str> {
+    pub(crate) const fn call_by_name_rejection(&self, reads_stream: bool) -> Option<&'static str> {
         match self {
             Self { takes_stream: true, .. } => Some(
                 "the method takes a stream, which a call by name cannot send; use the \

@@ -19,11 +19,11 @@ use crate::node::history::figures::PastFigures;
 use crate::node::history::{ClusterHistory, merge};
 
 /// How many nodes are queried for membership history.
-const WITNESSES: usize = 3;
+const HISTORY_FAN_OUT: usize = 3;
 /// How long to wait for further replies after the first.
-const LATE_ANSWER: Duration = Duration::from_millis(500);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Call timeout, on top of the time that a drain waits.
-const CALL_TIME: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a drain waits.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(3600);
 
@@ -64,13 +64,13 @@ pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
     let ask =
         |other: NodeInfo| client.cluster_history().to(other.id()).no_wait().into_future().boxed();
     let mut answers: FuturesUnordered<_> =
-        witnesses(node).into_iter().take(WITNESSES).map(ask).collect();
-    let mut histories = vec![node.history().of_cluster(node.mesh())];
-    let mut until = Instant::now() + CALL_TIME;
+        witnesses(node).into_iter().take(HISTORY_FAN_OUT).map(ask).collect();
+    let mut histories = vec![node.history().local_cluster_history(node.mesh())];
+    let mut until = Instant::now() + CALL_TIMEOUT;
     while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
         if let Ok(history) = answer {
             histories.push(history);
-            until = until.min(Instant::now() + LATE_ANSWER);
+            until = until.min(Instant::now() + STRAGGLER_TIMEOUT);
         }
     }
     merge(histories, &node.nodes())
@@ -103,7 +103,7 @@ pub(crate) async fn objects(
 
 pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     /// How many nodes are notified concurrently.
-    const AT_ONCE: usize = 32;
+    const MAX_CONCURRENT_CALLS: usize = 32;
     let client = NodeDiagnosticsClient::new(node);
     let tell = |other: NodeInfo| {
         client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
@@ -111,7 +111,7 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
     let (mut others, mut calls) = (witnesses(node).into_iter(), FuturesUnordered::new());
     let mut was_known = node.history().table.lock().forget(name);
     loop {
-        calls.extend(others.by_ref().take(AT_ONCE - calls.len()).map(tell));
+        calls.extend(others.by_ref().take(MAX_CONCURRENT_CALLS - calls.len()).map(tell));
         match calls.next().await {
             Some(answer) => was_known |= answer.unwrap_or(false),
             None => return was_known,
@@ -129,7 +129,7 @@ pub(crate) async fn drain(
         return Ok(drain::drain(node, within).await);
     }
     let client = NodeDiagnosticsClient::new(node);
-    client.drain(within).to(which).no_wait().timeout(within + CALL_TIME).await
+    client.drain(within).to(which).no_wait().timeout(within + CALL_TIMEOUT).await
 }
 
 pub(crate) async fn resume(node: &Node, which: NodeId) -> Result<Vec<String>, CallError> {

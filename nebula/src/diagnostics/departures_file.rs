@@ -24,7 +24,7 @@ const FORMAT: &[u8] = b"nebgone1";
 /// Maximum file size in bytes.
 const MAX_BYTES: u64 = 4 << 20;
 /// Delay after each write.
-const PAUSE: Duration = Duration::from_secs(1);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, Serialize)]
 struct StoredDepartures {
@@ -82,7 +82,7 @@ fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.
-pub(super) async fn keep_departures(
+pub(super) async fn persist_departures(
     path: PathBuf,
     history: Arc<NodeHistory>,
     mesh: Mesh,
@@ -101,7 +101,7 @@ pub(super) async fn keep_departures(
             }
             _ => {}
         }
-        sleep(PAUSE).await;
+        sleep(MIN_WRITE_INTERVAL).await;
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_is_cut_or_foreign_counts_as_empty() {
+    fn truncated_or_foreign_file_counts_as_empty() {
         let (dir, sample) = (tempfile::tempdir().unwrap(), fs::read(SAMPLE).unwrap());
         let path = dir.path().join("key.departures");
         for content in (0..sample.len()).map(|end| &sample[..end]).chain([&b"nebgone2\xa0"[..]]) {

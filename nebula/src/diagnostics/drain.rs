@@ -18,7 +18,7 @@ use crate::node::history::DrainedService;
 use crate::service::instance::ServiceHandle;
 
 /// The interval at which a drain checks its guards.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const DRAINED: &str = "an operator has drained the node";
 const RESUMED: &str = "an operator has resumed the node";
@@ -57,7 +57,7 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
     };
     let unguarded = async {
         while Arc::strong_count(&history.drain_guards) > 1 {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     let (busy, unguarded) = tokio::join!(

@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::pubsub::{PUBLISHER, event_schema};
 
 /// How many nodes are queried concurrently.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_CALLS: usize = 8;
 
 pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
     if let Some(own) = event_schema(node, name).await {
@@ -30,5 +30,5 @@ pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
         serde_json::from_str(&schema.ok()??).ok().filter(Value::is_object)
     };
     let asked: Vec<_> = others.map(|other| ask(other.id)).collect();
-    stream::iter(asked).buffer_unordered(AT_ONCE).filter_map(ready).next().await
+    stream::iter(asked).buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(ready).next().await
 }

@@ -25,7 +25,7 @@ use crate::pubsub::{PUBLISHER, WantedEvents, has_key};
 /// Events buffered for a slow reader. When the buffer is full, publishers drop the reader's copies.
 const BUFFER: usize = 256;
 /// Delay before resubscribing to a node that has closed its stream.
-const PAUSE: Duration = Duration::from_secs(1);
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
 /// An event that some node has published.
 #[derive(Clone, Debug, PartialEq)]
@@ -100,7 +100,7 @@ async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sende
                             "cannot tap the events of a node"
                         );
                     }
-                    sleep(PAUSE).await;
+                    sleep(RESUBSCRIBE_DELAY).await;
                     publisher.id
                 };
                 streams.spawn(stream.boxed());

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
-use super::departures_file::{departures_path, keep_departures, read_departures};
+use super::departures_file::{departures_path, persist_departures, read_departures};
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::node::history::NodeHistory;
@@ -20,15 +20,15 @@ use crate::shared::storage_error;
 
 /// How long the final record of a node that has shut down may lag behind the notice that it is
 /// gone.
-const LAST_RECORD_TIME: Duration = Duration::from_secs(2);
+const FINAL_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node with a new name may take this long to start the services of the one that it replaces.
-const START_TIME: Duration = Duration::from_secs(120);
+const REPLACEMENT_STARTUP_WINDOW: Duration = Duration::from_secs(120);
 /// Maximum number of tracked newcomers.
 const MAX_NEWCOMERS: usize = 64;
 /// How long departures may differ from those of other nodes before theirs are fetched. Doubles
 /// while they keep differing.
-const MIN_PATIENCE: Duration = Duration::from_secs(1);
-const MAX_PATIENCE: Duration = Duration::from_secs(600);
+const MIN_SYNC_DELAY: Duration = Duration::from_secs(1);
+const MAX_SYNC_DELAY: Duration = Duration::from_secs(600);
 
 /// Follows the node and its cluster.
 pub(crate) struct HistoryRecorder {
@@ -62,7 +62,7 @@ impl HistoryRecorder {
         }
         let (digest, changes) = watch::channel(history.table.lock().digest());
         if let Some(path) = path {
-            let keep = keep_departures(path, Arc::clone(&history), mesh.clone(), changes);
+            let keep = persist_departures(path, Arc::clone(&history), mesh.clone(), changes);
             tokio::spawn(keep.boxed());
         }
         let (vanished, newcomers) = (Vec::new(), Vec::new());
@@ -74,7 +74,7 @@ impl HistoryRecorder {
             newcomers,
             digest,
             differs_since: None,
-            patience: MIN_PATIENCE,
+            patience: MIN_SYNC_DELAY,
         }
     }
 
@@ -86,8 +86,8 @@ impl HistoryRecorder {
         sample.is_drained = history.is_drained();
         sample.departures_digest = short(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
-            note_troubles(&node);
-            self.learn_departures(node);
+            record_storage_incidents(&node);
+            self.sync_departures(node);
         }
     }
 
@@ -104,7 +104,7 @@ impl HistoryRecorder {
             return;
         }
         let (view, now) = (mesh.view(), self.history.now());
-        self.note_vanished(mesh, |(_, at)| now.saturating_sub(*at) >= LAST_RECORD_TIME);
+        self.record_vanished(mesh, |(_, at)| now.saturating_sub(*at) >= FINAL_RECORD_TIMEOUT);
         // A view may be newer than the snapshot, so an unchanged view does not prove that nothing
         // has changed.
         let has_changed = |(before, known): &(Arc<View>, Nodes)| {
@@ -112,13 +112,13 @@ impl HistoryRecorder {
         };
         let before = self.seen.take();
         if let Some((_, before)) = before.as_ref().filter(|seen| has_changed(seen)) {
-            self.note_gone(mesh, before, &nodes);
-            self.note_new(mesh, before, &nodes);
+            self.record_departures(mesh, before, &nodes);
+            self.record_arrivals(mesh, before, &nodes);
         }
         let mut table = self.history.table.lock();
         self.newcomers.retain(|(id, came)| {
             let is_waiting = |node: NodeInfo| !table.replace_by(&node, *came);
-            now.saturating_sub(*came) < START_TIME && nodes.get(*id).is_some_and(is_waiting)
+            now.saturating_sub(*came) < REPLACEMENT_STARTUP_WINDOW && nodes.get(*id).is_some_and(is_waiting)
         });
         let living = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
         table.prune(living, now);
@@ -131,7 +131,7 @@ impl HistoryRecorder {
         }
     }
 
-    fn note_gone(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
+    fn record_departures(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
         let (now, mut gone) = (self.history.now(), Vec::new());
         for node in before.iter().filter(|node| nodes.get(node.id()).is_none()) {
             let has_left = has_left(mesh, &node);
@@ -146,9 +146,9 @@ impl HistoryRecorder {
         }
     }
 
-    fn note_new(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
+    fn record_arrivals(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
         for node in nodes.iter().filter(|node| before.get(node.id()).is_none()) {
-            self.note_vanished(mesh, |(gone, _)| gone.name() == node.name());
+            self.record_vanished(mesh, |(gone, _)| gone.name() == node.name());
             note(mesh, IncidentKind::Came, &node);
             if self.newcomers.len() < MAX_NEWCOMERS
                 && !self.history.table.lock().has(node.name())
@@ -160,7 +160,7 @@ impl HistoryRecorder {
     }
 
     /// Records nodes that disappeared without notice, once it is known whether they shut down.
-    fn note_vanished(&mut self, mesh: &Mesh, is_late: impl Fn(&(NodeInfo, Duration)) -> bool) {
+    fn record_vanished(&mut self, mesh: &Mesh, is_late: impl Fn(&(NodeInfo, Duration)) -> bool) {
         self.vanished.retain(|vanished| {
             let node = &vanished.0;
             if has_left(mesh, node) {
@@ -177,7 +177,7 @@ impl HistoryRecorder {
 
     /// Merges the departures of a node whose digest differs: it may have been running while this
     /// node was down.
-    fn learn_departures(&mut self, node: Node) {
+    fn sync_departures(&mut self, node: Node) {
         let (own, now) = (short(*self.digest.borrow()), self.history.now());
         let knows_others = |other: &NodeInfo| {
             let digest = other.runtime().map_or(0, |runtime| runtime.departures_digest);
@@ -186,7 +186,7 @@ impl HistoryRecorder {
         let oldest = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
         let others = self.seen.iter().flat_map(|(_, nodes)| nodes.connected());
         let Some(other) = others.filter(knows_others).max_by_key(oldest) else {
-            (self.differs_since, self.patience) = (None, MIN_PATIENCE);
+            (self.differs_since, self.patience) = (None, MIN_SYNC_DELAY);
             return;
         };
         // A node without departures has just started. Any other node may be about to observe the
@@ -195,7 +195,7 @@ impl HistoryRecorder {
         if now.saturating_sub(*self.differs_since.get_or_insert(now)) < patience {
             return;
         }
-        (self.differs_since, self.patience) = (None, (2 * self.patience).min(MAX_PATIENCE));
+        (self.differs_since, self.patience) = (None, (2 * self.patience).min(MAX_SYNC_DELAY));
         let history = Arc::clone(&self.history);
         let ask = async move {
             let client = NodeDiagnosticsClient::new(&node);
@@ -223,7 +223,7 @@ fn note(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
 }
 
 /// Records incidents in the layers above the mesh.
-fn note_troubles(node: &Node) {
+fn record_storage_incidents(node: &Node) {
     if let Some(error) = storage_error(node) {
         node.mesh().note_incident(IncidentKind::Storage, "the copy of shared state", &error);
     }

@@ -16,7 +16,7 @@ use super::contract::{
 };
 use super::drain::{drain, offered_services, resume};
 use crate::keyed::ObjectsReport;
-use crate::keyed::report::ObjectList;
+use crate::keyed::report::ActorList;
 use crate::node::Node;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
@@ -25,11 +25,11 @@ use crate::service::instance::ServiceHandle;
 use crate::shared::storage_error;
 
 /// How often an event stream polls for new types and for node shutdown.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum length of the reason for a service's state, in bytes.
 const MAX_REASON: usize = 256;
 /// The number of actors that a report lists for each keyed service.
-const BUSIEST_OBJECTS: usize = 10;
+const MAX_REPORTED_ACTORS: usize = 10;
 
 /// The node, once it has started.
 pub(crate) type NodeCell = Arc<OnceLock<Box<dyn Fn() -> Option<Node> + Send + Sync>>>;
@@ -65,7 +65,7 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn cluster_history(&self) -> ClusterHistory {
-        self.node().map(|node| node.history().of_cluster(node.mesh())).unwrap_or_default()
+        self.node().map(|node| node.history().local_cluster_history(node.mesh())).unwrap_or_default()
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {
@@ -103,7 +103,7 @@ impl NodeDiagnostics for DiagnosticsService {
 
 /// The wanted events that a node publishes, until it stops.
 pub(super) fn events(node: Node, wanted: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
-    let mut ticks = interval(LOOK_INTERVAL);
+    let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let tap = EventTap::new(&node, wanted);
     stream::unfold((tap, node, ticks), |(mut tap, node, mut ticks)| async move {
@@ -117,7 +117,7 @@ pub(super) fn events(node: Node, wanted: WantedEvents) -> impl Stream<Item = Tim
                     if node.mesh().is_draining() {
                         return None;
                     }
-                    tap.look_for_types();
+                    tap.attach_to_new_types();
                 }
             }
         }
@@ -207,7 +207,7 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
         queued: count(queued),
         max_concurrent,
         queue,
-        objects: report_objects(service, None, BUSIEST_OBJECTS),
+        objects: report_objects(service, None, MAX_REPORTED_ACTORS),
     }
 }
 
@@ -216,5 +216,5 @@ pub(super) fn report_objects(
     key: Option<&str>,
     most: usize,
 ) -> Option<ObjectsReport> {
-    Some(service.extensions().get::<ObjectList>()?.0.upgrade()?.report(key, most))
+    Some(service.extensions().get::<ActorList>()?.0.upgrade()?.report(key, most))
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::logic::claims::{MAX_STRAYS, Question};
-use super::objects::{Objects, place};
+use super::objects::{Actors, place};
 use super::upkeep::Site;
 use crate::contract::sticky_key::StickyKey;
 
@@ -29,7 +29,7 @@ const VERSION: [u8; 8] = *b"keys\0\0\0\x01";
 /// An unanswered message is retried after this timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of messages handled concurrently. The queue has the same capacity.
-const AT_ONCE: usize = 1024;
+const MAX_CONCURRENT_MESSAGES: usize = 1024;
 /// The size of the largest message, which is a full [`Message::Strays`].
 const MAX_BYTES: usize = 300 * MAX_STRAYS;
 
@@ -78,14 +78,14 @@ impl Site {
     }
 }
 
-pub(super) fn service<T: Send + 'static>(objects: &Arc<Objects<T>>, name: &str) -> rpc::Service {
-    let method = rpc::Method::new("ask", method_id(name), VERSION, Gate::new(AT_ONCE, AT_ONCE));
-    rpc::Service::new(name, [method], Arc::new(Answerer(Arc::downgrade(objects))))
+pub(super) fn service<T: Send + 'static>(objects: &Arc<Actors<T>>, name: &str) -> rpc::Service {
+    let method = rpc::Method::new("ask", method_id(name), VERSION, Gate::new(MAX_CONCURRENT_MESSAGES, MAX_CONCURRENT_MESSAGES));
+    rpc::Service::new(name, [method], Arc::new(ClaimHandler(Arc::downgrade(objects))))
 }
 
-struct Answerer<T: Send + 'static>(Weak<Objects<T>>);
+struct ClaimHandler<T: Send + 'static>(Weak<Actors<T>>);
 
-impl<T: Send + 'static> Answerer<T> {
+impl<T: Send + 'static> ClaimHandler<T> {
     fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, HandlerError> {
         let objects = self.0.upgrade().ok_or(HandlerError::Draining)?;
         let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
@@ -107,7 +107,7 @@ impl<T: Send + 'static> Answerer<T> {
     }
 }
 
-impl<T: Send + 'static> rpc::Handler for Answerer<T> {
+impl<T: Send + 'static> rpc::Handler for ClaimHandler<T> {
     fn handle(&self, call: Incoming) -> HandlerFuture {
         std::future::ready(self.answer(call.caller.node, &call.body).map(Into::into)).boxed()
     }

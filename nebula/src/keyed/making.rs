@@ -13,18 +13,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Key;
 use super::exchange::Message;
-use super::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question, Verdict};
+use super::logic::claims::{CLAIM_RESTART_TIMEOUT, Answer, Claim, Question, Verdict};
 use super::logic::peers::PeerLiveness;
-use super::objects::{Living, Objects, Turn, elsewhere};
+use super::objects::{ActiveActor, Actors, Turn, not_hosted_here};
 use super::upkeep::Site;
 use crate::contract::sticky_key::StickyKey;
 use crate::lock::{Lock, LockError};
 use crate::service::plugin::Refusal;
 
 /// How often a pending claim polls the table and the connections.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Initial and maximum backoff before a peer is queried again.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
 impl<T: Send + 'static> Turn<T> {
     /// Activates the actor, unless the turn already has a usable one.
@@ -32,26 +32,26 @@ impl<T: Send + 'static> Turn<T> {
         if self.is_ready() {
             return Ok(self);
         }
-        self.drop_object();
-        let (objects, id) = (self.objects.clone().ok_or_else(elsewhere)?, self.id);
-        let text = objects.with_table(|table| table.begin_claim(id)).ok_or_else(elsewhere)?;
+        self.drop_actor();
+        let (objects, id) = (self.objects.clone().ok_or_else(not_hosted_here)?, self.id);
+        let text = objects.with_table(|table| table.begin_claim(id)).ok_or_else(not_hosted_here)?;
         let claim = KeyClaim { objects: &objects, id, key: &text };
         let lock = claim.win().await?;
         let key = Key::new(text, lock.as_ref().map(|lock| lock.token()));
         let make = AssertUnwindSafe(async { (objects.make)(key.clone()).await }).catch_unwind();
         let made = match &lock {
             None => make.await,
-            Some(lock) => lock.hold(make).await.map_err(|_| elsewhere())?,
+            Some(lock) => lock.hold(make).await.map_err(|_| not_hosted_here())?,
         };
         let panicked = |_| Refusal::Failed("cannot activate the actor: its factory panicked".into());
-        self.object = Some(Box::new(Living { value: made.map_err(panicked)??, key, lock }));
+        self.object = Some(Box::new(ActiveActor { value: made.map_err(panicked)??, key, lock }));
         Ok(self)
     }
 }
 
 /// The claim of a call that has the turn of a key.
 struct KeyClaim<'c, T: Send + 'static> {
-    objects: &'c Objects<T>,
+    objects: &'c Actors<T>,
     id: u32,
     key: &'c str,
 }
@@ -64,7 +64,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         }
         let keep_asking = async {
             loop {
-                let _ = timeout(ASK_AGAIN_AFTER, self.refused()).await;
+                let _ = timeout(CLAIM_RESTART_TIMEOUT, self.refused()).await;
                 self.objects.with_table(|table| table.begin_claim(self.id));
                 if let Err(refusal) = self.ask_all(false).await {
                     return refusal;
@@ -87,10 +87,10 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
             match self.objects.with_table(|table| table.claim(self.id, has_lock)) {
                 Claim::Make => return Ok(true),
                 Claim::Lock => return Ok(false),
-                Claim::Refuse => return Err(elsewhere()),
-                Claim::Wait => sleep(PAUSES.0).await,
+                Claim::Refuse => return Err(not_hosted_here()),
+                Claim::Wait => sleep(BACKOFF_RANGE.0).await,
                 Claim::Ask(peers, question) => {
-                    let site = self.objects.site().ok_or_else(elsewhere)?;
+                    let site = self.objects.site().ok_or_else(not_hosted_here)?;
                     let ask = |peer| self.ask(&site, peer, question);
                     let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
                     while answers.next().await.transpose()?.is_some() {}
@@ -101,7 +101,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
 
     /// Queries one peer until it agrees or is lost.
     async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
-        let (began, mut pause) = (Instant::now(), PAUSES.0);
+        let (began, mut pause) = (Instant::now(), BACKOFF_RANGE.0);
         let is_lost = |contact| {
             self.objects
                 .with_table(|table| table.unanswered(self.id, peer, contact, began.elapsed()))
@@ -109,12 +109,12 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         let watch = async || {
             loop {
                 if self.is_refused() {
-                    return Err(elsewhere());
+                    return Err(not_hosted_here());
                 }
                 if is_lost(site.contact(peer)) {
                     return Ok(());
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let ask = async {
@@ -124,7 +124,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                         self.objects.with_table(|it| it.answered(self.id, peer, question, &answer));
                         match answer.verdict {
                             Verdict::Free => return Ok(()),
-                            Verdict::Mine => return Err(elsewhere()),
+                            Verdict::Mine => return Err(not_hosted_here()),
                             Verdict::Soon => {}
                         }
                     }
@@ -142,7 +142,7 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                     Err(_) => {}
                 }
                 sleep(pause).await;
-                pause = (2 * pause).min(PAUSES.1);
+                pause = (2 * pause).min(BACKOFF_RANGE.1);
             }
         };
         tokio::select! {
@@ -158,21 +158,21 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
 
     async fn refused(&self) {
         while !self.is_refused() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The lock of the key's shard. All actors of the shard share it, and it is released with the
     /// last of them.
     async fn lock(&self) -> Result<Arc<Lock>, Refusal> {
-        let site = self.objects.site().ok_or_else(elsewhere)?;
+        let site = self.objects.site().ok_or_else(not_hosted_here)?;
         let part = StickyKey::of(self.key).part();
-        let held = site.locks.get(part).ok_or_else(elsewhere)?;
+        let held = site.locks.get(part).ok_or_else(not_hosted_here)?;
         let _alone = held.taking.lock().await;
         if let Some(lock) = held.lock.lock().upgrade().filter(|lock| lock.is_held()) {
             return Ok(lock);
         }
-        let node = site.host.node().ok_or_else(elsewhere)?;
+        let node = site.host.node().ok_or_else(not_hosted_here)?;
         let lock = match node.lock(format!("{}/{part}", site.host.service())).await {
             Ok(lock) => Arc::new(lock),
             Err(error @ (LockError::Unavailable { .. } | LockError::NodeStopped)) => {

@@ -20,7 +20,7 @@ use crate::client::key::EXCLUSIVE_METADATA;
 use crate::context::Context;
 use crate::contract::ServiceInfo;
 use crate::keyed::logic::table::Settings;
-use crate::keyed::objects::{Entering, Make, Objects, Turn};
+use crate::keyed::objects::{Entering, Make, Actors, Turn};
 use crate::keyed::upkeep::KeyedPlugin;
 use crate::keyed::{Key, LeaveReason};
 use crate::payload::method::Service as Contract;
@@ -95,10 +95,10 @@ impl Service {
         E: Display + 'static,
     {
         let make: Make<T> =
-            Box::new(move |key| make(key.into()).map(|made| made.map_err(not_made)).boxed());
-        let objects = Arc::new(Objects::new(make, T::Provider::leave));
+            Box::new(move |key| make(key.into()).map(|made| made.map_err(activation_error)).boxed());
+        let objects = Arc::new(Actors::new(make, T::Provider::leave));
         let settings = Arc::new(Mutex::new(Settings::DEFAULT));
-        let mut service = Self::of_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&objects)));
+        let mut service = Self::from_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&objects)));
         service.keyed = Some(Arc::clone(&settings) as _);
         let is_global = <T::Provider as Described<S>>::info().is_global();
         service.plugin(KeyedPlugin { objects, settings, is_global, began: Instant::now() })
@@ -150,7 +150,7 @@ impl Service {
     }
 }
 
-fn not_made<E: Display + 'static>(error: E) -> Refusal {
+fn activation_error<E: Display + 'static>(error: E) -> Refusal {
     match (&error as &dyn Any).downcast_ref::<Status>() {
         Some(status) => Refusal::Denied(status.clone()),
         None => Refusal::Failed(format!("cannot activate the actor: {error}")),
@@ -160,20 +160,20 @@ fn not_made<E: Display + 'static>(error: E) -> Refusal {
 impl<S: Contract> Handle<S> {
     /// Creates a handle that calls this actor in-process, for any key.
     pub fn local_object<T: ServeKeyed<S>>(object: T) -> Self {
-        let objects = Arc::new(Objects::single(object, T::Provider::leave));
-        Self::alone(KeyedDispatch::<S, T>::erase(objects))
+        let objects = Arc::new(Actors::single(object, T::Provider::leave));
+        Self::without_node(KeyedDispatch::<S, T>::erase(objects))
     }
 }
 
 struct KeyedDispatch<S, T: Send + 'static> {
-    objects: Weak<Objects<T>>,
+    objects: Weak<Actors<T>>,
     /// Keeps the actors alive, unless this value is [lent](Dispatch::lent).
-    _owner: Option<Arc<Objects<T>>>,
+    _owner: Option<Arc<Actors<T>>>,
     service: PhantomData<fn() -> S>,
 }
 
 impl<S: 'static, T: ServeKeyed<S>> KeyedDispatch<S, T> {
-    fn erase(owner: Arc<Objects<T>>) -> Arc<dyn Dispatch> {
+    fn erase(owner: Arc<Actors<T>>) -> Arc<dyn Dispatch> {
         Arc::new(Self {
             objects: Arc::downgrade(&owner),
             _owner: Some(owner),

@@ -27,11 +27,11 @@ use crate::service::plugin::Refusal;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A queued call is rejected at most this long before its deadline, so that the caller learns that
 /// it has not run.
-const REFUSAL_TIME: Duration = Duration::from_millis(100);
+const REJECTION_MARGIN: Duration = Duration::from_millis(100);
 
 pub(crate) type Make<T> = Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
 pub(crate) type Leave<T> = for<'o> fn(&'o mut T, LeaveReason) -> BoxFuture<'o, ()>;
-pub(super) type ObjectTable<T> = Table<NodeId, Box<Living<T>>, oneshot::Sender<Turn<T>>>;
+pub(super) type ObjectTable<T> = Table<NodeId, Box<ActiveActor<T>>, oneshot::Sender<Turn<T>>>;
 
 impl Member for NodeId {
     type Place = StickyKey;
@@ -54,20 +54,20 @@ impl<T: Send + 'static> Waiter for oneshot::Sender<Turn<T>> {
 }
 
 /// An active actor. Fields are dropped in this order, so the lock is released last.
-pub(super) struct Living<T> {
+pub(super) struct ActiveActor<T> {
     pub(super) value: T,
     pub(super) key: Key,
     pub(super) lock: Option<Arc<Lock>>,
 }
 
-impl<T> Living<T> {
+impl<T> ActiveActor<T> {
     pub(super) fn is_usable(&self) -> bool {
         !self.key.is_discarded() && self.lock.as_ref().is_none_or(|lock| lock.is_held())
     }
 }
 
 /// The actors of one service on one node.
-pub(crate) struct Objects<T: Send + 'static> {
+pub(crate) struct Actors<T: Send + 'static> {
     pub(super) table: Mutex<ObjectTable<T>>,
     pub(super) make: Make<T>,
     pub(super) leave: Leave<T>,
@@ -85,7 +85,7 @@ pub(crate) enum Entering<T: Send + 'static> {
     Later(BoxFuture<'static, Result<Turn<T>, Refusal>>),
 }
 
-impl<T: Send + 'static> Objects<T> {
+impl<T: Send + 'static> Actors<T> {
     pub(crate) fn new(make: Make<T>, leave: Leave<T>) -> Self {
         let table = Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0)));
         let (site, has_endings) = (Mutex::new(None), Notify::new());
@@ -152,10 +152,10 @@ impl<T: Send + 'static> Objects<T> {
             (Arrival::QueueFull | Arrival::TableFull, _) => {
                 return Err(Refusal::Overloaded { retry_after: RETRY_AFTER });
             }
-            _ => return Err(elsewhere()),
+            _ => return Err(not_hosted_here()),
         };
-        let ready = async move { waiting.await.ok_or_else(elsewhere)?.with_object().await };
-        let until = cx.deadline() - (cx.remaining() / 20).min(REFUSAL_TIME);
+        let ready = async move { waiting.await.ok_or_else(not_hosted_here)?.with_object().await };
+        let until = cx.deadline() - (cx.remaining() / 20).min(REJECTION_MARGIN);
         Ok(Entering::Later(within(until, ready.boxed()).boxed()))
     }
 }
@@ -176,7 +176,7 @@ pub(super) fn place(key: &str, settings: Settings) -> StickyKey {
 
 /// The rejection that makes the caller try the next node.
 #[inline]
-pub(super) fn elsewhere() -> Refusal {
+pub(super) fn not_hosted_here() -> Refusal {
     Refusal::Unavailable("does not host the actor for this key".into())
 }
 
@@ -184,9 +184,9 @@ pub(super) fn elsewhere() -> Refusal {
 /// next call. If that happens between [`begin`](Self::begin) and [`end`](Self::end), the actor may
 /// be inconsistent, so it is dropped too.
 pub struct Turn<T: Send + 'static> {
-    pub(super) objects: Option<Arc<Objects<T>>>,
+    pub(super) objects: Option<Arc<Actors<T>>>,
     pub(super) id: u32,
-    pub(super) object: Option<Box<Living<T>>>,
+    pub(super) object: Option<Box<ActiveActor<T>>>,
     is_running: bool,
 }
 
@@ -194,7 +194,7 @@ impl<T: Send + 'static> Turn<T> {
     /// For a dispatcher that starts no method.
     pub(crate) const NONE: Self = Self { objects: None, id: 0, object: None, is_running: false };
 
-    pub(super) fn new(objects: Arc<Objects<T>>, id: u32, object: Option<Box<Living<T>>>) -> Self {
+    pub(super) fn new(objects: Arc<Actors<T>>, id: u32, object: Option<Box<ActiveActor<T>>>) -> Self {
         Self { objects: Some(objects), id, object, is_running: false }
     }
 
@@ -219,7 +219,7 @@ impl<T: Send + 'static> Turn<T> {
     }
 
     /// Drops the actor, whose destructor may panic.
-    pub(super) fn drop_object(&mut self) {
+    pub(super) fn drop_actor(&mut self) {
         let object = self.object.take();
         if catch_unwind(AssertUnwindSafe(|| drop(object))).is_err() {
             tracing::error!(
@@ -236,7 +236,7 @@ impl<T: Send + 'static> Drop for Turn<T> {
         let is_kept = cfg!(mutant = "object_outlasts_its_panic") && std::thread::panicking();
         let is_cut_off = self.is_running && !is_kept;
         if is_cut_off || self.object.as_ref().is_some_and(|object| object.key.is_discarded()) {
-            self.drop_object();
+            self.drop_actor();
         }
         let (id, object) = (self.id, self.object.take());
         if let Some((waiter, object)) = objects.with_table(|table| table.finish(id, object)) {

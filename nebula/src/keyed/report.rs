@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::LeaveReason;
-use super::objects::Objects;
+use super::objects::Actors;
 
 /// Maximum number of actors in one report.
 const MAX_LISTED: usize = 1000;
@@ -42,16 +42,16 @@ pub struct ObjectReport {
 }
 
 /// Stored in the extensions of a keyed service.
-pub(crate) struct ObjectList(pub(crate) Weak<dyn AnyObjects>);
+pub(crate) struct ActorList(pub(crate) Weak<dyn ErasedActors>);
 
-impl ObjectList {
-    pub(super) fn new<T: Send + 'static>(objects: &Arc<Objects<T>>) -> Self {
-        Self(Arc::<Objects<T>>::downgrade(objects))
+impl ActorList {
+    pub(super) fn new<T: Send + 'static>(objects: &Arc<Actors<T>>) -> Self {
+        Self(Arc::<Actors<T>>::downgrade(objects))
     }
 }
 
 /// Type-erased access to the actors of a service.
-pub(crate) trait AnyObjects: Send + Sync {
+pub(crate) trait ErasedActors: Send + Sync {
     /// Lists up to `most` actors, or only the actor of `key`.
     fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport;
 
@@ -61,7 +61,7 @@ pub(crate) trait AnyObjects: Send + Sync {
     fn end(&self, key: &str) -> bool;
 }
 
-impl<T: Send + 'static> AnyObjects for Objects<T> {
+impl<T: Send + 'static> ErasedActors for Actors<T> {
     fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport {
         let table = self.table.lock();
         let (now, most) = (table.now(), most.min(MAX_LISTED));

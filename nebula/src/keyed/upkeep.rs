@@ -21,8 +21,8 @@ use super::LeaveReason;
 use super::exchange::{self, Message, PREFIX};
 use super::logic::peers::Listing;
 use super::logic::table::{Settings, TICK};
-use super::objects::{Objects, Turn};
-use super::report::ObjectList;
+use super::objects::{Actors, Turn};
+use super::report::ActorList;
 use crate::client::key::EXCLUSIVE_METADATA;
 use crate::contract::sticky_key::StickyKey;
 use crate::error::Error;
@@ -30,13 +30,13 @@ use crate::lock::Lock;
 use crate::service::plugin::{Host, Plugin};
 
 /// Timeout of `on_leave`.
-const LEAVE_TIME: Duration = Duration::from_secs(5);
+const ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent `on_leave` calls per service.
-const LEAVING_AT_ONCE: usize = 256;
+const MAX_CONCURRENT_DEACTIVATIONS: usize = 256;
 /// How long a starting service waits for the current records of the other nodes.
-const REFRESH_TIME: Duration = Duration::from_secs(3);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a stopping service polls whether its actors are deactivated.
-const STOP_PERIOD: Duration = Duration::from_millis(2);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum length of a service name, so that the names of its hidden service and its locks still
 /// fit.
 const MAX_NAME_BYTES: usize = 128 - PREFIX.len();
@@ -49,11 +49,11 @@ pub(super) struct Site {
     pub(super) settings: Settings,
     is_global: bool,
     /// One per shard, if the service is exclusive.
-    pub(super) locks: Vec<PartLock>,
+    pub(super) locks: Vec<ShardLock>,
 }
 
 #[derive(Default)]
-pub(super) struct PartLock {
+pub(super) struct ShardLock {
     /// Held while the lock is requested.
     pub(super) taking: tokio::sync::Mutex<()>,
     pub(super) lock: Mutex<Weak<Lock>>,
@@ -62,7 +62,7 @@ pub(super) struct PartLock {
 /// The outermost plugin, so that the others start before the first activation and stop after the
 /// last deactivation.
 pub(crate) struct KeyedPlugin<T: Send + 'static> {
-    pub(crate) objects: Arc<Objects<T>>,
+    pub(crate) objects: Arc<Actors<T>>,
     pub(crate) settings: Arc<Mutex<Settings>>,
     pub(crate) is_global: bool,
     /// The zero of the table's time.
@@ -88,10 +88,10 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         }
         *self.objects.site.lock() = Some(Arc::clone(&site));
         if let Some(extensions) = host.extensions() {
-            extensions.insert(ObjectList::new(&self.objects));
+            extensions.insert(ActorList::new(&self.objects));
         }
         let (objects, began) = (Arc::clone(&self.objects), self.began);
-        let upkeep = Mutex::new(Some(Upkeep { objects, site, began }));
+        let upkeep = Mutex::new(Some(MaintenanceTask { objects, site, began }));
         Ok(Children::new().child("objects", Restart::Never, move |stop| {
             let upkeep = upkeep.lock().take();
             async move {
@@ -105,7 +105,7 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
     async fn stop(&self, _: &Host) -> crate::error::Result<()> {
         self.objects.with_table(|table| table.set_serves(false));
         while self.objects.with_table(|table| table.len()) > 0 {
-            sleep(STOP_PERIOD).await;
+            sleep(STOP_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -136,12 +136,12 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             hidden_name: format!("{PREFIX}{name}"),
             settings,
             is_global: self.is_global,
-            locks: (0..parts).map(|_| PartLock::default()).collect(),
+            locks: (0..parts).map(|_| ShardLock::default()).collect(),
         })
     }
 }
 
-impl<T: Send + 'static> Objects<T> {
+impl<T: Send + 'static> Actors<T> {
     /// Updates the table with whether the service accepts calls, and returns that.
     pub(super) fn read_status(&self) -> bool {
         let service = self.site().and_then(|site| site.host.node()?.service(site.host.service()));
@@ -164,15 +164,15 @@ impl<T: Send + 'static> Objects<T> {
 
 /// The background task of a service. Once it is dropped, the service has no actors and answers no
 /// claims.
-struct Upkeep<T: Send + 'static> {
-    objects: Arc<Objects<T>>,
+struct MaintenanceTask<T: Send + 'static> {
+    objects: Arc<Actors<T>>,
     site: Arc<Site>,
     began: Instant,
 }
 
-impl<T: Send + 'static> Upkeep<T> {
+impl<T: Send + 'static> MaintenanceTask<T> {
     async fn run(&self) {
-        tokio::join!(self.meet_peers(), self.follow(), self.end_objects());
+        tokio::join!(self.meet_peers(), self.follow(), self.deactivate_actors());
     }
 
     /// Announces this node and then re-reads the directory, so that of two starting nodes at least
@@ -185,7 +185,7 @@ impl<T: Send + 'static> Upkeep<T> {
             while !is_listed() {
                 let _ = timeout(TICK, changes.changed()).await;
             }
-            mesh.refresh(REFRESH_TIME).await;
+            mesh.refresh(REFRESH_TIMEOUT).await;
             self.read_directory();
         }
         self.objects.with_table(|table| table.peers_are_known());
@@ -219,7 +219,7 @@ impl<T: Send + 'static> Upkeep<T> {
     }
 
     fn tick(&self) {
-        let is_lost = |part: &PartLock| part.lock.lock().upgrade().is_some_and(|it| !it.is_held());
+        let is_lost = |part: &ShardLock| part.lock.lock().upgrade().is_some_and(|it| !it.is_held());
         let has_lost = self.site.locks.iter().any(is_lost);
         self.objects.with_table(|table| {
             table.tick(self.began.elapsed());
@@ -255,10 +255,10 @@ impl<T: Send + 'static> Upkeep<T> {
         }
     }
 
-    async fn end_objects(&self) {
+    async fn deactivate_actors(&self) {
         let mut leaving = FuturesUnordered::new();
         loop {
-            while leaving.len() < LEAVING_AT_ONCE
+            while leaving.len() < MAX_CONCURRENT_DEACTIVATIONS
                 && let Some((turn, reason)) = self.objects.next_ending()
             {
                 leaving.push(self.leave(turn, reason));
@@ -275,7 +275,7 @@ impl<T: Send + 'static> Upkeep<T> {
     async fn leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
         let Some(object) = turn.object.as_mut().filter(|object| object.is_usable()) else { return };
         let leave = async { (self.objects.leave)(&mut object.value, reason).await };
-        let leave = timeout(LEAVE_TIME, leave).map(|ended| ended.is_ok());
+        let leave = timeout(ON_LEAVE_TIMEOUT, leave).map(|ended| ended.is_ok());
         let leave = AssertUnwindSafe(leave).catch_unwind();
         let ended = match &object.lock {
             None => Ok(leave.await),
@@ -297,12 +297,12 @@ impl<T: Send + 'static> Upkeep<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for Upkeep<T> {
+impl<T: Send + 'static> Drop for MaintenanceTask<T> {
     fn drop(&mut self) {
         *self.objects.site.lock() = None;
         self.objects.with_table(|table| table.set_serves(false));
         while let Some((mut turn, _)) = self.objects.next_ending() {
-            turn.drop_object();
+            turn.drop_actor();
         }
         if self.site.is_global && Handle::try_current().is_ok() {
             self.site.mesh.remove_service(&self.site.hidden_name);

@@ -23,9 +23,9 @@ use crate::node::Node;
 const MAX_UNAVAILABLE: Duration = Duration::from_secs(10);
 /// A request that is still waiting after this time logs a warning if a local job or singleton has
 /// the same name. A job or singleton that was just stopped is gone by then.
-const SAME_NAME_AFTER: Duration = Duration::from_secs(1);
+const NAME_CONFLICT_WARNING_DELAY: Duration = Duration::from_secs(1);
 /// How long a timed-out request spends looking up the lock's holder.
-const ASK_HOLDER: Duration = Duration::from_millis(300);
+const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A lock request that has not been sent yet: see [`Node::lock`].
 ///
@@ -121,11 +121,11 @@ async fn request(
             Err(holder) => Some(holder),
         },
         Err(_) => {
-            let ask = claim.hub.voters.ask(ASK_HOLDER / 3, |voters, to| {
+            let ask = claim.hub.voters.ask(HOLDER_LOOKUP_TIMEOUT / 3, |voters, to| {
                 voters.holder(claim.name.to_string()).to(to).no_wait()
             });
             // If this fails, the request was waiting for the voters, not for the lock.
-            timeout(ASK_HOLDER, ask).await.map_err(|_| claim.hub.unavailable())??
+            timeout(HOLDER_LOOKUP_TIMEOUT, ask).await.map_err(|_| claim.hub.unavailable())??
         }
     };
     let (name, holder) = (claim.name.to_string(), holder.map(|holder| holder.node));
@@ -140,7 +140,7 @@ async fn acquire(
     max_unavailable: Duration,
 ) -> Result<Result<u64, LockHolder>, LockError> {
     let hub = Arc::clone(&guard.hub);
-    let mut warning = pin!(sleep(SAME_NAME_AFTER));
+    let mut warning = pin!(sleep(NAME_CONFLICT_WARNING_DELAY));
     let mut is_warned = !wait;
     // A singleton always queues: if it fails to start on some nodes, each of the others must get
     // its turn.
@@ -223,7 +223,7 @@ pub(super) struct ClaimGuard {
 
 impl ClaimGuard {
     pub(super) fn new(node: &Node, name: Arc<str>, purpose: LockPurpose) -> Self {
-        let hub = LockHub::of(node);
+        let hub = LockHub::for_node(node);
         let ticket = hub.add_claim(LocalClaim { name: Arc::clone(&name), purpose });
         Self { hub, runtime: node.runtime().clone(), name, purpose, ticket, session: None }
     }

@@ -10,7 +10,7 @@ use macula::sync::Mutex;
 use tokio::time::Instant;
 
 /// If the wall clock and `Instant` diverge by this much, the machine may have been suspended.
-const SUSPICIOUS: Duration = Duration::from_millis(100);
+const SUSPEND_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// Measures the time since its creation, including suspend. Only Linux reports suspended time.
 /// Elsewhere, every forward jump of the wall clock counts as suspend, so that a lease expires too
@@ -83,7 +83,7 @@ impl SuspendedTime {
         let expected = self.last.1 + moved;
         let ahead = clocks.time_of_day.duration_since(expected).unwrap_or_default();
         let behind = expected.duration_since(clocks.time_of_day).unwrap_or_default();
-        if ahead.max(behind) > SUSPICIOUS {
+        if ahead.max(behind) > SUSPEND_THRESHOLD {
             self.last = (clocks.instant, clocks.time_of_day);
             if let (Some(first), Some(now)) = (self.first_uptime, uptime()) {
                 let awake = clocks.instant - self.first;
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_counts_jumps_of_the_time_of_day_forward_when_the_uptime_is_unknown() {
+    fn clock_counts_forward_wall_clock_jumps_when_the_uptime_is_unknown() {
         let start = SystemClocks::read();
         let mut suspended = SuspendedTime::new(&start, None);
         let mut after = |awake: u32, time_of_day: u32| {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clock_follows_the_one_of_tests() {
+    async fn clock_follows_virtual_time() {
         let clock = LeaseClock::new();
         tokio::time::advance(HOUR).await;
         assert!(clock.now() >= HOUR && clock.now() < HOUR + Duration::from_secs(10));

@@ -141,7 +141,7 @@ impl fmt::Debug for Lock {
 /// Timeout for reaching the voters.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay after the voters did not respond.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The node that holds a lock, or that runs a singleton.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -189,7 +189,7 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
         // The query would otherwise wait for the first voter.
         return Ok(Vec::new());
     }
-    let hub = LockHub::of(node);
+    let hub = LockHub::for_node(node);
     let ask =
         async move { hub.voters.ask(TIMEOUT, |voters, to| voters.held().to(to).no_wait()).await };
     let locks = run_in_task(node, ask).await?.into_iter().map(|lock| HeldLock {
@@ -203,7 +203,7 @@ pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> 
 
 /// The current holder of a lock.
 pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, LockError> {
-    let hub = LockHub::of(node);
+    let hub = LockHub::for_node(node);
     let ask = async move {
         hub.voters.ask(TIMEOUT, |voters, to| voters.holder(name.clone()).to(to).no_wait()).await
     };
@@ -235,7 +235,7 @@ impl LeaderWatch {
 
 /// Long-polls the voters for changes, until the watch is dropped or the node stops.
 async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>) {
-    let hub = LockHub::of(&node);
+    let hub = LockHub::for_node(&node);
     let changes = async {
         // No lock has this token, so the first reply is immediate.
         let mut known = Some(u64::MAX);
@@ -258,7 +258,7 @@ async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>)
                         lock = name,
                         "cannot look up the lock holder"
                     );
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }

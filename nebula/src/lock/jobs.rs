@@ -19,9 +19,9 @@ use crate::builtin::spawn;
 use crate::node::Node;
 
 /// Retry delay after the voters did not respond.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Jobs with a shorter period do not record every run: after a crash, failover takes longer anyway.
-const MIN_KEPT_PERIOD: Duration = Duration::from_secs(1);
+const MIN_RECORDED_PERIOD: Duration = Duration::from_secs(1);
 
 /// Handle of a periodic job, which runs on one node at a time: see [`Node::every`]. Dropping the
 /// handle does not stop the job.
@@ -44,12 +44,12 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    let task = spawn(node, take_turns(node.clone(), name, period, job));
+    let task = spawn(node, run_while_leader(node.clone(), name, period, job));
     RecurringJob { task: task.abort_handle() }
 }
 
 /// Runs the job whenever this node holds the lock of the same name, until the node stops.
-async fn take_turns<F, R>(node: Node, name: String, period: Duration, job: F)
+async fn run_while_leader<F, R>(node: Node, name: String, period: Duration, job: F)
 where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
@@ -73,7 +73,7 @@ where
                     );
                     logged = Some(error);
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
         };
@@ -85,7 +85,7 @@ where
             "running periodic job on this node"
         );
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
-        let (hub, is_running) = (LockHub::of(&node), AtomicBool::new(false));
+        let (hub, is_running) = (LockHub::for_node(&node), AtomicBool::new(false));
         let runs = async {
             let _job = hub.running_jobs.token();
             let mut last = last_runs.find(&hub, &name).await;
@@ -113,7 +113,7 @@ where
                 }
                 is_running.store(false, Ordering::Relaxed);
                 last = Some(begun);
-                if period >= MIN_KEPT_PERIOD {
+                if period >= MIN_RECORDED_PERIOD {
                     last_runs.keep(&hub, &lock, &begun).await;
                 }
             }

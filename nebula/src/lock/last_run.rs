@@ -53,7 +53,7 @@ impl LastRunStore {
 
     /// The last run of a job, if it has ever run.
     pub(super) async fn find(&self, hub: &LockHub, name: &str) -> Option<LastRun> {
-        let kept = match hub.voters.all_know("keep_run") {
+        let kept = match hub.voters.all_support("keep_run") {
             true => {
                 let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
                     voters.last_run(name.to_owned()).to(to).no_wait()
@@ -72,7 +72,7 @@ impl LastRunStore {
 
     /// Records a run of the job that holds this lock.
     pub(super) async fn keep(&self, hub: &LockHub, lock: &Lock, run: &LastRun) {
-        if let Some(claim) = lock.claim().filter(|_| hub.voters.all_know("keep_run")) {
+        if let Some(claim) = lock.claim().filter(|_| hub.voters.all_support("keep_run")) {
             let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let run = JobRun { began: run.time_of_day, ago };

@@ -12,9 +12,9 @@ use super::contract::{HeldLockInfo, MAX_COUNT, MAX_WAITING};
 use super::voters::VoterClient;
 
 /// A node logs at most one rejection per interval.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of the call that lists the held locks after a rejection.
-const ASK_TIMEOUT: Duration = Duration::from_millis(300);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A limit of the voters.
 #[derive(Debug, Eq, PartialEq)]
@@ -58,13 +58,13 @@ impl fmt::Display for LockLimit<'_> {
 
 /// When a rejection was last logged.
 #[derive(Default)]
-pub(super) struct RefusalLog(Mutex<Option<Instant>>);
+pub(super) struct RejectionLog(Mutex<Option<Instant>>);
 
-impl RefusalLog {
+impl RejectionLog {
     /// Whether the rate limit allows logging a rejection now.
     pub(super) fn is_due(&self) -> bool {
         let mut last = self.0.lock();
-        let is_due = last.is_none_or(|last| last.elapsed() >= LOG_EVERY);
+        let is_due = last.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
         if is_due {
             *last = Some(Instant::now());
         }
@@ -74,8 +74,8 @@ impl RefusalLog {
     /// Logs which limit rejected a request, subject to the rate limit.
     pub(super) async fn explain(&self, voters: &VoterClient, name: &str) {
         if self.is_due() {
-            let held = voters.ask(ASK_TIMEOUT, |voters, to| voters.held().to(to).no_wait());
-            if let Ok(Ok(held)) = timeout(ASK_TIMEOUT, held).await {
+            let held = voters.ask(LOOKUP_TIMEOUT, |voters, to| voters.held().to(to).no_wait());
+            if let Ok(Ok(held)) = timeout(LOOKUP_TIMEOUT, held).await {
                 LockLimit::reached(name, &held).log();
             }
         }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusal_is_explained_by_the_closest_limit() {
+    fn rejection_is_explained_by_the_closest_limit() {
         let held = |queues: &[u64]| -> Vec<_> {
             let lock = |(number, waiting): (usize, &u64)| HeldLockInfo {
                 name: number.to_string(),

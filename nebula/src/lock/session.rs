@@ -21,7 +21,7 @@ use super::LockError;
 use super::clock::LeaseClock;
 use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, NAME_HEADER, SessionId};
 use super::lease::Lease;
-use super::limits::{LockLimit, RefusalLog};
+use super::limits::{LockLimit, RejectionLog};
 use super::standby::Standby;
 use super::voters::VoterClient;
 use crate::builtin::{StopHook, other_services_stopped, spawn};
@@ -31,9 +31,9 @@ use crate::service::instance::{Service, ServiceError};
 /// Session renewal interval.
 const RENEW_PERIOD: Duration = Duration::from_secs(1);
 /// Idle timeout of a session without locks.
-const MAX_UNUSED: Duration = Duration::from_secs(10);
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay for opening a session.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout for closing an open session, including at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -100,7 +100,7 @@ pub(super) enum SessionState {
 pub(super) struct LockHub {
     pub(super) voters: VoterClient,
     pub(super) standby: Standby,
-    pub(super) refusals: RefusalLog,
+    pub(super) refusals: RejectionLog,
     clock: LeaseClock,
     next_ticket: AtomicU64,
     /// The locks that this node has requested or holds, by ticket.
@@ -116,14 +116,14 @@ pub(super) struct LockHub {
 
 impl LockHub {
     /// The locks of a node. The first call starts the task of the session.
-    pub(super) fn of(node: &Node) -> Arc<Self> {
+    pub(super) fn for_node(node: &Node) -> Arc<Self> {
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
             Self {
                 voters: VoterClient::new(node),
                 standby: Standby::new(),
-                refusals: RefusalLog::default(),
+                refusals: RejectionLog::default(),
                 clock: LeaseClock::new(),
                 next_ticket: AtomicU64::new(0),
                 claims: watch::Sender::default(),
@@ -220,7 +220,7 @@ impl LockHub {
             match opened {
                 Ok(session) => {
                     self.state.send_replace(SessionState::Open(Arc::clone(&session)));
-                    let is_open = self.renew_until_over(&session).await;
+                    let is_open = self.keep_renewing(&session).await;
                     // Invalidate the session locally before the voters grant its locks to others.
                     session.ended.cancel();
                     self.state.send_replace(SessionState::None);
@@ -236,7 +236,7 @@ impl LockHub {
                 }
                 Err(error) => {
                     self.state.send_replace(SessionState::Failed(error, Instant::now()));
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -274,7 +274,7 @@ impl LockHub {
     }
 
     /// Renews a session. Returns `true` if it is still open but no longer needed.
-    async fn renew_until_over(self: &Arc<Self>, session: &VoterSession) -> bool {
+    async fn keep_renewing(self: &Arc<Self>, session: &VoterSession) -> bool {
         let mut used = Instant::now();
         loop {
             let remaining = self.remaining(session);
@@ -287,7 +287,7 @@ impl LockHub {
             }
             if !self.claims.borrow().is_empty() {
                 used = Instant::now();
-            } else if used.elapsed() >= MAX_UNUSED {
+            } else if used.elapsed() >= SESSION_IDLE_TIMEOUT {
                 return true;
             }
             match timeout(self.remaining(session), self.renew(session)).await {

@@ -23,7 +23,7 @@ const STANDBY: &str = "another node may run this singleton";
 const ELECTED: &str = "this node runs the singleton";
 /// Retry delay after the service failed to start here, or the voters did not respond. Other nodes
 /// may run it meanwhile.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A node's candidacy in the leader election for a service. Applications use
 /// [`Service::singleton`].
@@ -75,7 +75,7 @@ impl Election {
                     let is_wanted =
                         |status: &Arc<ServiceStatus>| status.admin != DesiredState::Inactive;
                     // Removing a service does not change its status, so poll for it.
-                    let _ = timeout(PAUSE, status.wait_for(is_wanted)).await;
+                    let _ = timeout(RETRY_DELAY, status.wait_for(is_wanted)).await;
                     continue;
                 }
             }
@@ -97,7 +97,7 @@ impl Election {
                         );
                         logged = Some(error);
                     }
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -130,7 +130,7 @@ impl Election {
         }
         drop(lock);
         if !has_started {
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

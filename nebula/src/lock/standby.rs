@@ -19,9 +19,9 @@ use super::voters::VoterClient;
 const MAX_QUEUED: usize = 8;
 const _: () = assert!(MAX_QUEUED * MAX_COUNT < MAX_WAITING);
 /// Names that are added within this window are batched into one call.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_WINDOW: Duration = Duration::from_millis(20);
 /// Retry delay after the voters did not respond.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The jobs of a node that do not hold their locks.
 pub(super) struct Standby {
@@ -71,14 +71,14 @@ impl Standby {
             let names = self.names();
             let gathered = async {
                 self.added.notified().await;
-                sleep(GATHER).await;
+                sleep(BATCH_WINDOW).await;
             };
             if names.is_empty() {
                 gathered.await;
                 continue;
             }
-            if !voters.all_know("free_locks") {
-                self.give_turns(&names, || Turn::Queue { _place: None });
+            if !voters.all_support("free_locks") {
+                self.wake_jobs(&names, || Turn::Queue { _place: None });
                 continue;
             }
             let free = voters.ask(LEASE_DURATION, |voters, to| {
@@ -87,14 +87,14 @@ impl Standby {
             tokio::select! {
                 () = gathered => {}
                 free = free => match free {
-                    Ok(free) => self.give_turns(&free, || Turn::Try),
+                    Ok(free) => self.wake_jobs(&free, || Turn::Try),
                     Err(error) => {
                         tracing::debug!(
                             target: "nebula::lock::standby",
                             %error,
                             "cannot query the Raft voters for free locks"
                         );
-                        sleep(PAUSE).await;
+                        sleep(RETRY_DELAY).await;
                     }
                 },
             }
@@ -104,7 +104,7 @@ impl Standby {
     /// Wakes the jobs whose locks the voters list for this node: an abandoned request has acquired
     /// the lock.
     pub(super) fn note_claims(&self, claims: &[(String, u64)]) {
-        self.give_turns(claims.iter().map(|(name, _)| name), || Turn::Try);
+        self.wake_jobs(claims.iter().map(|(name, _)| name), || Turn::Try);
     }
 
     /// The names for which a job without a permit still waits.
@@ -117,7 +117,7 @@ impl Standby {
         unqueued.keys().map(ToString::to_string).collect()
     }
 
-    fn give_turns<'n>(
+    fn wake_jobs<'n>(
         &self,
         names: impl IntoIterator<Item = &'n String>,
         turn: impl Fn() -> Turn<'static>,

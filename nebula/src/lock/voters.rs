@@ -16,7 +16,7 @@ use crate::client::error::CallError;
 use crate::node::Node;
 
 /// Retry delay after all voters have failed.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Discovers and caches the Raft leader.
 pub(super) struct VoterClient {
@@ -39,7 +39,7 @@ impl VoterClient {
     }
 
     /// Whether all voters have a release with this method.
-    pub(super) fn all_know(&self, method: &str) -> bool {
+    pub(super) fn all_support(&self, method: &str) -> bool {
         let voters = self.node.cluster().instances(SERVICE);
         voters.iter().all(|voter| voter.method(method).is_some())
     }
@@ -67,7 +67,7 @@ impl VoterClient {
                     self.wait_for_voters(since, limit).await?;
                 }
                 asked.clear();
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             };
             self.has_known_voters.store(true, Ordering::Relaxed);

@@ -25,12 +25,12 @@ use crate::payload::method::Service;
 impl<S: Service> Handle<S> {
     /// A client that makes its calls through `node`.
     pub fn new(node: &Node) -> Self {
-        Self::of_node(node.calls())
+        Self::from_node(node.calls())
     }
 
     /// A client of the service with this name that makes its calls through `node`.
     pub fn named(node: &Node, name: &str) -> Result<Self, BadServiceName> {
-        Self::of_service(node.calls(), name)
+        Self::for_service(node.calls(), name)
     }
 }
 

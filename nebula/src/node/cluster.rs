@@ -57,7 +57,7 @@ impl ClusterHandle<'_> {
             .others(&view)
             .flat_map(|record| {
                 let services = record.services.iter().filter(|known| known.name == service);
-                services.map(|known| ServiceInstance::of(record, known, false))
+                services.map(|known| ServiceInstance::from_record(record, known, false))
             })
             .collect();
         others.sort_by(|a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
@@ -205,7 +205,7 @@ impl ClusterHandle<'_> {
         let view = self.0.mesh().view();
         let record = taking_calls(view.node(&self.0.id())?.record.as_deref()?)?;
         let known = record.services.iter().find(|known| known.name == service)?;
-        Some(ServiceInstance::of(record, known, true))
+        Some(ServiceInstance::from_record(record, known, true))
     }
 
     fn names_here(self) -> BTreeSet<String> {

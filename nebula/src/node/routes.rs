@@ -17,7 +17,7 @@ use crate::node::cluster::ClusterHandle;
 
 /// How often a watched map is refreshed without a cluster change, because a node that becomes
 /// unresponsive is not reported as a change.
-const PERIOD: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ClusterHandle<'_> {
     /// The current routing map of this node: which node serves which method. Nothing is sent.
@@ -82,7 +82,7 @@ impl ClusterHandle<'_> {
 
 fn maps(node: Node) -> impl Stream<Item = Routes> + Send {
     let news = (node.mesh().watch_view(), node.mesh().joining());
-    let mut period = interval(PERIOD);
+    let mut period = interval(REFRESH_INTERVAL);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let first = (node, news, period, None::<Routes>);
     stream::unfold(first, |(node, mut news, mut period, last)| async move {
@@ -163,9 +163,9 @@ impl Node {
         check(self.name(), self.tags(), infos(), &topology)?;
         let serves = infos().any(ServiceInfo::is_global);
         self.calls().topology.replace(self.mesh(), DeclaredTopology::new(topology), |old, new| {
-            let warning = UncountedVotesWarning::of(self.name(), serves, &new.topology);
+            let warning = UncountedVotesWarning::for_node(self.name(), serves, &new.topology);
             let before =
-                old.and_then(|old| UncountedVotesWarning::of(self.name(), serves, &old.topology));
+                old.and_then(|old| UncountedVotesWarning::for_node(self.name(), serves, &old.topology));
             warning.filter(|warning| before != Some(*warning))
         })
     }

@@ -69,7 +69,7 @@ impl Node {
             if self.has_stopped() || !self.has_changes(&mut changes, over).await {
                 return Err(Error::msg(match self.has_stopped() {
                     true => format!("this node was shut down while waiting for {count} nodes"),
-                    false => lacking_nodes(&view, count),
+                    false => describe_missing_nodes(&view, count),
                 }));
             }
         }
@@ -83,7 +83,7 @@ impl Node {
 }
 
 /// Says why a view does not have `count` nodes with their services.
-fn lacking_nodes(view: &View, count: usize) -> String {
+fn describe_missing_nodes(view: &View, count: usize) -> String {
     /// Maximum number of nodes listed.
     const LISTED: usize = 20;
     let list = |mut names: Vec<String>| {
@@ -142,14 +142,14 @@ mod tests {
     fn wait_for_nodes_names_those_without_a_record_when_there_are_enough() {
         for (known, count) in [(4, 2), (4, 4), (4, 5)] {
             assert_eq!(
-                lacking_nodes(&view(known, 1), count),
+                describe_missing_nodes(&view(known, 1), count),
                 "5 nodes have joined, but the services of those at 10.0.0.4:1 are not known yet: \
                  wait longer"
             );
         }
-        let few = lacking_nodes(&view(1, 1), 3);
+        let few = describe_missing_nodes(&view(1, 1), 3);
         assert!(few.starts_with("only 2 of 3 nodes are known (10.0.0.1:1, n00): "), "{few}");
-        let many = lacking_nodes(&view(50, 0), 60);
+        let many = describe_missing_nodes(&view(50, 0), 60);
         assert!(many.contains("n19, 30 more): "), "{many}");
     }
 

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn codec_is_chosen_by_its_header_and_refused_when_unknown() {
+    fn codec_is_chosen_by_its_header_and_rejected_when_unknown() {
         assert_eq!(CallCodec::from_headers(&Headers::new()), Ok(CallCodec::Postcard));
         #[cfg(feature = "json")]
         assert_eq!(of("json"), Ok(CallCodec::Json));

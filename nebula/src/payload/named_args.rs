@@ -207,7 +207,7 @@ mod named_args_tests {
     }
 
     #[test]
-    fn arguments_that_the_method_does_not_have_are_refused() {
+    fn unknown_arguments_are_rejected() {
         let error = read(r#"{"id": 1, "Name": 2}"#).unwrap_err();
         assert_eq!(error, "there is no argument `Name`: the method takes `id`, `name`");
         assert!(read(r#"{"id": 1, "id": 2}"#).unwrap_err().contains("twice"));
@@ -284,7 +284,7 @@ mod json_path_tests {
     }
 
     #[test]
-    fn path_is_cut_when_a_key_is_long() {
+    fn path_is_truncated_when_a_key_is_long() {
         let (path, _) = located(&format!(r#"{{"seats": {{"{}": 1}}}}"#, "ä".repeat(5000)));
         assert!(path.len() <= MAX_PATH + '…'.len_utf8() && path.ends_with('…'), "{path}");
     }

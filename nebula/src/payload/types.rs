@@ -57,7 +57,7 @@ pub(crate) const TYPES_HEADER: &str = "nebula-types";
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
 /// The error message if the local types key differs from that of the call. Do not reword it:
 /// clients match on it across releases.
-pub(crate) const OTHER_TYPES: &str = "the types of the method are others here";
+pub(crate) const TYPES_MISMATCH: &str = "the types of the method are others here";
 
 /// Formats a key for this header.
 pub(crate) fn key_text(key: [u8; 8]) -> String {
@@ -65,7 +65,7 @@ pub(crate) fn key_text(key: [u8; 8]) -> String {
 }
 
 /// The cached result for each method.
-static FOUND: RwLock<BTreeMap<TypeId, TypesKey>> = RwLock::new(BTreeMap::new());
+static TYPES_KEY_CACHE: RwLock<BTreeMap<TypeId, TypesKey>> = RwLock::new(BTreeMap::new());
 
 /// Returns the key of the types of `M`. The first call takes some microseconds for each type, and
 /// runs the application's `Deserialize` and `Serialize` with samples.
@@ -81,7 +81,7 @@ fn look_up(
     shapes: [fn() -> Result<u64, ShapeError>; 2],
     input: fn() -> Option<Result<u64, ShapeError>>,
 ) -> TypesKey {
-    if let Some(types) = FOUND.read().get(&method) {
+    if let Some(types) = TYPES_KEY_CACHE.read().get(&method) {
         return *types;
     }
     // No lock is held while the application's code runs.
@@ -106,6 +106,6 @@ fn look_up(
             }
         }
     };
-    FOUND.write().insert(method, types);
+    TYPES_KEY_CACHE.write().insert(method, types);
     types
 }

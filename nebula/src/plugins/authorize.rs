@@ -91,7 +91,7 @@ impl AuthorizeConfig {
             if rule.fits(caller, method) {
                 return Some((rule.verdict(), Some(at)));
             }
-            if is_unknown && rule.needs_announced_facts(method) {
+            if is_unknown && rule.needs_name_or_tags(method) {
                 return None;
             }
         }

@@ -20,13 +20,13 @@ use crate::error::{Error, Result};
 use crate::service::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 
 /// The default and the maximum number of replies.
-const ENTRIES: u32 = 1024;
-const MOST_ENTRIES: u32 = 1_000_000;
+const DEFAULT_ENTRIES: u32 = 1024;
+const MAX_ENTRIES: u32 = 1_000_000;
 /// The default and the maximum number of bytes.
-const BYTES: u64 = 64 << 20;
-const MOST_BYTES: u64 = 1 << 40;
+const DEFAULT_BYTES: u64 = 64 << 20;
+const MAX_BYTES: u64 = 1 << 40;
 /// The maximum time to live: 30 days.
-const LONGEST_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// Caches replies for a time to live, keyed by method and arguments. The method does not run on a
 /// cache hit.
@@ -113,13 +113,13 @@ type ReplyCacheKey = Bytes;
 impl CacheConfig {
     fn check(&self) -> Result<(), Invalid> {
         let invalid = |key: &str, message: &str| Err(Invalid::new(key, message));
-        if !(1..=LONGEST_MS).contains(&self.ttl_ms) {
+        if !(1..=MAX_TTL_MS).contains(&self.ttl_ms) {
             return invalid("ttl_ms", "must be between 1 and 2592000000 (30 days)");
         }
-        if !(1..=MOST_ENTRIES).contains(&self.capacity) {
+        if !(1..=MAX_ENTRIES).contains(&self.capacity) {
             return invalid("capacity", "must be between 1 and 1000000");
         }
-        if !(4096..=MOST_BYTES).contains(&self.max_bytes) {
+        if !(4096..=MAX_BYTES).contains(&self.max_bytes) {
             return invalid("max_bytes", "must be between 4096 (4 KiB) and 1099511627776 (1 TiB)");
         }
         let mut headers = Headers::new();
@@ -149,8 +149,8 @@ impl Cache {
             ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
             methods: Vec::new(),
             all_idempotent: false,
-            capacity: ENTRIES,
-            max_bytes: BYTES,
+            capacity: DEFAULT_ENTRIES,
+            max_bytes: DEFAULT_BYTES,
             per_caller: false,
             vary: Vec::new(),
             single_flight: false,

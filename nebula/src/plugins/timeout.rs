@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
 /// The maximum limit, in milliseconds, which is the maximum duration of a call.
-const LONGEST_MS: u64 = 24 * 60 * 60 * 1000;
+const MAX_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Cancels calls that exceed a server-side timeout.
 ///
@@ -53,7 +53,7 @@ pub struct TimeoutConfig {
 
 impl TimeoutConfig {
     fn check(&self) -> Result<(), Invalid> {
-        let is_bad = |limit: &u64| !(1..=LONGEST_MS).contains(limit);
+        let is_bad = |limit: &u64| !(1..=MAX_TIMEOUT_MS).contains(limit);
         let key = match self.methods.iter().find(|(_, limit)| is_bad(limit)) {
             _ if self.limit_ms.as_ref().is_some_and(is_bad) => "limit_ms".to_owned(),
             Some((method, _)) => format!("methods.{method}"),

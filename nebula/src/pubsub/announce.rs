@@ -25,8 +25,8 @@ use crate::service::instance::ServiceHandle;
 pub(crate) const PUBLISHER: &str = "nebula.publisher";
 
 /// Initial backoff before retrying an announcement that got no reply. Doubles after each failure.
-const PAUSE: Duration = Duration::from_millis(50);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Announces this node's interests to all publishers and waits for their acknowledgements. Dropping
 /// the future does not cancel the announcement.
@@ -40,7 +40,7 @@ pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
 pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId) {
     let link = topic.link(publisher);
     let client = EventSourceClient::new(&node);
-    let mut pause = PAUSE;
+    let mut pause = INITIAL_BACKOFF;
     let mut announced = link.announced.lock().await;
     loop {
         let sessions = link.sessions.load(Ordering::SeqCst);
@@ -75,7 +75,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
                 );
                 *announced = None;
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(MAX_PAUSE);
+                pause = (pause * 2).min(MAX_BACKOFF);
             }
         }
     }
@@ -83,7 +83,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
 
 /// Announces a new group worker. Returns once the publishers know of it, or after a short timeout.
 pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
-    EventHub::of(node).follow_workers_here(node, worker.name());
+    EventHub::for_node(node).add_local_worker(node, worker.name());
     node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     let client = EventSourceClient::new(node);
     let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{EventWorkerClient, HandleReply};
-use super::group_worker::{ARE_YOU_FREE, CONCURRENCY_METADATA};
+use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{GroupJob, UnansweredJob};
 use super::logic::outbox::WorkerGroup;
@@ -24,9 +24,9 @@ use crate::cluster::instances::ServiceInstance;
 use crate::node::Node;
 
 /// Delay before an unreachable worker is probed again.
-const PAUSE: Duration = Duration::from_millis(20);
+const PROBE_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for a worker's reply that it is free or still busy.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long events wait for a new worker after the last one has left.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a handler may run before the outcome of its event counts as unknown. Equals the maximum
@@ -45,7 +45,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 %error,
                 "cannot dispatch events to workers"
             );
-            topic.outbox.lock().end_group(&group);
+            topic.outbox.lock().close_group(&group);
             return;
         }
     };
@@ -67,7 +67,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             let next = queue.with(|group| group.queue.take_unreadable(&mut workers));
             let Some(next) = next else { return };
             match next {
-                Some((job, Some(worker))) => calls.push(give(&client, queue, worker, job)),
+                Some((job, Some(worker))) => calls.push(dispatch(&client, queue, worker, job)),
                 Some((job, None)) => {
                     if !job.is_withdrawn() {
                         let (event, error) = (topic.info.name, &job.error);
@@ -109,14 +109,14 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             if has_room {
                 topic.notify_changed();
             }
-            calls.push(give(&client, queue, worker, job));
+            calls.push(dispatch(&client, queue, worker, job));
         }
         if has_next || has_unreadable {
-            questions.extend(workers.ask_busy().map(|worker| ask(&client, worker)));
+            questions.extend(workers.probe_busy().map(|worker| probe(&client, worker)));
         } else if !questions.is_empty() {
             // Cancel the probes, so that no worker reserves a slot for this node any more.
             questions.clear();
-            workers.forget_questions();
+            workers.clear_probes();
         }
         tokio::select! {
             Some(JobOutcome { worker, has_room, length, job }) = calls.next() => {
@@ -131,7 +131,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             Ok(()) = versions.changed() => find(&mut workers),
             () = wake.notified() => {}
             () = end => {
-                let Some(left) = topic.outbox.lock().end_unused_group(&group) else { continue };
+                let Some(left) = topic.outbox.lock().close_unused_group(&group) else { continue };
                 topic.update_needs();
                 if left > 0 {
                     let event = topic.info.name;
@@ -172,13 +172,13 @@ impl GroupQueueHandle<'_> {
 }
 
 /// Long-polls a busy worker until it is free. Returns whether it is free.
-async fn ask(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
-    let question = client.handle_idempotent(Bytes::from_static(ARE_YOU_FREE));
-    match question.to(worker.node).no_wait().timeout(ANSWER_TIMEOUT).await {
+async fn probe(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
+    let question = client.handle_idempotent(Bytes::from_static(CAPACITY_PROBE));
+    match question.to(worker.node).no_wait().timeout(PROBE_TIMEOUT).await {
         Ok(HandleReply::Busy) => (worker, false),
         Ok(_) => (worker, true),
         Err(_) => {
-            sleep(PAUSE).await;
+            sleep(PROBE_RETRY_DELAY).await;
             (worker, false)
         }
     }
@@ -196,7 +196,7 @@ struct JobOutcome {
 }
 
 /// Dispatches an event to a worker.
-async fn give(
+async fn dispatch(
     client: &EventWorkerClient,
     queue: GroupQueueHandle<'_>,
     worker: WorkerId,

@@ -32,12 +32,12 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
 /// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
 /// 0.1.0-beta worker replies that it cannot decode it, as soon as the worker has a free slot.
-pub(super) const ARE_YOU_FREE: &[u8] = &[0xff];
+pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
 
 /// How often a worker checks the time that is left for a running handler.
-const CHECK_EVERY: Duration = Duration::from_secs(10);
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The extendable timeout that 0.1.0-beta publishers give a handler.
-const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
+const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Builder for joining a queue group: see [`Subscribe::group`](super::Subscribe::group).
 #[must_use = "no events are handled until `.each(..)` is awaited"]
@@ -73,7 +73,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         R: Future<Output: WorkerResult> + Send + 'static,
     {
         #[cfg(feature = "json")]
-        super::schemas::note_type::<E>(self.node);
+        super::schemas::register_type::<E>(self.node);
         let handle = Arc::new(handle);
         let worker = WorkerService {
             slots: WorkerSlots::new(self.at_once),
@@ -195,13 +195,13 @@ impl WorkerService {
             Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
             None => return HandleReply::Busy,
         };
-        if *body == *ARE_YOU_FREE {
+        if *body == *CAPACITY_PROBE {
             return match self.slots.keep(publisher.id).await {
                 true => HandleReply::Unreadable("no event".to_owned()),
                 false => HandleReply::Busy,
             };
         }
-        let is_older = cx.remaining() <= SHORT_TIMEOUT;
+        let is_older = cx.remaining() <= LEGACY_HANDLER_TIMEOUT;
         let Some(slot) = self.slots.take(publisher.id, is_older).await else {
             return HandleReply::Busy;
         };
@@ -214,10 +214,10 @@ impl WorkerService {
         let result = loop {
             tokio::select! {
                 result = &mut handled => break result,
-                () = sleep(CHECK_EVERY) => {
-                    if cx.remaining() <= SHORT_TIMEOUT {
+                () = sleep(DEADLINE_CHECK_INTERVAL) => {
+                    if cx.remaining() <= LEGACY_HANDLER_TIMEOUT {
                         // After the last extension, the call times out at its deadline.
-                        let _ = cx.extend(SHORT_TIMEOUT);
+                        let _ = cx.extend(LEGACY_HANDLER_TIMEOUT);
                     }
                 }
             }

@@ -31,7 +31,7 @@ use crate::service::instance::{Service, ServiceError};
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Polling interval while a new subscriber waits for its queue to be created.
-const DIRECTORY_PERIOD: Duration = Duration::from_millis(5);
+const DIRECTORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The pub/sub state of a node.
 #[derive(Default)]
@@ -53,7 +53,7 @@ pub struct SameName(pub(super) &'static str, pub(super) &'static str);
 
 impl EventHub {
     /// The hub of a node.
-    pub(super) fn of(node: &Node) -> Arc<Self> {
+    pub(super) fn for_node(node: &Node) -> Arc<Self> {
         node.extensions().get_or_insert_with(Self::default)
     }
 
@@ -61,7 +61,7 @@ impl EventHub {
     pub(super) fn topic<E: Event>(&self, node: &Node) -> Result<Arc<Topic>, SameName> {
         self.topic_of::<E>(E::INFO, || {
             #[cfg(feature = "json")]
-            super::schemas::note_type::<E>(node);
+            super::schemas::register_type::<E>(node);
             Topic::new::<E>(node)
         })
     }
@@ -93,7 +93,7 @@ impl EventHub {
     }
 
     /// Creates the queue of a group that has a new worker on this node.
-    pub(super) fn follow_workers_here(&self, node: &Node, worker: &str) {
+    pub(super) fn add_local_worker(&self, node: &Node, worker: &str) {
         let is_its =
             |topic: &&Arc<Topic>| group_of(worker).is_some_and(|(event, _)| event == topic.service);
         if let Some(topic) = self.published().iter().find(is_its) {
@@ -130,7 +130,7 @@ impl EventHub {
 }
 
 /// Starts what a publishing node needs, and the queues of a topic.
-pub(super) async fn begin_to_publish(
+pub(super) async fn start_publishing(
     hub: Arc<EventHub>,
     topic: Arc<Topic>,
     node: Node,
@@ -141,7 +141,7 @@ pub(super) async fn begin_to_publish(
     }
     if !*is_publishing {
         let source = PublisherService { hub: Arc::clone(&hub), node: node.clone() };
-        let stop = StopHook::new("SendQueuedEventsOnStop", &hub, send_rest);
+        let stop = StopHook::new("SendQueuedEventsOnStop", &hub, flush_on_shutdown);
         node.serve(Service::new(source).plugin(stop)).await?;
         *is_publishing = true;
         spawn(&node, follow_directory(Arc::clone(&hub), node.clone()));
@@ -241,7 +241,7 @@ impl EventSource for PublisherService {
                 return false;
             }
             // The caller's record has not arrived yet, or the queues do not reflect it yet.
-            let _ = timeout(DIRECTORY_PERIOD, versions.changed()).await;
+            let _ = timeout(DIRECTORY_POLL_INTERVAL, versions.changed()).await;
         }
     }
 
@@ -274,7 +274,7 @@ impl Topic {
                 && self.has_keys
                 && update.only.as_ref().is_some_and(|keys| !keys.is_empty())
             {
-                self.warn_of_keys(&other.node);
+                self.warn_key_mismatch(&other.node);
             }
             if !other.is_older && other.common_type(self.types).is_none() {
                 // The subscriber does not know yet that its keys have a different type.
@@ -287,7 +287,7 @@ impl Topic {
     }
 
     /// Warns once that a subscribing node compares keys whose types may differ.
-    fn warn_of_keys(&self, node: &NodeRef) {
+    fn warn_key_mismatch(&self, node: &NodeRef) {
         if !self.has_warned_of_keys.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 target: "nebula::pubsub::hub",
@@ -316,7 +316,7 @@ impl Topic {
 }
 
 /// Flushes queued events before the node stops.
-async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Result<()> {
+async fn flush_on_shutdown(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Result<()> {
     let Some(node) = node else { return Ok(()) };
     // Running handlers may still publish.
     other_services_stopped(&node).await;

@@ -14,7 +14,7 @@ use super::logic::frames::{EncodedEvent, EventFrame};
 use super::logic::key_bytes::MAX_KEY;
 use super::logic::outbox::OutgoingEvent;
 use super::logic::subscribing_nodes::EventTypeKeys;
-use super::publish::{MAX_EVENT, publish_encoded};
+use super::publish::{MAX_EVENT_BYTES, publish_encoded};
 use super::subscribe::Subscribe;
 use super::subscribers::SharedEvent;
 use super::subscription::Subscription;
@@ -53,8 +53,8 @@ impl OpaqueEvent {
         if self.key.len() > MAX_KEY {
             return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY });
         }
-        if self.size() > MAX_EVENT {
-            return Err(PublishError::TooLarge { bytes: self.size(), limit: MAX_EVENT });
+        if self.size() > MAX_EVENT_BYTES {
+            return Err(PublishError::TooLarge { bytes: self.size(), limit: MAX_EVENT_BYTES });
         }
         let trace: Option<TraceContext> = self.trace.as_ref().and_then(|text| text.parse().ok());
         let write = |out: &mut Vec<u8>, bytes: &[u8]| {
@@ -112,7 +112,7 @@ impl OpaqueEvents {
     ///
     /// The node has a type for these events.
     pub fn new(node: &Node, name: &str) -> Result<Self, SameName> {
-        let hub = EventHub::of(node);
+        let hub = EventHub::for_node(node);
         let known = hub.topics_where(|topic| topic.info.name == name).pop();
         let name = known.map_or_else(|| &*name.to_owned().leak(), |topic| topic.info.name);
         let info = EventInfo::new(name, 1);

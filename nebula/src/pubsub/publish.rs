@@ -15,13 +15,13 @@ use tracing::Instrument as _;
 
 use super::error::{NotReceived, PublishError};
 use super::event::Event;
-use super::hub::{EventHub, begin_to_publish};
+use super::hub::{EventHub, start_publishing};
 use super::logic::frames::EncodedEvent;
 use super::logic::key_bytes::{MAX_KEY, encode_key, key_bytes};
 use super::logic::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
 use super::logic::receipt::DeliveryOutcome;
 use super::subscribers::SharedEvent;
-use super::telemetry::{are_spans_shown, begin_span, end_span};
+use super::telemetry::{are_spans_enabled, begin_span, end_span};
 use super::topic::{NotPublished, Topic};
 use crate::builtin::{in_runtime, run_in_task};
 use crate::codec;
@@ -29,9 +29,9 @@ use crate::context::trace::TraceContext;
 use crate::node::Node;
 
 /// The maximum length of an encoded event, in bytes.
-pub(super) const MAX_EVENT: usize = 1 << 20;
+pub(super) const MAX_EVENT_BYTES: usize = 1 << 20;
 /// How long `wait`, `at_least` and `acknowledged` wait by default.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -72,7 +72,7 @@ impl<'n, E: Event> Publish<'n, E> {
 
     /// An event, or the reason why it cannot be published.
     pub(super) fn checked(node: &'n Node, event: Result<E, PublishError>) -> Self {
-        let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: TIMEOUT };
+        let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
         Self { node, event, options }
     }
 
@@ -163,7 +163,7 @@ fn publish_now<E: Event>(
     let topic = match node.extensions().get::<CachedTopic<E>>() {
         Some(topic) => topic,
         None => {
-            let topic = EventHub::of(node).topic::<E>(node)?;
+            let topic = EventHub::for_node(node).topic::<E>(node)?;
             node.extensions().get_or_insert_with(|| CachedTopic::<E>(topic, PhantomData))
         }
     };
@@ -173,7 +173,7 @@ fn publish_now<E: Event>(
         PendingPublish { topic, event, encode, options }
     };
     let needs_time = options.acknowledged || options.at_least > 0;
-    if needs_time || !topic.is_published() || are_spans_shown() {
+    if needs_time || !topic.is_published() || are_spans_enabled() {
         return Ok(Err(later(Arc::new(event))));
     }
     let trace = TraceContext::current();
@@ -221,7 +221,7 @@ pub(super) async fn publish_encoded(
 ) -> Result<(), PublishError> {
     // A publishing loop must yield to the tasks that send events.
     tokio::task::coop::consume_budget().await;
-    let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: TIMEOUT };
+    let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
     PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
 }
 
@@ -248,7 +248,7 @@ impl PendingPublish {
     ) -> Result<Published, PublishError> {
         let deadline = Instant::now() + self.options.timeout;
         if !self.topic.is_published() {
-            let begin = begin_to_publish(EventHub::of(node), Arc::clone(&self.topic), node.clone());
+            let begin = start_publishing(EventHub::for_node(node), Arc::clone(&self.topic), node.clone());
             let begun = timeout_at(deadline, run_in_task(node, begin)).await;
             begun.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
         }
@@ -258,7 +258,7 @@ impl PendingPublish {
             Err(error) => return Err(drop_invalid(self.event, error)),
         };
         self.wait_for_subscribers(&outgoing.key, deadline).await?;
-        let (queued, here) = self.wait_for_room(outgoing, trace, deadline).await?;
+        let (queued, here) = self.wait_for_capacity(outgoing, trace, deadline).await?;
         let published = Published::new(&queued, here);
         wait_for_receipts(queued, deadline).await?;
         Ok(published)
@@ -284,7 +284,7 @@ impl PendingPublish {
     }
 
     /// Publishes the event as soon as the queues have capacity.
-    async fn wait_for_room(
+    async fn wait_for_capacity(
         &self,
         mut outgoing: OutgoingEvent,
         trace: Option<TraceContext>,
@@ -360,7 +360,7 @@ fn encode<E: Event>(
     }
     let outgoing = OutgoingEvent { key, compact, named };
     match outgoing.len() {
-        bytes if bytes > MAX_EVENT => Err(PublishError::TooLarge { bytes, limit: MAX_EVENT }),
+        bytes if bytes > MAX_EVENT_BYTES => Err(PublishError::TooLarge { bytes, limit: MAX_EVENT_BYTES }),
         _ => Ok(outgoing),
     }
 }

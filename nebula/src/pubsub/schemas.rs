@@ -17,7 +17,7 @@ type LazySchema = Arc<LazyLock<Value>>;
 struct EventSchemas(Mutex<BTreeMap<(&'static str, u32), LazySchema>>);
 
 /// Records that the node publishes or receives events of this type.
-pub(super) fn note_type<E: Event>(node: &Node) {
+pub(super) fn register_type<E: Event>(node: &Node) {
     note(node, E::INFO, codec::json_schema::<E>);
 }
 

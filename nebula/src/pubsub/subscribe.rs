@@ -35,11 +35,11 @@ use crate::codec;
 use crate::node::Node;
 
 /// The default buffer capacity of a subscription, in events.
-const BUFFER: usize = 1024;
+const DEFAULT_BUFFER_CAPACITY: usize = 1024;
 /// The maximum number of subscriptions to one type of events on a node.
 pub(super) const MAX_SUBSCRIPTIONS: usize = 65_536;
 /// The maximum number of pattern subscriptions to one event type on a node.
-pub(super) const MAX_WITH_PATTERNS: usize = 1024;
+pub(super) const MAX_PATTERN_SUBSCRIPTIONS: usize = 1024;
 /// How long a new subscription or worker waits for all publishers to learn of it.
 pub(super) const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node keeps receiving events of a type after its last subscription is dropped.
@@ -72,7 +72,7 @@ impl<'n, E: Event> Subscribe<'n, E> {
     pub(super) fn new(node: &'n Node) -> Self {
         let wanted = Ok(KeySelection::Everything);
         let (is_lossless, skips_own) = (false, false);
-        Self { node, wanted, buffer: BUFFER, is_lossless, skips_own, kind: PhantomData }
+        Self { node, wanted, buffer: DEFAULT_BUFFER_CAPACITY, is_lossless, skips_own, kind: PhantomData }
     }
 
     /// Joins a queue group: each event goes to one worker of the group, on any node.
@@ -80,7 +80,7 @@ impl<'n, E: Event> Subscribe<'n, E> {
     /// Call this first. Groups do not support the other options, and the worker fails to start if
     /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
-        let has_options = self.buffer != BUFFER || self.is_lossless || self.skips_own;
+        let has_options = self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.skips_own;
         JoinGroup::new(self.node, name.into(), has_options)
     }
 }
@@ -201,7 +201,7 @@ fn register(
     skips_own: bool,
 ) -> BoxFuture<'_, Result<SubscriptionGuard, SubscribeError>> {
     Box::pin(async move {
-        let hub = EventHub::of(node);
+        let hub = EventHub::for_node(node);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
         let has_started =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
@@ -239,7 +239,7 @@ impl<'n, E: Event, Keys> IntoFuture for Subscribe<'n, E, Keys> {
     type IntoFuture = BoxFuture<'n, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.begin_on(|node| Ok(EventHub::of(node).topic::<E>(node)?))
+        self.begin_on(|node| Ok(EventHub::for_node(node).topic::<E>(node)?))
     }
 }
 
@@ -272,8 +272,8 @@ impl SubscriptionGuard {
         if subscribers.len() >= MAX_SUBSCRIPTIONS {
             return Err(SubscribeError::TooMany { limit: MAX_SUBSCRIPTIONS });
         }
-        if has_patterns && subscribers.with_patterns() >= MAX_WITH_PATTERNS {
-            return Err(SubscribeError::TooManyPatterns { limit: MAX_WITH_PATTERNS });
+        if has_patterns && subscribers.with_patterns() >= MAX_PATTERN_SUBSCRIPTIONS {
+            return Err(SubscribeError::TooManyPatterns { limit: MAX_PATTERN_SUBSCRIPTIONS });
         }
         let id = subscribers.add(&subscriber).ok_or(SubscribeError::NodeStopped)?;
         drop(subscribers);

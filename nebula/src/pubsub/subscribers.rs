@@ -13,7 +13,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 
 use super::logic::buffer::{BufferedEvent, Missed, SubscriptionBuffer};
-use super::logic::interest::{Interest, KeySelection, NodeInterests, text_of};
+use super::logic::interest::{Interest, KeySelection, NodeInterests, decode_string_key};
 use super::logic::keys::Pattern;
 use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
@@ -55,7 +55,7 @@ impl AfterUnlock {
 pub(super) type BufferEntry = Result<BufferedEvent<SharedEvent>, Missed>;
 
 /// The number of entries that a subscription takes from its buffer in one batch.
-const TAKEN_AT_ONCE: usize = 64;
+const TAKE_BATCH_SIZE: usize = 64;
 /// The maximum total size of a subscription's buffered events, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
 
@@ -155,7 +155,7 @@ impl LocalSubscription {
     ) -> Poll<Option<bool>> {
         let mut state = self.state.lock();
         let was_full = state.buffer.is_full();
-        taken.extend(std::iter::from_fn(|| state.buffer.pop()).take(TAKEN_AT_ONCE));
+        taken.extend(std::iter::from_fn(|| state.buffer.pop()).take(TAKE_BATCH_SIZE));
         if !taken.is_empty() {
             return Poll::Ready(Some(was_full));
         }
@@ -318,7 +318,7 @@ impl LocalSubscriptions {
 
     /// The subscriptions with patterns that want events with this key.
     fn matching(&self, key: &[u8]) -> impl Iterator<Item = &Arc<LocalSubscription>> {
-        let text = if self.with_patterns.is_empty() { None } else { text_of(key) };
+        let text = if self.with_patterns.is_empty() { None } else { decode_string_key(key) };
         self.with_patterns.values().filter_map(move |(patterns, subscriber)| {
             let matches = text.is_some_and(|text| patterns.iter().any(|one| one.matches(text)));
             let KeySelection::Only(interests) = &subscriber.wanted else { return None };

@@ -81,16 +81,16 @@ impl EventTap {
     pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER);
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
-        let (hub, topics) = (EventHub::of(node), Vec::new());
+        let (hub, topics) = (EventHub::for_node(node), Vec::new());
         let last = wanted.begins_with_last.then(VecDeque::new);
         let mut tap = Self { hub, wanted, topics, sender, events: receiver, last };
-        tap.look_for_types();
+        tap.attach_to_new_types();
         tap
     }
 
     /// Attaches to newly registered event types with this name. Their first event may still be
     /// waiting for its receivers.
-    pub(crate) fn look_for_types(&mut self) {
+    pub(crate) fn attach_to_new_types(&mut self) {
         for topic in self.hub.topics_where(|topic| topic.info.name == self.wanted.name) {
             if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
                 let at = self.topics.len();
@@ -151,7 +151,7 @@ impl Drop for EventTap {
 
 /// The name, version and event count of each event type that this node has published.
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
-    let topics = EventHub::of(node).published().into_iter();
+    let topics = EventHub::for_node(node).published().into_iter();
     topics
         .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().next() - 1))
         .collect()
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_is_meant_by_its_text_a_pattern_or_its_number() {
+    fn key_matches_by_string_pattern_or_number() {
         let text = codec::encode(&"sensors.kitchen".to_owned(), Format::Cbor).unwrap();
         for (wanted, is_meant) in [
             ("sensors.kitchen", true),

@@ -107,7 +107,7 @@ impl TopicMetrics {
 const TARGET: &str = "nebula::events";
 
 /// Whether spans are enabled.
-pub(super) fn are_spans_shown() -> bool {
+pub(super) fn are_spans_enabled() -> bool {
     span_enabled!(target: TARGET, Level::DEBUG)
 }
 
@@ -115,7 +115,7 @@ pub(super) fn are_spans_shown() -> bool {
 /// else the enclosing one.
 pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
     let outer = TraceContext::current();
-    if !are_spans_shown() {
+    if !are_spans_enabled() {
         return (Span::none(), outer);
     }
     let own = match &outer {

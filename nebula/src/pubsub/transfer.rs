@@ -288,7 +288,7 @@ async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> crate::er
 }
 
 /// Delay before a failed batch is retransmitted.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(50);
 
 /// Sends events until their queue is closed.
 pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wake: Arc<Notify>) {
@@ -324,7 +324,7 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wa
                     }
                     Ok(BatchReply::Reopen) => queue.reopen(batch),
                     Err(error) if is_unsendable(&error) => queue.give_up(batch),
-                    Err(_) => queue.send_again(batch),
+                    Err(_) => queue.retransmit(batch),
                 };
                 if with_queue(&topic, peer.id, &wake, settle).is_none() {
                     return;
@@ -378,7 +378,7 @@ async fn send(
             "cannot send event batch; retrying"
         ),
     }
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(RETRANSMIT_DELAY).await;
     (batch, answer, time)
 }
 

@@ -20,15 +20,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// A worker is busy if no event has started or finished for this long.
 const BUSY_AFTER: Duration = Duration::from_millis(20);
 /// Extra wait for events whose publishers retry the same worker every 20 ms.
-const WAIT_LONGER: Duration = Duration::from_millis(30);
+const EXTRA_WAIT: Duration = Duration::from_millis(30);
 /// The maximum time that an event waits for a slot.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 /// The maximum time that a probe waits. It is long, because a distant publisher would lose its
 /// queue position by probing again.
-const MAX_QUESTION_WAIT: Duration = Duration::from_secs(4);
+const MAX_PROBE_WAIT: Duration = Duration::from_secs(4);
 /// How long a slot stays reserved for a node. Without reservations, a nearby node could starve
 /// distant ones.
-const KEPT_FOR: Duration = Duration::from_millis(250);
+const RESERVATION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The slots of a worker.
 pub(super) struct WorkerSlots {
@@ -93,16 +93,16 @@ impl WorkerSlots {
             () = is_busy => {}
             () = sleep(MAX_WAIT) => return None,
         }
-        let longer = if waits_longer { WAIT_LONGER } else { Duration::ZERO };
+        let longer = if waits_longer { EXTRA_WAIT } else { Duration::ZERO };
         timeout(longer, permit).await.ok()?.ok()
     }
 
     /// Waits for a slot, and reserves it briefly for `publisher`. Returns `false` if the worker is
     /// busy.
     pub(super) async fn keep(self: &Arc<Self>, publisher: NodeId) -> bool {
-        let permit = timeout(MAX_QUESTION_WAIT, Arc::clone(&self.free).acquire_owned()).await;
+        let permit = timeout(MAX_PROBE_WAIT, Arc::clone(&self.free).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return false };
-        let (slots, until) = (Arc::clone(self), Instant::now() + KEPT_FOR);
+        let (slots, until) = (Arc::clone(self), Instant::now() + RESERVATION_TIMEOUT);
         slots.kept.lock().insert(publisher, (until, permit));
         tokio::spawn(
             async move {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_events_wake_only_for_their_places() {
+    async fn waiting_events_wake_only_for_their_slots() {
         for (count, time) in [(1, 7), (2, 15), (8, 19)] {
             let (slots, polls) = (WorkerSlots::new(count), AtomicUsize::new(0));
             let events = (0..50).map(async |_| {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn worker_is_busy_when_events_neither_begin_nor_end() {
+    async fn worker_is_busy_when_no_event_starts_or_finishes() {
         let slots = WorkerSlots::new(2);
         let hour = 3600 * 1000 * MS;
         let later = async {
@@ -238,13 +238,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn place_is_kept_for_the_node_that_has_asked() {
+    async fn slot_is_reserved_for_the_probing_node() {
         let slots = WorkerSlots::new(1);
         assert!(slots.keep(node(2)).await);
         assert_eq!(handle(&slots, 1, MS).await, Err(BUSY_AFTER));
         assert_eq!(handle(&slots, 2, MS).await, Ok(Duration::ZERO));
         assert!(slots.keep(node(2)).await);
-        sleep(KEPT_FOR + MS).await;
+        sleep(RESERVATION_TIMEOUT + MS).await;
         assert_eq!(handle(&slots, 1, MS).await, Ok(Duration::ZERO));
     }
 }

@@ -116,7 +116,7 @@ impl Domain {
     /// There is no value, it is not an `i64`, or the sum overflows; or this was called inside an
     /// update. The value is unchanged.
     pub fn increment(&self, key: &str, by: i64) -> Result<i64, ValueError> {
-        self.refuse_nested(key)?;
+        self.reject_nested(key)?;
         let mut values = self.values.wait_until_idle(&self.name, key);
         let any_value = values.get(&self.name, key).ok_or_else(|| self.missing(key))?;
         let value =
@@ -179,7 +179,7 @@ impl Domain {
     where
         T: Clone + PartialEq + Send + Sync + 'static,
     {
-        self.refuse_nested(key)?;
+        self.reject_nested(key)?;
         let list = self.catch_panic(key, || ErasedValue::new(Arc::new(vec![value.clone()])))?;
         loop {
             if self.put_value(key, list.clone()) {
@@ -217,7 +217,7 @@ impl Domain {
         key: &str,
         work: impl FnOnce(&T) -> (Option<T>, R),
     ) -> Result<R, ValueError> {
-        self.refuse_nested(key)?;
+        self.reject_nested(key)?;
         // In this order, so that the old value, if this is its last `Arc`, is dropped after the
         // guard.
         let (any_value, guard) =
@@ -239,7 +239,7 @@ impl Domain {
         })
     }
 
-    fn refuse_nested(&self, key: &str) -> Result<(), ValueError> {
+    fn reject_nested(&self, key: &str) -> Result<(), ValueError> {
         if is_updating() {
             let (domain, key) = self.place(key);
             return Err(ValueError::Nested { domain, key });

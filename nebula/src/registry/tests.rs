@@ -148,7 +148,7 @@ fn domains_do_not_share_values() {
 
 /// KV.4: an increment needs an existing number, and a sum without overflow.
 #[test]
-fn increment_requires_an_existing_i64_and_refuses_overflow() {
+fn increment_requires_an_existing_i64_and_rejects_overflow() {
     let billing = billing();
     let error = billing.increment("hits", 1).unwrap_err();
     assert_eq!(error, ValueError::Missing { domain: "billing".into(), key: "hits".into() });
@@ -251,20 +251,20 @@ fn insert_unique_catches_panics_of_comparisons() {
 
 /// Updates never wait for each other, so nested updates are rejected.
 #[test]
-fn nested_updates_are_refused() {
+fn nested_updates_are_rejected() {
     let registry = Registry::default();
     let (billing, storage) = (registry.domain("billing"), registry.domain("storage"));
     for domain in [&billing, &storage] {
         domain.put("rate", 1_i64);
     }
-    let elsewhere = Registry::default().domain("billing");
-    elsewhere.put("rate", 1_i64);
+    let not_hosted_here = Registry::default().domain("billing");
+    not_hosted_here.put("rate", 1_i64);
     billing
         .update("rate", |rate: &mut i64| {
             *rate = 2;
             // Reads are allowed, and return the value from before the update.
             assert_eq!(billing.get::<i64>("rate").as_deref(), Some(&1));
-            for domain in [&billing, &storage, &elsewhere] {
+            for domain in [&billing, &storage, &not_hosted_here] {
                 let update = domain.update("rate", |_: &mut i64| unreachable!());
                 let insert = domain.insert_unique("list", 1_u8);
                 for error in [update, insert.map(drop), domain.increment("rate", 1).map(drop)] {
@@ -277,7 +277,7 @@ fn nested_updates_are_refused() {
         .unwrap();
     assert_eq!(billing.get::<i64>("rate").as_deref(), Some(&2));
     assert_eq!(storage.increment("rate", 1), Ok(4));
-    assert_eq!(elsewhere.increment("rate", 1), Ok(2));
+    assert_eq!(not_hosted_here.increment("rate", 1), Ok(2));
 }
 
 #[test]
@@ -339,7 +339,7 @@ impl Drop for Reentrant {
 
 #[test]
 fn destructors_may_read_and_write_the_registry() {
-    threads::in_time(|| {
+    threads::run_with_timeout(|| {
         let registry = Registry::default();
         let drops = Arc::default();
         let reentrant = || Reentrant { registry: registry.clone(), drops: Arc::clone(&drops) };

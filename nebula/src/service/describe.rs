@@ -44,7 +44,7 @@ impl Described {
 
 #[cfg(not(feature = "json"))]
 pub(crate) fn describe(served: &ServedService) -> std::future::Ready<Arc<Described>> {
-    let description = ServiceDescription::of(served.info(), served.version());
+    let description = ServiceDescription::new(served.info(), served.version());
     std::future::ready(Arc::new(Described::new(description)))
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn describe(served: &ServedService) -> std::future::Ready<Arc<Describ
 #[cfg(feature = "json")]
 pub(crate) fn describe(served: &ServedService) -> SharedDescription {
     let begin = || {
-        let plain = ServiceDescription::of(served.info(), served.version());
+        let plain = ServiceDescription::new(served.info(), served.version());
         let methods = served.info().methods().iter().map(|method| {
             let values = served.dispatch().empty_values(method.position()).ok()?;
             Some((method.arguments(), values.schema_types()?))

@@ -28,7 +28,7 @@ use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEA
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
-use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TYPES_HEADER, TypesKey, key_text};
 use crate::payload::values::TypedPayload;
 
 /// Handles remote calls to the service in a slot. The plugins of the service may change at any
@@ -63,7 +63,7 @@ pub(crate) struct ExportOptions<'a> {
 
 impl ExportOptions<'static> {
     /// The properties of a service that exists from the start of its node, taken from its contract.
-    pub(crate) fn of(info: &'static ServiceInfo) -> Self {
+    pub(crate) fn from_contract(info: &'static ServiceInfo) -> Self {
         static NONE: BTreeMap<String, String> = BTreeMap::new();
         let version = info.version_text().unwrap_or_default();
         Self { version, class: "", metadata: &NONE, started: 0, advertised: true }
@@ -115,7 +115,7 @@ impl ExportedService {
         let method = served.info().at(position);
         if let Some(method) =
             method.filter(|method| method.has_streams() && encoding.codec().is_json())
-            && let Some(reason) = method.refuses_call_by_name(call.headers.remove(STREAM_HEADER))
+            && let Some(reason) = method.call_by_name_rejection(call.headers.remove(STREAM_HEADER))
         {
             return Err(HandlerError::Malformed(reason.to_owned()));
         }
@@ -178,7 +178,7 @@ impl ExportedService {
         let own = self.types_key(call.method);
         let Some(theirs) = call.headers.get(TYPES_HEADER) else { return Ok(by_position(own)) };
         if own.map(key_text).as_deref() != Some(theirs) {
-            return Err(HandlerError::Malformed(OTHER_TYPES.to_owned()));
+            return Err(HandlerError::Malformed(TYPES_MISMATCH.to_owned()));
         }
         call.headers.remove(TYPES_HEADER);
         Ok(CallEncoding::SameTypes)
@@ -262,7 +262,7 @@ fn start_streaming(
 ) -> Handled {
     let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
     values.receive_input(&control, codec);
-    let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::of(codec, &*values));
+    let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
     let stop = StopRule::new(&served, position, values.input());
     let call = RunningCall::new(served, position, cx, false);
     let mut call =

@@ -14,7 +14,7 @@ use crate::payload::streams::input::InputSlot;
 use crate::service::served::ServedService;
 
 /// A stream that has been idle for this time is stopped when its service closes.
-const QUIET_TIME: Duration = Duration::from_secs(1);
+const CLOSING_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lower bound of the server's timeout for a method with `#[api(idle)]` that leaves its input unread.
 /// The caller enforces the exact `idle` timeout, which a call may raise. Detection can take twice as long.
@@ -47,7 +47,7 @@ impl StopRule {
             closed: async move { served.closed().await }.boxed(),
             grace,
             last: None,
-            quiet: IdleTimer::new(Some(QUIET_TIME)),
+            quiet: IdleTimer::new(Some(CLOSING_IDLE_TIMEOUT)),
         }
     }
 

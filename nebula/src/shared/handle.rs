@@ -106,11 +106,11 @@ pub(super) mod private {
 }
 
 /// The number of changed keys that are taken and decoded in one batch.
-const MAX_READ_AT_ONCE: usize = 256;
+const READ_BATCH_SIZE: usize = 256;
 /// The maximum number of objects whose [`KeyForms`] are cached.
 const MAX_KEY_FORMS: usize = 1024;
 /// How many keys of an object are checked for a deterministic encoding.
-const MIN_STABLE: usize = 64;
+const MAX_CHECKED_KEYS: usize = 64;
 
 /// An object that a program has opened.
 pub(super) struct ObjectHandle<S: ExchangeProtocol> {
@@ -130,7 +130,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
                 let watch = || state.objects().watch(id, None);
                 let watcher = *keys.watcher.get_or_insert_with(watch);
                 let mut changed = Vec::new();
-                while changed.len() < MAX_READ_AT_ONCE
+                while changed.len() < READ_BATCH_SIZE
                     && let Some(next) = state.objects().next_change(id, watcher, Waker::noop())
                 {
                     changed.push((state.first_value(id, &next.key), next.key));
@@ -186,7 +186,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         }
         let keys = self.key_forms();
         let mut keys = keys.lock();
-        if keys.stable < MIN_STABLE {
+        if keys.stable < MAX_CHECKED_KEYS {
             if !(self.reader.is_stable)(key) {
                 return Err(SharedError::Unordered);
             }

@@ -29,7 +29,7 @@ use crate::service::instance::Service;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long [`ObjectHub::synced`] waits.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-const SYNC_PERIOD: Duration = Duration::from_millis(20);
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The keys of objects, by the id of the object and the types of the program.
 type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
@@ -156,7 +156,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                     return Err(SharedError::NotSynced(missing));
                 }
                 // Nodes also leave without a message.
-                let _ = timeout(SYNC_PERIOD, progress.changed()).await;
+                let _ = timeout(SYNC_POLL_INTERVAL, progress.changed()).await;
             }
         };
         run_in_task(node, wait).await
@@ -177,12 +177,12 @@ const RUN_METADATA: &str = "run";
 
 /// The batching interval between two sends to a peer. It grows with the number of nodes beyond
 /// [`MANY_NODES`], which bounds the call rate of a node that always has changes.
-const GATHER: Duration = Duration::from_millis(10);
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 const MANY_NODES: usize = 32;
 
 /// Initial backoff after a failed send. Doubles after each further failure.
-const PAUSE: Duration = Duration::from_millis(20);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Sends messages to other nodes.
 pub(super) trait PeerClient<S: ExchangeProtocol>: Send + Sync + 'static {
@@ -249,7 +249,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     /// Sends all changes to another node until it leaves.
     async fn send(self: Arc<Self>, peer: Arc<NodeRef>, client: Arc<impl PeerClient<S>>) {
         let mut changed = self.changed.subscribe();
-        let mut pause = PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         loop {
             changed.mark_unchanged();
             if self.check_open().is_err() {
@@ -286,13 +286,13 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             });
             if !is_progress {
                 sleep(pause).await;
-                pause = (pause * 2).min(MAX_PAUSE);
+                pause = (pause * 2).min(MAX_BACKOFF);
                 continue;
             }
             self.notify_progress();
-            pause = PAUSE;
+            pause = INITIAL_BACKOFF;
             if has_all {
-                sleep(GATHER * (peers / MANY_NODES).max(1) as u32).await;
+                sleep(BATCH_INTERVAL * (peers / MANY_NODES).max(1) as u32).await;
             }
         }
     }

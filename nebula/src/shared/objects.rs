@@ -183,7 +183,7 @@ mod tests {
     }
 
     /// The changed keys, each with whether it was reported before.
-    fn told(table: &mut Table, id: u64) -> Vec<(Encoded, bool)> {
+    fn reported_keys(table: &mut Table, id: u64) -> Vec<(Encoded, bool)> {
         let changes = std::iter::from_fn(|| table.next_change(&(), id, Waker::noop()));
         changes.map(|change| (change.key, change.was_there)).collect()
     }
@@ -194,20 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn watcher_is_told_each_changed_key_once_in_order() {
+    fn watcher_reports_each_changed_key_once_in_change_order() {
         let mut table = table(&["b", "c"]);
         let id = table.watch(&(), None);
         for name in ["d", "a", "b", "d"] {
             set(&mut table, name, true);
         }
-        assert_eq!(told(&mut table, id), ["b", "c", "d", "a"].map(|name| (key(name), false)));
+        assert_eq!(reported_keys(&mut table, id), ["b", "c", "d", "a"].map(|name| (key(name), false)));
         set(&mut table, "b", false);
-        assert_eq!(told(&mut table, id), [(key("b"), true)]);
-        assert_eq!(told(&mut table, id), []);
+        assert_eq!(reported_keys(&mut table, id), [(key("b"), true)]);
+        assert_eq!(reported_keys(&mut table, id), []);
     }
 
     #[test]
-    fn watcher_is_told_what_changes_while_it_reads_the_first_keys() {
+    fn watcher_reports_changes_made_while_it_reads_the_initial_keys() {
         let mut table = table(&["a", "b", "c", "d", "e"]);
         let id = table.watch(&(), None);
         for name in ["a", "b"] {
@@ -217,14 +217,14 @@ mod tests {
             [("b", false), ("c", false), ("d", false), ("d", true), ("a", true), ("e", true)];
         changes.into_iter().for_each(|(name, is_there)| set(&mut table, name, is_there));
         let expected = [("e", false), ("b", true), ("d", false), ("a", true)];
-        assert_eq!(told(&mut table, id), expected.map(|(name, was_there)| (key(name), was_there)));
+        assert_eq!(reported_keys(&mut table, id), expected.map(|(name, was_there)| (key(name), was_there)));
     }
 
     #[test]
-    fn watcher_is_not_told_of_keys_that_came_and_went() {
+    fn watcher_skips_keys_that_were_added_and_removed() {
         let mut table = table(&["old"]);
         let id = table.watch(&(), None);
-        assert_eq!(told(&mut table, id), [(key("old"), false)]);
+        assert_eq!(reported_keys(&mut table, id), [(key("old"), false)]);
         for number in 0..10_000 {
             set(&mut table, &number.to_string(), true);
             set(&mut table, &number.to_string(), false);
@@ -233,7 +233,7 @@ mod tests {
         // The key was removed and added again, so its value may have changed.
         set(&mut table, "old", false);
         set(&mut table, "old", true);
-        assert_eq!(told(&mut table, id), [(key("old"), true)]);
+        assert_eq!(reported_keys(&mut table, id), [(key("old"), true)]);
     }
 
     #[test]
@@ -242,6 +242,6 @@ mod tests {
         (0..1000).for_each(|number| set(&mut table, &number.to_string(), true));
         let id = table.watch(&(), None);
         assert_eq!(kept(&table), 0);
-        assert_eq!(told(&mut table, id).len(), 1000);
+        assert_eq!(reported_keys(&mut table, id).len(), 1000);
     }
 }

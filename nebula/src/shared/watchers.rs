@@ -86,7 +86,7 @@ impl Watchers {
         waker: &Waker,
     ) -> Option<PendingChange> {
         let watcher = self.all.get_mut(&id)?;
-        if let Some(key) = watcher.next_untold(keys) {
+        if let Some(key) = watcher.next_unreported(keys) {
             return Some(PendingChange { key, was_there: false });
         }
         let Some((_, key)) = watcher.order.pop_first() else {
@@ -114,14 +114,14 @@ impl Watchers {
 
 impl Watcher {
     /// The next unreported initial key. Keys that were added later are in `changed`.
-    fn next_untold<E>(&mut self, keys: &BTreeMap<Encoded, E>) -> Option<Encoded> {
+    fn next_unreported<E>(&mut self, keys: &BTreeMap<Encoded, E>) -> Option<Encoded> {
         let mut rest = keys.range((self.untold.take()?, Bound::Unbounded));
         let (key, _) = rest.find(|(key, _)| !self.changed.contains_key(*key))?;
         self.untold = Some(Bound::Excluded(key.clone()));
         Some(key.clone())
     }
 
-    fn is_untold(&self, key: &Encoded) -> bool {
+    fn is_unreported(&self, key: &Encoded) -> bool {
         self.untold.as_ref().is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
     }
 
@@ -134,7 +134,7 @@ impl Watcher {
             }
             Some(_) => {}
             None if !before && !after => {}
-            None if before && self.is_untold(key) => {}
+            None if before && self.is_unreported(key) => {}
             None => {
                 self.order.insert(self.next_place, key.clone());
                 self.changed.insert(key.clone(), (self.next_place, before));

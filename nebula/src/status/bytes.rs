@@ -19,12 +19,12 @@ use super::value::{MAX_CODE, Reference, Status, StatusFields, is_code, is_http};
 pub const MAX_BYTES: usize = 4096;
 
 /// The maximum sizes of the message, of each value and of each key in a truncated status, in bytes.
-const MESSAGE: usize = 1024;
-const VALUE: usize = 256;
-const KEY: usize = 64;
+const MAX_MESSAGE_BYTES: usize = 1024;
+const MAX_VALUE_BYTES: usize = 256;
+const MAX_KEY_BYTES: usize = 64;
 /// The size of everything but the data: code, message, lengths and HTTP status code of up to 3
 /// bytes each, reference and flag.
-const HEAD: usize = MAX_CODE + MESSAGE + 4 * 3 + 17 + 1;
+const HEAD: usize = MAX_CODE + MAX_MESSAGE_BYTES + 4 * 3 + 17 + 1;
 /// The encoded lengths of a key and its value.
 const LENGTHS: usize = 2 * 2;
 
@@ -79,14 +79,14 @@ impl Status {
     fn cut(&self) -> Self {
         let StatusFields { code, http, message, data, reference, internal } = &*self.0;
         let mut room = MAX_BYTES.saturating_sub(HEAD);
-        let pairs = data.iter().filter(|(key, _)| key.len() <= KEY);
-        let pairs = pairs.map(|(key, value)| (key, cut(value, VALUE))).filter(|(key, value)| {
+        let pairs = data.iter().filter(|(key, _)| key.len() <= MAX_KEY_BYTES);
+        let pairs = pairs.map(|(key, value)| (key, cut(value, MAX_VALUE_BYTES))).filter(|(key, value)| {
             let left = room.checked_sub(key.len() + value.len() + LENGTHS);
             room = left.unwrap_or(room);
             left.is_some()
         });
         let data = pairs.map(|(key, value)| (key.clone(), value)).collect();
-        let message = cut(message, MESSAGE).into();
+        let message = cut(message, MAX_MESSAGE_BYTES).into();
         let (code, http, reference, internal) = (code.clone(), *http, *reference, *internal);
         Self(Box::new(StatusFields { code, http, message, data, reference, internal }))
     }

@@ -49,7 +49,7 @@ pub trait IntoStatus {
     /// The public part of the status, or `None` if it is not public. Implement it for an error
     /// whose message is not public but whose code is.
     fn shown(&self) -> Option<Status> {
-        Some(self.status()).filter(Status::is_public).map(Status::with_public_sentence)
+        Some(self.status()).filter(Status::is_public).map(Status::with_public_message)
     }
 
     /// The status for clients outside the cluster: its public part, or else an internal error that

@@ -15,8 +15,8 @@ use serde::ser::{Serialize, Serializer};
 /// The maximum length of a code, in bytes.
 pub(super) const MAX_CODE: usize = 64;
 /// The key in the data that marks the message as internal.
-const SENTENCE: &str = "nebula.sentence";
-const INTERNAL_SENTENCE: &str = "internal";
+const MESSAGE_VISIBILITY_KEY: &str = "nebula.sentence";
+const INTERNAL_MESSAGE_MARKER: &str = "internal";
 /// The code of a withheld status.
 pub(super) const INTERNAL: &str = "internal_error";
 
@@ -110,15 +110,15 @@ impl Status {
 
     /// Sets a message that is not shown outside the cluster, even if the rest of the status is
     /// public. An entry in the data marks it, so that the mark is sent with the status.
-    pub(crate) fn saying(mut self, message: impl fmt::Display) -> Self {
+    pub(crate) fn with_internal_message(mut self, message: impl fmt::Display) -> Self {
         self.0.message = message.to_string().into();
-        self.with(SENTENCE, INTERNAL_SENTENCE)
+        self.with(MESSAGE_VISIBILITY_KEY, INTERNAL_MESSAGE_MARKER)
     }
 
     /// Replaces the message by the default one of the code if it is marked as internal.
-    pub(super) fn with_public_sentence(mut self) -> Self {
-        if self.get(SENTENCE) == Some(INTERNAL_SENTENCE) {
-            self.0.data.remove(SENTENCE);
+    pub(super) fn with_public_message(mut self) -> Self {
+        if self.get(MESSAGE_VISIBILITY_KEY) == Some(INTERNAL_MESSAGE_MARKER) {
+            self.0.data.remove(MESSAGE_VISIBILITY_KEY);
             let usual = text(&self.0.code);
             self.0.message = usual.map_or_else(|| self.0.code.clone(), Cow::Borrowed);
         }

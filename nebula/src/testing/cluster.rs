@@ -15,7 +15,7 @@ use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
 use crate::error::{Error, Result};
-use crate::keyed::report::{AnyObjects, ObjectList};
+use crate::keyed::report::{ErasedActors, ActorList};
 use crate::node::Node;
 
 /// The minimum time for which the clock is observed to check whether it is paused.
@@ -223,7 +223,7 @@ impl Cluster {
     pub async fn restart(&self, node: &TestNode) -> TestNode {
         self.kill(node);
         let started = self.shared.launch(node.place).await;
-        started.unwrap_or_else(|error| self.shared.does_not_start(node.place, &error))
+        started.unwrap_or_else(|error| self.shared.panic_on_start_error(node.place, &error))
     }
 
     /// Restarts the node with a new key: to the others it is a different node with the same name
@@ -247,7 +247,7 @@ impl Cluster {
         let machines = self.shared.machines.lock();
         let having = machines.iter().enumerate().filter_map(|(place, machine)| {
             let node = machine.running()?.clone();
-            let has_it = !objects_of(&node, service)?.report(Some(key), 1).busiest.is_empty();
+            let has_it = !actors_of(&node, service)?.report(Some(key), 1).busiest.is_empty();
             has_it.then(|| TestNode { node, place, shared: Arc::clone(&self.shared) })
         });
         having.collect()
@@ -260,7 +260,7 @@ impl Cluster {
     /// not be called in the meantime.
     pub async fn end_object(&self, service: &str, key: &str) {
         let nodes = self.nodes_with_object(service, key);
-        for objects in nodes.iter().filter_map(|node| objects_of(node, service)) {
+        for objects in nodes.iter().filter_map(|node| actors_of(node, service)) {
             while objects.end(key) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -319,7 +319,7 @@ impl SimulatedCluster {
                 let mut machines = self.machines.lock();
                 let running = machines.iter().filter(|machine| machine.running().is_some());
                 let running: Vec<_> = running.map(|machine| machine.addr).collect();
-                machines[place].next_life(&self.network, &running, self.began.elapsed())
+                machines[place].next_incarnation(&self.network, &running, self.began.elapsed())
             };
             let node = builder.start().await?;
             self.machine(place, |machine| machine.node = Some(node.clone()));
@@ -328,7 +328,7 @@ impl SimulatedCluster {
         })
     }
 
-    pub(super) fn does_not_start(&self, place: usize, error: &Error) -> ! {
+    pub(super) fn panic_on_start_error(&self, place: usize, error: &Error) -> ! {
         let name = self.machine(place, |machine| machine.name.clone());
         panic!("cannot start node `{name}`: {error:#}")
     }
@@ -383,6 +383,6 @@ fn clock_is_paused() -> bool {
     Instant::now() == seen
 }
 
-fn objects_of(node: &Node, service: &str) -> Option<Arc<dyn AnyObjects>> {
-    node.service(service)?.extensions().get::<ObjectList>()?.0.upgrade()
+fn actors_of(node: &Node, service: &str) -> Option<Arc<dyn ErasedActors>> {
+    node.service(service)?.extensions().get::<ActorList>()?.0.upgrade()
 }

@@ -133,7 +133,7 @@ impl TestNodeBuilder {
     pub async fn start(self) -> TestNode {
         let (shared, place) = (self.shared.clone(), self.place);
         let started = self.try_start().await;
-        started.unwrap_or_else(|error| shared.does_not_start(place, &error))
+        started.unwrap_or_else(|error| shared.panic_on_start_error(place, &error))
     }
 
     /// Starts the node.
@@ -163,7 +163,7 @@ impl fmt::Debug for TestNodeBuilder {
 
 /// The cluster's initial wall-clock time, in milliseconds since the Unix epoch. It is in 2030, so
 /// that a clock that is years behind is still after 1970.
-const BEGIN: u64 = 1_893_456_000_000;
+const START_TIME_MS: u64 = 1_893_456_000_000;
 /// The port of every node; their IP addresses differ.
 const PORT: u16 = 7000;
 
@@ -207,7 +207,7 @@ impl SimulatedMachine {
 
     /// The builder of the next start, while nodes run at the addresses `running`. `age` is the time
     /// since the cluster was created.
-    pub(super) fn next_life(
+    pub(super) fn next_incarnation(
         &mut self,
         network: &MemoryNetwork,
         running: &[SocketAddr],
@@ -216,7 +216,7 @@ impl SimulatedMachine {
         // Computed like the incarnation of a node with a key file: from the clock, and always
         // increasing.
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let now = BEGIN.saturating_add(age).saturating_add_signed(self.clock);
+        let now = START_TIME_MS.saturating_add(age).saturating_add_signed(self.clock);
         self.life = now.max(self.life + 1);
         let builder = self.base.again().memory(network.clone(), self.addr);
         let builder = builder.key(self.key.clone(), self.life);

@@ -18,7 +18,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time until a suspicion is confirmed or refuted, in a cluster of up to nine nodes: two probes
 /// of a second each, a suspicion timeout of four seconds, and the time of two more probes.
-const SUSPICION: Duration = Duration::from_secs(8);
+const SUSPICION_WINDOW: Duration = Duration::from_secs(8);
 
 /// The running nodes at one moment.
 pub(super) struct RunningNodes {
@@ -52,7 +52,7 @@ pub(super) async fn settle(
         if lacks.is_empty() {
             // Suspicions last longer the more digits the number of nodes has.
             let digits = observed.nodes.len().checked_ilog10().unwrap_or(0) + 1;
-            let suspicion = if may_suspect { SUSPICION * digits } else { Duration::ZERO };
+            let suspicion = if may_suspect { SUSPICION_WINDOW * digits } else { Duration::ZERO };
             wake = *settled.get_or_insert_with(Instant::now) + suspicion;
             if wake <= Instant::now() {
                 return Ok(());

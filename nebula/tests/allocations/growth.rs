@@ -33,7 +33,7 @@ async fn node_dials_some_of_many_seeds_and_knows_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_joins_through_the_last_of_many_seeds_if_the_others_are_silent() {
+async fn node_joins_through_the_last_of_many_seeds_if_the_others_are_unresponsive() {
     test_support::isolate!();
     let mut cluster = Cluster::new(2);
     let first = cluster.node("first").start().await;
@@ -72,7 +72,7 @@ async fn change_of_a_service_that_is_not_advertised_copies_no_other_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn questions_about_a_key_do_not_read_all_its_entries() {
+async fn queries_about_a_key_do_not_read_all_its_entries() {
     test_support::isolate!();
     const ROOM: Key<Presence<String, String>> = Key::new("room");
     let room = Cluster::new(4).node("a").start().await.shared(ROOM);

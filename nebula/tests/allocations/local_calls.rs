@@ -78,8 +78,8 @@ async fn call_without_reply_headers_allocates_nothing_for_them() {
         #[api]
         async fn hear(&self, cx: &Context, after: u64) -> u64;
     }
-    struct Says;
-    impl Odd for Says {
+    struct SetsReplyHeaders;
+    impl Odd for SetsReplyHeaders {
         async fn say(&self, cx: &Context, after: u64) -> u64 {
             cx.reply_header("odd", "yes").unwrap();
             after + 1
@@ -90,31 +90,31 @@ async fn call_without_reply_headers_allocates_nothing_for_them() {
             after + 1
         }
     }
-    let node = node("three").serve(Says).start().await.unwrap();
+    let node = node("three").serve(SetsReplyHeaders).start().await.unwrap();
     let here = OddClient::new(&node);
     assert_eq!(allocations(async |n| here.hear(n).await.unwrap()).await, 1);
     assert_eq!(allocations(async |n| here.say(n).await.unwrap()).await, 4);
     let node = self::node("four").start().await.unwrap();
-    node.serve(Service::new(Up).plugin(Hears)).await.unwrap();
+    node.serve(Service::new(Up).plugin(ReadsReplyHeaders)).await.unwrap();
     let here = CounterClient::new(&node);
     assert_eq!(allocations(async |n| here.next(n).await.unwrap()).await, 1);
 }
 
 /// A plugin that reads the reply headers.
-struct Hears;
+struct ReadsReplyHeaders;
 
 #[plugin]
-impl Plugin for Hears {
+impl Plugin for ReadsReplyHeaders {
     fn after(&self, call: &mut Finished<'_>) {
         assert!(call.context().reply_headers().is_empty());
     }
 }
 
 /// A plugin without hooks on calls.
-struct Quiet;
+struct NoCallHooks;
 
 #[plugin]
-impl Plugin for Quiet {
+impl Plugin for NoCallHooks {
     async fn stop(&self, _: &plugin::Host) -> nebula::Result<()> {
         Ok(())
     }
@@ -173,7 +173,7 @@ async fn only_around_hooks_add_allocations_to_a_local_call() {
         allocations(async |n| here.next(n).await.unwrap()).await
     };
     assert_eq!(with(|service| service).await, 1);
-    assert_eq!(with(|service| service.plugin(Quiet)).await, 1);
+    assert_eq!(with(|service| service.plugin(NoCallHooks)).await, 1);
     assert_eq!(with(|service| service.plugin(Before("a"))).await, 1);
     let seven = with(|service| {
         let names = ["a", "b", "c", "d", "e", "f", "g"];

@@ -79,7 +79,7 @@ async fn calls_are_spread_over_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_finds_the_last_node_that_takes_calls() {
+async fn call_finds_the_last_node_that_accepts_calls() {
     let (web, servers) = cluster().await;
     let client = CountClient::new(&web);
     let (last, counter) = &servers[7];
@@ -95,7 +95,7 @@ async fn call_finds_the_last_node_that_takes_calls() {
 /// A call may crash the node that runs it, so one call risks at most two nodes. Nodes that were
 /// dead before they received the call do not count.
 #[tokio::test(start_paused = true)]
-async fn idempotent_calls_find_the_last_node_when_all_others_are_lost_at_once() {
+async fn idempotent_calls_find_the_last_node_when_all_others_are_lost_simultaneously() {
     let network = MemoryNetwork::new(1);
     let (web, servers) = cluster_on(&network).await;
     let client = CountClient::new(&web);

@@ -172,7 +172,7 @@ async fn cancelled_call_is_not_retried_on_another_node() {
     let begun = || all.iter().map(|(_, worker)| worker.begun.load(SeqCst)).sum::<usize>();
     for hedge in [false, true] {
         let before = begun();
-        let error = in_a_handler_that_is_left(&web, hedge).await;
+        let error = call_from_a_cancelled_handler(&web, hedge).await;
         assert!(matches!(error, CallError::Cancelled(_)), "{error:#}");
         assert_eq!(error.executed(), Executed::Unknown, "{error:#}");
         let asked = begun() - before;
@@ -188,7 +188,7 @@ async fn cancelled_call_does_not_wait_for_the_join() {
     let builder = cluster.builder("lost").join_timeout(Duration::from_millis(1));
     let lost = builder.start().await.unwrap();
     for hedge in [false, true] {
-        let error = in_a_handler_that_is_left(&lost, hedge).await;
+        let error = call_from_a_cancelled_handler(&lost, hedge).await;
         assert!(matches!(error, CallError::Cancelled(_)), "{error:#}");
         assert_eq!(error.attempts().len(), 0);
     }
@@ -221,7 +221,7 @@ impl Outlive for Outliving {
     }
 }
 
-async fn in_a_handler_that_is_left(node: &Node, hedge: bool) -> CallError {
+async fn call_from_a_cancelled_handler(node: &Node, hedge: bool) -> CallError {
     let (ended, mut errors) = tokio::sync::mpsc::unbounded_channel();
     let client = OutliveClient::local(Outliving { work: WorkClient::new(node), ended });
     let long = Duration::from_secs(100);
@@ -231,7 +231,7 @@ async fn in_a_handler_that_is_left(node: &Node, hedge: bool) -> CallError {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pick_runs_after_the_join_and_fails_at_once_without_a_result() {
+async fn pick_runs_after_the_join_and_fails_immediately_without_a_result() {
     let mut cluster = Cluster::new();
     let web = cluster.client("web").await;
     let (_a, _) = cluster.worker("a").await;
@@ -267,7 +267,7 @@ async fn fan_out_waits_until_all_nodes_are_known() {
 
 /// QUO-05: the configured nodes are unknown.
 #[tokio::test(start_paused = true)]
-async fn majority_without_a_topology_is_refused_before_the_join() {
+async fn majority_without_a_topology_is_rejected_before_the_join() {
     let mut cluster = Cluster::new();
     cluster.1 = 1;
     // No node listens at the seed address.
@@ -355,7 +355,7 @@ async fn majority_counts_crashed_nodes_but_not_those_that_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tasks_of_a_stopped_node_end() {
+async fn tasks_of_a_stopped_node_exit() {
     let mut cluster = Cluster::new();
     let web = cluster.client("web").await;
     let (a, _) = cluster.worker("a").await;
@@ -391,7 +391,7 @@ async fn local_call_passes_arguments_without_encoding_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_refused_by_the_own_node_is_retried_only_among_its_targets() {
+async fn call_rejected_by_the_local_node_is_retried_only_among_its_targets() {
     let mut cluster = Cluster::new();
     let (a, _) = cluster.worker("a").await;
     let (_b, _) = cluster.worker("b").await;

@@ -28,13 +28,13 @@ impl Count for Counter {
 }
 
 /// The shortest idle time after which a connection is closed.
-const UNUSED: Duration = Duration::from_secs(3);
+const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts nodes that keep at most `kept` connections. Each node counts its calls.
 async fn cluster(network: &MemoryNetwork, nodes: u8, kept: usize) -> Vec<(Node, Counter)> {
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
     let mut limits = Limits::default();
-    (limits.kept_connections, limits.unused_connection_time) = (kept, UNUSED);
+    (limits.kept_connections, limits.unused_connection_time) = (kept, MIN_IDLE_TIMEOUT);
     let mut all = Vec::new();
     for n in 0..nodes {
         let (builder, counter) = (Node::builder(format!("n{n}")), Counter::default());
@@ -51,7 +51,7 @@ async fn cluster(network: &MemoryNetwork, nodes: u8, kept: usize) -> Vec<(Node, 
     all
 }
 
-fn most_and_mean(nodes: &[(Node, Counter)]) -> (usize, usize) {
+fn max_and_mean(nodes: &[(Node, Counter)]) -> (usize, usize) {
     let each = nodes.iter().map(|(node, _)| node.mesh().connections());
     (each.clone().max().unwrap(), each.sum::<usize>() / nodes.len())
 }
@@ -60,7 +60,7 @@ fn most_and_mean(nodes: &[(Node, Counter)]) -> (usize, usize) {
 #[ignore = "slow"]
 async fn node_keeps_few_connections_and_can_still_call_all_nodes() {
     let nodes = cluster(&MemoryNetwork::new(1), 40, 8).await;
-    sleep(4 * UNUSED).await;
+    sleep(4 * MIN_IDLE_TIMEOUT).await;
     let mut watched: Vec<_> = nodes.iter().map(|(node, _)| node.mesh().watch_members()).collect();
     let mut done = 0;
     for round in 1..=15 {
@@ -76,13 +76,13 @@ async fn node_keeps_few_connections_and_can_still_call_all_nodes() {
         }
         sleep(Duration::from_secs(1)).await;
         // There are two probes and two calls per second, and a connection lasts for four seconds.
-        let (most, mean) = most_and_mean(&nodes);
+        let (most, mean) = max_and_mean(&nodes);
         assert!(most <= 30 && mean <= 20, "max {most}, mean {mean}, of 39 connections");
     }
     let counted: u64 = nodes.iter().map(|(_, counter)| counter.0.load(SeqCst)).sum();
     assert_eq!(counted, done);
-    sleep(4 * UNUSED).await;
-    let (most, mean) = most_and_mean(&nodes);
+    sleep(4 * MIN_IDLE_TIMEOUT).await;
+    let (most, mean) = max_and_mean(&nodes);
     assert!(most <= 18 && mean <= 12, "max {most}, mean {mean} connections without calls");
     let ended = nodes.iter().map(|(node, _)| node.mesh().traffic().unused).sum::<u64>();
     assert!(ended > 500, "{ended} connections closed");
@@ -102,11 +102,11 @@ async fn connection_with_calls_stays_open_and_idle_one_is_closed() {
     client.more().to(server.id()).await.unwrap();
     let before = ended();
     for _ in 0..100 {
-        sleep(UNUSED / 3).await;
+        sleep(MIN_IDLE_TIMEOUT / 3).await;
         client.more().to(server.id()).await.unwrap();
     }
     assert_eq!(ended(), before, "a connection in use must stay open");
-    sleep(2 * UNUSED).await;
+    sleep(2 * MIN_IDLE_TIMEOUT).await;
     assert!(ended() > before, "an idle connection must be closed");
 }
 
@@ -119,12 +119,12 @@ async fn call_runs_once_when_its_connection_closes_meanwhile() {
     let [(web, _), (server, counter)] = &nodes[..] else { panic!("expected two nodes") };
     // The delay is so long that one call in ten races with the close.
     network.delay(Duration::from_millis(100));
-    sleep(3 * UNUSED).await;
+    sleep(3 * MIN_IDLE_TIMEOUT).await;
     let client = CountClient::new(web);
     for n in 1..=300 {
         let told = client.more().to(server.id()).await;
         assert_eq!(told.unwrap_or_else(|error| panic!("call {n}: {error:#}")), n);
-        sleep(UNUSED - Duration::from_millis(100) + Duration::from_millis(n * 7919 % 2200)).await;
+        sleep(MIN_IDLE_TIMEOUT - Duration::from_millis(100) + Duration::from_millis(n * 7919 % 2200)).await;
     }
     assert_eq!(counter.0.load(SeqCst), 300);
     let ended = web.mesh().traffic().unused + server.mesh().traffic().unused;
@@ -154,7 +154,7 @@ async fn call_succeeds_when_its_arguments_arrive_for_longer_than_the_idle_time()
     let network = MemoryNetwork::new(4);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
     let mut limits = Limits::default();
-    (limits.kept_connections, limits.unused_connection_time) = (0, UNUSED);
+    (limits.kept_connections, limits.unused_connection_time) = (0, MIN_IDLE_TIMEOUT);
     let builder = |n: u8| {
         let builder = Node::builder(format!("n{n}")).cookie("of these tests");
         builder.memory(network.clone(), addr(n)).limits(limits.clone())

@@ -96,7 +96,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 /// Waits until each of these nodes knows exactly these nodes.
-async fn met(nodes: &[&Node]) {
+async fn wait_for_membership(nodes: &[&Node]) {
     for node in nodes {
         let knows = || node.nodes().len() == nodes.len() && node.mesh().view().is_complete();
         until("all nodes are known", knows).await;
@@ -163,7 +163,7 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(3))).await;
-    met(&[&r1, &r2]).await;
+    wait_for_membership(&[&r1, &r2]).await;
     let ledger = LedgerClient::new(&r1);
     let required = async || ledger.write().quorum(majority()).await.map(|votes| votes.required());
     assert_eq!(required().await.unwrap(), 2);
@@ -206,7 +206,7 @@ async fn topology_can_be_added_to_a_running_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_topology_is_refused_and_changes_nothing() {
+async fn invalid_topology_is_rejected_and_changes_nothing() {
     let mut cluster = Cluster::new();
     let topology = Topology::new().node("r-1", ["ledger"]).unwrap();
     let builder = cluster.builder("r-1").tag("ledger").topology(topology.clone());
@@ -243,14 +243,14 @@ async fn invalid_topology_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn majority_is_refused_until_all_nodes_have_the_same_topology() {
+async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(3))).await;
     let r3 = cluster.replica("r3", None).await;
     let web = cluster.builder("web").topology(replicas(3)).start().await.unwrap();
     let all = [&r1, &r2, &r3, &web];
-    met(&all).await;
+    wait_for_membership(&all).await;
     let ledger = LedgerClient::new(&web);
     // A node without a topology has no conflicts, and votes.
     assert!(ledger.write().quorum(majority()).await.is_ok());
@@ -320,7 +320,7 @@ async fn warning_about_a_different_topology_is_logged_once() {
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(4))).await;
     let (three, four, five) = (replicas(3).hash(), replicas(4).hash(), replicas(5).hash());
-    met(&[&r1, &r2]).await;
+    wait_for_membership(&[&r1, &r2]).await;
     let told = |name: &str, theirs: TopologyHash, ours: TopologyHash| {
         warnings.with(&format!("{name} goes by the topology {theirs}, and this node by {ours}"))
     };
@@ -385,7 +385,7 @@ async fn warning_about_a_client_without_targets_is_logged_once_per_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_refuses_the_names_and_tags_that_a_topology_refuses() {
+async fn node_rejects_the_names_and_tags_that_a_topology_rejects() {
     let mut cluster = Cluster::new();
     for name in ["a b", "a\"b", "a&b", "(a)", "!a", "a|b", "a\tb", "a\u{7}b", "@h", "a@", "a@b@c"] {
         let error = cluster.builder(name).start().await.unwrap_err().to_string();
@@ -425,7 +425,7 @@ async fn quorum_is_unreachable_when_no_configured_replica_serves() {
 
 /// QUO-11 and the other half of QUO-06: the other two replicas are still missing.
 #[tokio::test(start_paused = true)]
-async fn one_of_three_configured_replicas_is_no_majority() {
+async fn one_of_three_configured_replicas_is_not_a_majority() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let ledger = LedgerClient::new(&r1);
@@ -443,7 +443,7 @@ async fn three_of_five_configured_replicas_are_a_majority() {
     for name in ["r1", "r2", "r3"] {
         nodes.push(cluster.replica(name, Some(replicas(5))).await);
     }
-    met(&nodes.iter().collect::<Vec<_>>()).await;
+    wait_for_membership(&nodes.iter().collect::<Vec<_>>()).await;
     let votes = LedgerClient::new(&nodes[2]).write().quorum(majority()).await.unwrap();
     assert_eq!((votes.successes().len(), votes.required()), (3, 3));
 }
@@ -454,7 +454,7 @@ async fn warning_is_not_repeated_when_a_node_returns_with_the_same_topology() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", Some(replicas(3))).await;
     let r2 = cluster.replica("r2", Some(replicas(4))).await;
-    met(&[&r1, &r2]).await;
+    wait_for_membership(&[&r1, &r2]).await;
     sleep(Duration::from_secs(5)).await;
     let spoken = || warnings.with("goes by the topology").len();
     assert_eq!(spoken(), 2, "each node must warn about the other");
@@ -463,7 +463,7 @@ async fn warning_is_not_repeated_when_a_node_returns_with_the_same_topology() {
         until("r2 is removed", || r1.nodes().get(r2.id()).is_none()).await;
         sleep(Duration::from_secs(60)).await;
         cluster.0.heal();
-        met(&[&r1, &r2]).await;
+        wait_for_membership(&[&r1, &r2]).await;
         sleep(Duration::from_secs(30)).await;
     }
     assert_eq!(spoken(), 2);
@@ -486,14 +486,14 @@ async fn warning_is_not_repeated_when_the_same_topology_is_loaded_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_replica_votes_at_once() {
+async fn restarted_replica_votes_immediately() {
     // Which of the two node ids is lower is random.
     for _ in 0..6 {
         let mut cluster = Cluster::new();
         let web = cluster.builder("web").topology(replicas(2)).start().await.unwrap();
         let old = cluster.replica("r1", Some(replicas(2))).await;
         let r2 = cluster.replica("r2", Some(replicas(2))).await;
-        met(&[&web, &old, &r2]).await;
+        wait_for_membership(&[&web, &old, &r2]).await;
         // The replica is killed: its address sends nothing more, and no node has noticed yet.
         for other in [&web, &r2] {
             cluster.0.partition(old.local_addr(), other.local_addr());

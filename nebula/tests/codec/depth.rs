@@ -19,7 +19,7 @@ fn expr(depth: usize) -> Expr {
 
 /// Returns the depth. The value is dropped iteratively, since a recursive drop needs stack in
 /// proportion to the depth.
-fn take_apart(mut rule: Expr) -> usize {
+fn drop_and_measure_depth(mut rule: Expr) -> usize {
     let mut depth = 0;
     while let Expr::Not(inner) = rule {
         (rule, depth) = (*inner, depth + 1);
@@ -35,11 +35,11 @@ trait Rules {
     async fn make(&self, depth: usize) -> Expr;
 }
 
-struct Judge;
+struct RuleChecker;
 
-impl Rules for Judge {
+impl Rules for RuleChecker {
     async fn check(&self, rule: Expr) -> usize {
-        take_apart(rule)
+        drop_and_measure_depth(rule)
     }
 
     async fn make(&self, depth: usize) -> Expr {
@@ -48,14 +48,14 @@ impl Rules for Judge {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_ends_in_an_error_when_its_value_nests_too_deep() {
+async fn call_fails_when_its_value_is_nested_too_deeply() {
     let mut cluster = Cluster::new(1);
-    let _server = cluster.node("server").serve(Judge).start().await;
+    let _server = cluster.node("server").serve(RuleChecker).start().await;
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     let rules = RulesClient::new(&caller);
     assert_eq!(rules.check(expr(100)).await.unwrap(), 100);
-    assert_eq!(take_apart(rules.make(100).await.unwrap()), 100);
+    assert_eq!(drop_and_measure_depth(rules.make(100).await.unwrap()), 100);
     // Dropping the deepest values recursively would overflow the thread's stack.
     for depth in [300, 3000, 200_000] {
         let error = rules.check(expr(depth)).await.unwrap_err();

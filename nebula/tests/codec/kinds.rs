@@ -81,9 +81,9 @@ macro_rules! echo {
             )*
         }
 
-        struct Parrot;
+        struct EchoServer;
 
-        impl Echo for Parrot {
+        impl Echo for EchoServer {
             $(async fn $method(&self, value: $type) -> Result<$type, $type> {
                 Err(value)
             })*
@@ -112,7 +112,7 @@ fn same<T: Debug>(sent: &T, reply: Result<T, CallError<T>>) {
 #[tokio::test(start_paused = true)]
 async fn values_of_all_serde_kinds_round_trip_unchanged() {
     let mut cluster = Cluster::new(1);
-    let _server = cluster.node("server").serve(Parrot).start().await;
+    let _server = cluster.node("server").serve(EchoServer).start().await;
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     let echo = EchoClient::new(&caller);

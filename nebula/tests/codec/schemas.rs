@@ -35,12 +35,12 @@ pub(super) fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
 pub(super) fn judge<T: Wire>(values: &str) -> Value {
     let schema = json_schema::<T>();
     let again = |json: &str| serde_json::from_str::<T>(json).ok().map(|value| json!(value));
-    judge_with(&schema, &again, values);
+    check_schema_with(&schema, &again, values);
     schema
 }
 
 #[track_caller]
-fn judge_with(schema: &Value, again: &dyn Fn(&str) -> Option<Value>, values: &str) {
+fn check_schema_with(schema: &Value, again: &dyn Fn(&str) -> Option<Value>, values: &str) {
     let accepts = validator(schema);
     for line in values.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (verdict, json) = line.split_at(1);

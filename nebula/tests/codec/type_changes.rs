@@ -169,7 +169,7 @@ fn refused<T: std::fmt::Debug>(reply: Result<T, CallError>, why: &str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_caller_and_new_server_exchange_changed_types_or_refuse_the_call() {
+async fn old_caller_and_new_server_exchange_changed_types_or_reject_the_call() {
     let (_cluster, caller, [_, server]) = site().await;
     let (shop, id) = (old::ShopClient::new(&caller), server.id());
     // From the second call on, the client knows that the node has different types.
@@ -203,7 +203,7 @@ async fn old_caller_and_new_server_exchange_changed_types_or_refuse_the_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_caller_and_old_server_exchange_changed_types_or_refuse_the_call() {
+async fn new_caller_and_old_server_exchange_changed_types_or_reject_the_call() {
     let (_cluster, caller, [server, _]) = site().await;
     let (shop, id) = (new::ShopClient::new(&caller), server.id());
     for _ in 0..2 {
@@ -290,7 +290,7 @@ mod widened {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_is_refused_when_an_argument_type_in_the_signature_differs() {
+async fn call_is_rejected_when_an_argument_type_in_the_signature_differs() {
     let (_cluster, caller, _servers) = site().await;
     refused(widened::ShopClient::new(&caller).transfer(1, 2).await, "another shape");
 }
@@ -368,7 +368,7 @@ mod find {
 }
 
 #[tokio::test(start_paused = true)]
-async fn optional_argument_that_a_node_does_not_know_is_omitted_when_none_and_refused_otherwise() {
+async fn unknown_optional_argument_is_omitted_when_none_and_rejected_otherwise() {
     let mut cluster = Cluster::new(1);
     let first = cluster.node("first").serve(find::first::Index).start().await.id();
     let limited = cluster.node("limited").serve(find::limited::Index).start().await.id();

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{Tick, is_quiet, next};
 
 #[tokio::test(start_paused = true)]
-async fn slow_subscription_is_told_what_it_missed() {
+async fn slow_subscription_reports_missed_events() {
     let mut cluster = Cluster::new(1);
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
@@ -33,7 +33,7 @@ async fn slow_subscription_is_told_what_it_missed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lossless_subscription_holds_publishers_back_and_misses_nothing() {
+async fn lossless_subscription_applies_backpressure_and_misses_nothing() {
     let mut cluster = Cluster::new(2);
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
@@ -72,7 +72,7 @@ async fn lossless_subscription_holds_publishers_back_and_misses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscription_that_nobody_reads_delays_neither_publisher_nor_others() {
+async fn unread_subscription_delays_neither_publisher_nor_others() {
     let mut cluster = Cluster::new(3);
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;

@@ -43,7 +43,7 @@ async fn start_workers(cluster: &mut Cluster, count: usize, at_once: u32) -> (Ve
 
 /// All worker slots but one are taken. Each event must be handled in the free slot immediately,
 /// whichever node publishes it.
-async fn one_place_is_free(workers: usize, at_once: u32, seed: u64) {
+async fn check_one_free_slot(workers: usize, at_once: u32, seed: u64) {
     let mut cluster = Cluster::new(seed);
     let shops = [cluster.node("shop-1").start().await, cluster.node("shop-2").start().await];
     let (_nodes, log) = start_workers(&mut cluster, workers, at_once).await;
@@ -63,11 +63,11 @@ async fn one_place_is_free(workers: usize, at_once: u32, seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn free_worker_gets_an_event_at_once_while_all_others_are_busy() {
+async fn free_worker_gets_an_event_immediately_while_all_others_are_busy() {
     for (seed, (workers, at_once)) in
         [(2, 1), (4, 1), (12, 1), (3, 2), (2, 5), (1, 3)].into_iter().enumerate()
     {
-        one_place_is_free(workers, at_once, seed as u64).await;
+        check_one_free_slot(workers, at_once, seed as u64).await;
     }
 }
 
@@ -91,7 +91,7 @@ async fn waiting_events_go_to_the_first_worker_that_is_free() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quick_handlers_get_many_events_at_once() {
+async fn events_are_pipelined_to_fast_handlers() {
     let mut cluster = Cluster::new(11);
     let shop = cluster.node("shop").start().await;
     let (nodes, log) = start_workers(&mut cluster, 2, 1).await;
@@ -109,7 +109,7 @@ async fn quick_handlers_get_many_events_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn distant_publisher_gets_its_turn_while_a_near_one_has_many_events() {
+async fn nearby_publisher_does_not_starve_a_distant_one() {
     let mut cluster = Cluster::new(13);
     let (near, far) = (cluster.node("near").start().await, cluster.node("far").start().await);
     let (nodes, log) = start_workers(&mut cluster, 2, 1).await;

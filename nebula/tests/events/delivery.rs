@@ -228,7 +228,7 @@ async fn watch_shows_subscribers_when_they_come_and_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn publishing_reaches_nobody_when_nobody_subscribes() {
+async fn publishing_without_subscribers_reaches_no_node() {
     let mut cluster = Cluster::new(10);
     let publisher = cluster.node("a").start().await;
     let published = publisher.publish(Tick { number: 1 }).acknowledged().await.unwrap();

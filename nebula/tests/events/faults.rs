@@ -101,7 +101,7 @@ async fn received_and_missed_events_add_up_while_the_network_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_publisher_goes_on_with_the_same_subscriptions() {
+async fn restarted_publisher_resumes_with_the_same_subscriptions() {
     let mut cluster = Cluster::new(3);
     let mut publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
@@ -161,7 +161,7 @@ async fn subscriber_with_the_same_identity_gets_its_new_keys_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_arrives_once_when_its_batch_is_sent_again() {
+async fn event_arrives_once_when_its_batch_is_retransmitted() {
     let mut cluster = Cluster::new(6);
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;

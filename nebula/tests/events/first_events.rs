@@ -19,7 +19,7 @@ struct Other;
 const PAUSES: [u64; 6] = [0, 1, 20, 100, 150, 700];
 
 #[tokio::test(start_paused = true)]
-async fn first_event_of_a_node_reaches_those_who_are_ready() {
+async fn first_event_of_a_node_reaches_ready_subscribers() {
     for (seed, pause) in PAUSES.into_iter().enumerate() {
         let mut cluster = Cluster::new(seed as u64);
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
@@ -100,7 +100,7 @@ async fn new_group_gets_the_next_event_of_all_nodes() {
 
 /// There are no other calls between the nodes, since those would also propagate the subscription.
 #[tokio::test(start_paused = true)]
-async fn first_event_arrives_when_nothing_else_has_told_of_its_subscriber() {
+async fn first_event_arrives_without_other_traffic_between_the_nodes() {
     for seed in 0..5 {
         let mut cluster = Cluster::new(300 + seed);
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);

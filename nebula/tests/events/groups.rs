@@ -129,7 +129,7 @@ async fn acknowledged_event_reports_the_error_of_a_worker() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn event_is_given_to_another_worker_after_a_crash_only_if_it_is_idempotent() {
+async fn event_is_redelivered_after_a_crash_only_if_it_is_idempotent() {
     let mut cluster = Cluster::new(4);
     let publisher = cluster.node("a").start().await;
     let (b, c) = (cluster.node("b").start().await, cluster.node("c").start().await);
@@ -168,7 +168,7 @@ async fn event_is_given_to_another_worker_after_a_crash_only_if_it_is_idempotent
 }
 
 #[tokio::test(start_paused = true)]
-async fn group_refuses_a_second_worker_on_a_node_and_a_bad_name() {
+async fn group_rejects_a_second_worker_on_a_node_and_an_invalid_name() {
     let mut cluster = Cluster::new(5);
     let node = cluster.node("a").start().await;
     let join = |name: &str| node.subscribe::<Order>().group(name).each(async |_| ());
@@ -231,7 +231,7 @@ async fn worker_finishes_its_event_when_the_publisher_or_its_node_stops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn panic_of_a_handler_is_reported_and_not_repeated() {
+async fn handler_panic_is_reported_and_not_retried() {
     let mut cluster = Cluster::new(8);
     let node = cluster.node("a").start().await;
     let calls = Arc::new(Mutex::new(0));
@@ -276,7 +276,7 @@ async fn event_that_no_worker_took_in_time_is_withdrawn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn name_of_a_group_that_cannot_be_used_is_named_in_the_error() {
+async fn invalid_group_name_is_quoted_in_the_error() {
     let mut cluster = Cluster::new(10);
     let node = cluster.node("a").start().await;
     for name in ["", "a b", "a/b", "a@b", "a\u{200b}", "a\n", &"x".repeat(500)] {

@@ -149,7 +149,7 @@ async fn old_event_does_not_return_after_an_interruption() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscriber_is_told_how_many_last_events_are_not_kept() {
+async fn subscription_reports_evicted_retained_events() {
     let mut cluster = Cluster::new(6);
     let (publisher, subscriber) =
         (cluster.node("a").start().await, cluster.node("b").start().await);

@@ -38,7 +38,7 @@ async fn subscription_gets_only_events_with_its_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pattern_selects_events_by_their_text_key() {
+async fn pattern_selects_events_by_their_string_key() {
     let mut cluster = Cluster::new(2);
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
@@ -96,7 +96,7 @@ async fn events_travel_only_to_nodes_that_want_their_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn text_topics_carry_json_between_nodes() {
+async fn string_topics_carry_json_between_nodes() {
     let mut cluster = Cluster::new(4);
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;

@@ -79,7 +79,7 @@ async fn run(node: &TestNode, start: u64, records: &Shared) -> (usize, JoinHandl
     (index, publishing)
 }
 
-async fn restart_in_order(order: [usize; 3], seed: u64) {
+async fn rolling_restart(order: [usize; 3], seed: u64) {
     let mut cluster = Cluster::new(seed);
     let records = Shared::default();
     let (mut nodes, mut running) = (Vec::new(), Vec::new());
@@ -136,9 +136,9 @@ fn check(records: &Records, end: Instant, order: [usize; 3]) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn no_acknowledged_event_is_lost_or_doubled_while_nodes_are_restarted_one_by_one() {
+async fn no_acknowledged_event_is_lost_or_duplicated_in_a_rolling_restart() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
     for (seed, order) in orders.into_iter().enumerate() {
-        restart_in_order(order, seed as u64).await;
+        rolling_restart(order, seed as u64).await;
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::fixture::{CounterClient, Database, SECOND, home, run, start};
 
 #[test]
-fn calls_of_a_key_run_one_at_a_time_in_order_when_those_of_other_keys_run_beside_them() {
+fn calls_run_sequentially_per_key_and_concurrently_across_keys() {
     run(1, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
         let counters = CounterClient::new(&shop);
@@ -37,7 +37,7 @@ fn calls_of_a_key_run_one_at_a_time_in_order_when_those_of_other_keys_run_beside
 }
 
 #[test]
-fn object_is_made_without_a_question_when_the_nodes_have_not_changed() {
+fn activation_sends_no_claim_when_membership_is_stable() {
     run(2, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
         let questions = || -> u64 {
@@ -52,7 +52,7 @@ fn object_is_made_without_a_question_when_the_nodes_have_not_changed() {
 }
 
 #[test]
-fn call_without_types_goes_straight_to_the_object_when_it_has_the_header() {
+fn call_by_name_with_the_key_header_goes_directly_to_the_actor() {
     run(3, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
         for key in ["ada", "bob", "eve", "zoë", "tom"] {
@@ -76,7 +76,7 @@ trait OldCounter {
 }
 
 #[test]
-fn call_finds_the_object_when_it_is_sent_to_another_node_first() {
+fn call_reaches_the_actor_when_it_is_sent_to_another_node_first() {
     run(4, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
         CounterClient::new(&shop).key("ada").note().await.unwrap();
@@ -110,7 +110,7 @@ fn call_is_denied_with_advice_when_its_key_is_missing_empty_or_too_long() {
 }
 
 #[test]
-fn call_ends_with_the_error_and_nothing_is_kept_when_its_object_cannot_be_made() {
+fn failed_activation_fails_the_call_and_caches_nothing() {
     run(6, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
         for caller in nodes.iter().chain([&shop]) {
@@ -125,7 +125,7 @@ fn call_ends_with_the_error_and_nothing_is_kept_when_its_object_cannot_be_made()
 }
 
 #[test]
-fn call_is_overloaded_when_64_wait_for_its_object() {
+fn call_is_overloaded_when_the_mailbox_is_full() {
     run(7, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
         let ada = CounterClient::new(&shop).key("ada");
@@ -137,7 +137,7 @@ fn call_is_overloaded_when_64_wait_for_its_object() {
 }
 
 #[test]
-fn call_has_not_run_and_the_object_stays_when_its_time_ends_in_the_queue() {
+fn call_that_times_out_in_the_mailbox_does_not_run_and_keeps_the_actor() {
     run(8, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         for caller in [&shop, &nodes[0]] {
@@ -154,7 +154,7 @@ fn call_has_not_run_and_the_object_stays_when_its_time_ends_in_the_queue() {
 }
 
 #[test]
-fn call_is_denied_when_its_object_waits_for_it() {
+fn call_cycle_between_actors_is_denied() {
     run(9, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
         let ada = CounterClient::new(&shop).key("ada");
@@ -167,7 +167,7 @@ fn call_is_denied_when_its_object_waits_for_it() {
 }
 
 #[test]
-fn object_gets_its_own_call_when_it_casts_it() {
+fn actor_can_cast_to_itself() {
     run(10, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
         let ada = CounterClient::new(&shop).key("ada");
@@ -177,7 +177,7 @@ fn object_gets_its_own_call_when_it_casts_it() {
 }
 
 #[test]
-fn stream_keeps_the_turn_when_it_sends_its_items() {
+fn stream_keeps_exclusive_access_while_it_sends_items() {
     run(11, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         let ada = CounterClient::new(&shop).key("ada");
@@ -193,7 +193,7 @@ fn stream_keeps_the_turn_when_it_sends_its_items() {
 }
 
 #[test]
-fn node_keeps_its_objects_when_it_is_asked_nonsense() {
+fn node_keeps_its_actors_after_a_malformed_claim() {
     run(15, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         let ada = CounterClient::new(&shop).key("ada");
@@ -235,7 +235,7 @@ impl Draft for String {
 }
 
 #[test]
-fn each_node_has_its_own_objects_when_the_service_is_not_global() {
+fn each_node_has_its_own_actors_when_the_service_is_not_global() {
     run(16, async |mut cluster, _| {
         let drafts = || Service::keyed(|key: String| async { Ok::<_, String>(key) });
         for name in ["a", "b"] {
@@ -259,7 +259,7 @@ impl Plugin for Wrapper {
 }
 
 #[test]
-fn refusal_says_that_nothing_ran_when_a_plugin_wraps_the_call() {
+fn rejection_reports_not_executed_when_a_plugin_wraps_the_call() {
     run(12, async |mut cluster, database| {
         let node = database.start_with(&mut cluster, "a", |it| it.plugin(Wrapper)).await;
         let counters = CounterClient::new(&node);
@@ -270,7 +270,7 @@ fn refusal_says_that_nothing_ran_when_a_plugin_wraps_the_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn local_client_calls_its_one_object_when_it_has_any_key() {
+async fn local_client_calls_its_single_actor_for_any_key() {
     let counters = CounterClient::local(Database::default().load(Key::detached("ada"), "none"));
     let (ada, bob) = (counters.key("ada"), counters.key("bob"));
     let both = tokio::join!(ada.add(100).into_future(), bob.add(1).into_future());
@@ -288,7 +288,7 @@ impl OldCounter for Plain {
 }
 
 #[test]
-fn service_does_not_start_when_its_settings_do_not_fit() {
+fn service_does_not_start_with_invalid_settings() {
     run(13, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         let not_keyed = shop.serve(Service::new(Plain).exclusive()).await.unwrap_err();
@@ -301,7 +301,7 @@ fn service_does_not_start_when_its_settings_do_not_fit() {
 }
 
 #[test]
-fn report_lists_the_busiest_objects_first() {
+fn report_lists_the_busiest_actors_first() {
     run(14, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         for key in ["bob", "ada", "eve", "ada", "bob", "ada"] {

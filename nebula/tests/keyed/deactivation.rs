@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::fixture::{CounterClient, SECOND, run, start};
 
 #[test]
-fn object_ends_and_is_told_when_it_has_been_idle() {
+fn idle_actor_is_deactivated_with_on_leave() {
     run(1, async |mut cluster, database| {
         let idle: fn(Service) -> Service = |service| service.idle_after(10 * SECOND);
         let counters = CounterClient::new(&*database.start_with(&mut cluster, "a", idle).await);
@@ -24,7 +24,7 @@ fn object_ends_and_is_told_when_it_has_been_idle() {
 }
 
 #[test]
-fn call_gets_a_new_object_when_it_arrives_while_the_old_one_leaves() {
+fn call_during_deactivation_gets_a_new_actor() {
     run(2, async |mut cluster, database| {
         let idle: fn(Service) -> Service = |service| service.idle_after(SECOND);
         let node = database.start_with(&mut cluster, "a", idle).await;
@@ -39,7 +39,7 @@ fn call_gets_a_new_object_when_it_arrives_while_the_old_one_leaves() {
 }
 
 #[test]
-fn longest_idle_object_ends_when_the_node_is_full() {
+fn longest_idle_actor_is_evicted_when_the_node_is_full() {
     run(3, async |mut cluster, database| {
         let node = database.start_with(&mut cluster, "a", |service| service.max_objects(2)).await;
         let [ada, bob, eve] = ["ada", "bob", "eve"].map(|key| CounterClient::new(&node).key(key));
@@ -57,7 +57,7 @@ fn longest_idle_object_ends_when_the_node_is_full() {
 }
 
 #[test]
-fn object_is_made_anew_without_being_told_when_a_call_panics_or_is_cut_off() {
+fn actor_is_reactivated_without_on_leave_when_a_call_panics_or_is_aborted() {
     run(4, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         for (saved, caller) in [(1, &shop), (2, &nodes[0])] {
@@ -76,7 +76,7 @@ fn object_is_made_anew_without_being_told_when_a_call_panics_or_is_cut_off() {
 }
 
 #[test]
-fn object_is_made_anew_when_it_has_discarded_itself() {
+fn discarded_actor_is_reactivated() {
     run(5, async |mut cluster, database| {
         let ada = CounterClient::new(&*database.start(&mut cluster, "a").await).key("ada");
         ada.add(0).await.unwrap();
@@ -88,7 +88,7 @@ fn object_is_made_anew_when_it_has_discarded_itself() {
 }
 
 #[test]
-fn service_begins_without_objects_when_it_was_paused_or_stopped() {
+fn service_has_no_actors_after_a_pause_or_stop() {
     run(6, async |mut cluster, database| {
         let node = database.start(&mut cluster, "a").await;
         let (service, ada) =
@@ -110,7 +110,7 @@ fn service_begins_without_objects_when_it_was_paused_or_stopped() {
 }
 
 #[test]
-fn object_is_dropped_when_on_leave_takes_more_than_5_seconds() {
+fn actor_is_dropped_when_on_leave_takes_more_than_5_seconds() {
     run(7, async |mut cluster, database| {
         let node = database.start(&mut cluster, "a").await;
         CounterClient::new(&node).key("ada").note().await.unwrap();
@@ -124,7 +124,7 @@ fn object_is_dropped_when_on_leave_takes_more_than_5_seconds() {
 }
 
 #[test]
-fn objects_are_dropped_without_being_told_when_their_node_is_killed() {
+fn actors_are_dropped_without_on_leave_when_their_node_is_killed() {
     run(8, async |mut cluster, database| {
         let node = database.start(&mut cluster, "a").await;
         CounterClient::new(&node).key("ada").note().await.unwrap();

@@ -76,14 +76,14 @@ impl Database {
         })
     }
 
-    pub(crate) fn load(&self, key: Key, node: &'static str) -> Tally {
+    pub(crate) fn load(&self, key: Key, node: &'static str) -> CounterActor {
         let mut books = self.books();
         books.made.push(key.to_string());
         let living = books.living.entry(key.to_string()).or_default();
         *living += 1;
         books.doubles += u32::from(*living > 1);
         let count = books.saved.get(key.as_str()).copied().unwrap_or_default();
-        Tally { key, count, node, database: self.clone() }
+        CounterActor { key, count, node, database: self.clone() }
     }
 
     pub(crate) async fn start(&self, cluster: &mut Cluster, name: &'static str) -> TestNode {
@@ -104,20 +104,20 @@ impl Database {
     }
 }
 
-pub(crate) struct Tally {
+pub(crate) struct CounterActor {
     key: Key,
     count: u64,
     node: &'static str,
     database: Database,
 }
 
-impl Tally {
+impl CounterActor {
     fn client(&self) -> CounterClient {
         CounterClient::new(&self.database.books().nodes[self.node])
     }
 }
 
-impl Counter for Tally {
+impl Counter for CounterActor {
     async fn add(&mut self, millis: u64) -> Result<u64, String> {
         self.count += 1;
         sleep(ms(millis)).await;
@@ -175,7 +175,7 @@ impl Counter for Tally {
     }
 }
 
-impl Drop for Tally {
+impl Drop for CounterActor {
     fn drop(&mut self) {
         *self.database.books().living.get_mut(self.key.as_str()).unwrap() -= 1;
     }

@@ -61,7 +61,7 @@ fn key_waits_for_its_own_call_only_when_its_node_shuts_down() {
 }
 
 #[test]
-fn no_key_has_two_objects_and_no_call_fails_when_nodes_come_and_go_in_order() {
+fn no_key_has_two_actors_and_no_call_fails_when_nodes_join_and_leave_gracefully() {
     for seed in 0..2 {
         run(seed, async |mut cluster, database| {
             let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
@@ -105,7 +105,7 @@ fn no_key_has_two_objects_and_no_call_fails_when_nodes_come_and_go_in_order() {
 }
 
 #[test]
-fn keys_answer_with_what_they_have_saved_when_their_node_is_lost_without_a_word() {
+fn actors_recover_their_saved_state_when_their_node_crashes() {
     run(3, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b", "c", "d"]).await;
         let keys: Vec<_> = (0..40).map(|key| CounterClient::new(&shop).key(key)).collect();
@@ -122,7 +122,7 @@ fn keys_answer_with_what_they_have_saved_when_their_node_is_lost_without_a_word(
 }
 
 #[test]
-fn key_has_one_object_with_the_saved_state_when_a_cut_is_over() {
+fn key_has_one_actor_with_the_saved_state_after_a_partition_heals() {
     for (seed, lasts) in [(4, SECOND), (5, 60 * SECOND)] {
         run(seed, async |mut cluster, database| {
             let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;

@@ -7,12 +7,12 @@ use nebula::{DesiredState, Events, NodeEvent, ServiceEvent, ServiceState};
 use tokio::time::timeout;
 
 use crate::fixture::Site;
-use crate::span_recorder::{InnerClient, Seeing};
+use crate::span_recorder::{InnerClient, InnerHandler};
 
 /// An interval in which no other event arrives.
-const MOMENT: Duration = Duration::from_micros(100);
+const QUIET_INTERVAL: Duration = Duration::from_micros(100);
 
-async fn of_service(events: &mut Events) -> ServiceEvent {
+async fn next_service_event(events: &mut Events) -> ServiceEvent {
     loop {
         match events.next().await {
             Some(NodeEvent::Service(event)) => return event,
@@ -29,11 +29,11 @@ async fn each_status_change_of_a_service_is_one_event() {
     let mut site = Site::new();
     let node = site.node("first").await;
     let (mut events, stream) = (node.events(), node.events().into_stream());
-    let service = node.serve::<InnerClient>(Seeing).await.unwrap();
+    let service = node.serve::<InnerClient>(InnerHandler).await.unwrap();
     service.pause("night").await.unwrap();
     let mut before = None;
     loop {
-        let ServiceEvent { service, old, new, at, .. } = of_service(&mut events).await;
+        let ServiceEvent { service, old, new, at, .. } = next_service_event(&mut events).await;
         assert_eq!(&*service, "Inner");
         assert_ne!(old, new);
         assert!(at >= new.since);
@@ -77,7 +77,7 @@ async fn joining_and_leaving_nodes_are_events() {
 async fn slow_event_reader_receives_the_number_of_missed_events() {
     let mut site = Site::new();
     let node = site.node("first").await;
-    let service = node.serve::<InnerClient>(Seeing).await.unwrap();
+    let service = node.serve::<InnerClient>(InnerHandler).await.unwrap();
     let (mut slow, mut quick) = (node.events(), node.events());
     let mut told = 0;
     for turn in 0..200 {
@@ -85,7 +85,7 @@ async fn slow_event_reader_receives_the_number_of_missed_events() {
             0 => service.pause("day").await.unwrap(),
             _ => service.activate("night").await.unwrap(),
         }
-        while let Ok(event) = timeout(MOMENT, quick.next()).await {
+        while let Ok(event) = timeout(QUIET_INTERVAL, quick.next()).await {
             assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");
             told += 1;
         }
@@ -93,7 +93,7 @@ async fn slow_event_reader_receives_the_number_of_missed_events() {
     assert!(told > 300, "{told}");
     let Some(NodeEvent::Missed(missed)) = slow.next().await else { panic!("expected a `Missed` event") };
     let mut left = 0;
-    while let Ok(event) = timeout(MOMENT, slow.next()).await {
+    while let Ok(event) = timeout(QUIET_INTERVAL, slow.next()).await {
         assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");
         left += 1;
     }

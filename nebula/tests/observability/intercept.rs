@@ -37,14 +37,14 @@ impl Echo for Twice {
 }
 
 /// Numbers with a special effect on the call.
-const REFUSED: u32 = 13;
+const REJECTED: u32 = 13;
 const PANICS: u32 = 14;
 const FULL: u32 = 15;
 const CHANGED: u32 = 16;
 
-struct Looks(&'static str, Notes);
+struct RecordingInterceptor(&'static str, Notes);
 
-impl Interceptor for Looks {
+impl Interceptor for RecordingInterceptor {
     fn before(&self, call: &mut Outgoing<'_>) -> Result<(), Refusal> {
         let Self(name, notes) = self;
         notes.note(format!("{name} {} {} {}", call.kind(), call.service(), call.method()));
@@ -55,7 +55,7 @@ impl Interceptor for Looks {
         }
         assert_eq!(call.header("region"), Some("eu"));
         match call.args::<(u32,)>() {
-            Some((REFUSED,)) => Err(Refusal::denied("unlucky")),
+            Some((REJECTED,)) => Err(Refusal::denied("unlucky")),
             Some((PANICS,)) => panic!("on purpose"),
             Some((FULL,)) => Err(Refusal::Overloaded { retry_after: SECOND }),
             Some((number,)) if *number == CHANGED => {
@@ -77,8 +77,8 @@ async fn pair(notes: &Notes) -> [Node; 2] {
     let mut nodes = Vec::new();
     for name in ["server", "caller"] {
         let builder = site.builder(name);
-        let builder = builder.intercept(Looks("first", notes.clone()));
-        nodes.push(builder.intercept(Looks("second", notes.clone())).start().await.unwrap());
+        let builder = builder.intercept(RecordingInterceptor("first", notes.clone()));
+        nodes.push(builder.intercept(RecordingInterceptor("second", notes.clone())).start().await.unwrap());
     }
     nodes[0].serve::<EchoClient>(Twice(notes.clone())).await.unwrap();
     let far = EchoClient::new(&nodes[1]);
@@ -137,7 +137,7 @@ async fn interceptors_see_each_call_once() {
 
 /// A rejected call is not made. The interceptors that accepted it receive its outcome.
 #[tokio::test(start_paused = true)]
-async fn call_refused_by_an_interceptor_is_not_made() {
+async fn call_rejected_by_an_interceptor_is_not_made() {
     let notes = Notes::default();
     for node in pair(&notes).await {
         let echo = EchoClient::new(&node);
@@ -147,30 +147,30 @@ async fn call_refused_by_an_interceptor_is_not_made() {
                 before.into_iter().chain([format!("first twice {outcome}")]).collect();
             assert_eq!(notes.take(), all);
         };
-        for number in [REFUSED, PANICS] {
+        for number in [REJECTED, PANICS] {
             let refused = echo.twice(number).await.unwrap_err();
             assert_eq!(refused.executed(), Executed::No);
             let denied = refused.denial().unwrap_or_else(|| panic!("{refused}")).to_string();
-            assert_eq!(denied.contains("unlucky"), number == REFUSED, "{denied}");
+            assert_eq!(denied.contains("unlucky"), number == REJECTED, "{denied}");
             ended("one", "denied");
         }
         let refused = echo.twice(FULL).await.unwrap_err();
         assert!(matches!(refused, CallError::Overloaded { .. }), "{refused}");
         ended("one", "overloaded");
-        let replies = echo.twice(REFUSED).all().await.unwrap();
+        let replies = echo.twice(REJECTED).all().await.unwrap();
         assert!(replies.iter().all(|entry| matches!(entry.result, Err(CallError::Denied(_)))));
         ended("all", "failed");
-        let entries: Vec<_> = echo.twice(REFUSED).all().stream().collect().await;
+        let entries: Vec<_> = echo.twice(REJECTED).all().stream().collect().await;
         assert!(entries.iter().all(|entry| matches!(entry.result, Err(CallError::Denied(_)))));
         ended("all", "failed");
         // Nothing happens before the first poll.
         drop((echo.twice(1).cast().into_future(), echo.twice(1).all().into_future()));
         assert!(notes.take().is_empty());
-        assert!(echo.twice(REFUSED).first().await.is_err());
+        assert!(echo.twice(REJECTED).first().await.is_err());
         ended("first", "failed");
-        assert!(echo.twice(REFUSED).quorum(at_least(1)).await.is_err());
+        assert!(echo.twice(REJECTED).quorum(at_least(1)).await.is_err());
         ended("quorum", "failed");
-        let refused = echo.twice(REFUSED).cast().await.unwrap_err();
+        let refused = echo.twice(REJECTED).cast().await.unwrap_err();
         assert!(matches!(refused, CallError::Denied(_)), "{refused}");
         ended("cast", "denied");
     }
@@ -206,11 +206,11 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
     impl Shop for Selling {
         async fn sell(&self, cx: &Context, number: u32) -> Result<u32, String> {
             cx.reply_header("left", number.to_string()).unwrap();
-            if number == REFUSED { Err("unlucky".into()) } else { Ok(number) }
+            if number == REJECTED { Err("unlucky".into()) } else { Ok(number) }
         }
     }
-    struct Hears(Notes);
-    impl Interceptor for Hears {
+    struct HeaderRecorder(Notes);
+    impl Interceptor for HeaderRecorder {
         fn after(&self, call: &FinishedCall<'_>) {
             let left = call.header("left").unwrap_or("nothing");
             self.0.note(format!("{} {} {left}", call.kind(), call.outcome()));
@@ -218,7 +218,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
     }
     let (mut site, notes, mut nodes) = (Site::new(), Notes::default(), Vec::new());
     for name in ["server", "caller"] {
-        let builder = site.builder(name).intercept(Hears(notes.clone()));
+        let builder = site.builder(name).intercept(HeaderRecorder(notes.clone()));
         nodes.push(builder.start().await.unwrap());
     }
     nodes[0].serve::<ShopClient>(Selling).await.unwrap();
@@ -227,7 +227,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
     for node in &nodes {
         let shop = ShopClient::new(node);
         assert_eq!(shop.sell(1).await, Ok(1));
-        shop.sell(REFUSED).await.unwrap_err();
+        shop.sell(REJECTED).await.unwrap_err();
         assert_eq!(shop.sell(2).hedge().await, Ok(2));
         assert_eq!(shop.sell(3).reply().await.unwrap().headers.get("left"), Some("3"));
         assert_eq!(notes.take(), ["one ok 1", "one error 13", "one ok 2", "one ok 3"]);
@@ -237,7 +237,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
         let raw = node.call_raw("Shop", "sell", json!([5])).reply().await.unwrap();
         assert_eq!((raw.value, raw.node.to_string()), (json!(5), "server".into()));
         assert_eq!((raw.headers.get("left"), raw.headers.len()), (Some("5"), 1));
-        node.call_raw("Shop", "sell", json!([REFUSED])).await.unwrap_err();
+        node.call_raw("Shop", "sell", json!([REJECTED])).await.unwrap_err();
         assert_eq!(notes.take(), ["raw ok 5", "raw error 13"]);
         assert!(shop.sell(6).all().await.unwrap().all_ok());
         shop.sell(7).cast().await.unwrap();

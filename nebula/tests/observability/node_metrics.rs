@@ -13,7 +13,7 @@ use nebula::prelude::*;
 use nebula::{NodeInfo, Service};
 
 use crate::fixture::{Site, until};
-use crate::span_recorder::{InnerClient, Seeing};
+use crate::span_recorder::{InnerClient, InnerHandler};
 
 /// All metrics that are registered on this thread.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl TestRecorder {
     }
 
     /// Checks that each name has a description and is in the guide.
-    pub(crate) fn names_are_explained(&self) {
+    pub(crate) fn assert_names_are_documented(&self) {
         let guide = include_str!("../../../docs/guide/observability.md");
         for name in self.series.lock().unwrap().keys().map(|name| name.split(',').next().unwrap()) {
             assert!(guide.contains(&format!("`{name}`")), "{name}");
@@ -125,7 +125,7 @@ async fn node_metrics_are_updated_and_documented() {
     let _guard = set_default_local_recorder(&recorder);
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<InnerClient>(Seeing).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
     let client = InnerClient::new(&second);
     until("both nodes are discovered", || second.nodes().len() == 2).await;
     client.seen().await.unwrap();
@@ -152,7 +152,7 @@ async fn node_metrics_are_updated_and_documented() {
     seconds().await;
     assert_eq!(recorder.get(here), 0.0);
 
-    recorder.names_are_explained();
+    recorder.assert_names_are_documented();
 }
 
 /// REQ-13: the gauges of a stopped node or service are zero.
@@ -162,7 +162,7 @@ async fn gauges_of_stopped_nodes_and_services_are_zero() {
     let _guard = set_default_local_recorder(&recorder);
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    let service = first.serve::<InnerClient>(Seeing).await.unwrap();
+    let service = first.serve::<InnerClient>(InnerHandler).await.unwrap();
     until("both nodes are discovered", || second.nodes().len() == 2).await;
     let client = InnerClient::new(&second);
     let call = async |timeout| {
@@ -176,7 +176,7 @@ async fn gauges_of_stopped_nodes_and_services_are_zero() {
     service.stop().await.unwrap();
     tokio::time::sleep(Duration::from_millis(2100)).await;
     assert_eq!((recorder.get(here), recorder.get("nebula_members,node=first")), (0.0, 2.0));
-    first.serve::<InnerClient>(Seeing).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
     until("the service is discovered", || !client.waits().available_nodes().is_empty()).await;
     call(Duration::from_secs(60)).await;
     assert_eq!(recorder.get(here), 1.0);
@@ -194,9 +194,9 @@ trait Handing {
     async fn hand_on(&self, cx: &Context);
 }
 
-struct Hand(InnerClient);
+struct Forwarder(InnerClient);
 
-impl Handing for Hand {
+impl Handing for Forwarder {
     async fn hand_on(&self, cx: &Context) {
         let inner = self.0.within(cx);
         let _ = tokio::spawn(async move { inner.waits().await }).await;
@@ -210,8 +210,8 @@ async fn cancelled_attempt_counts_as_failed() {
     let _guard = set_default_local_recorder(&recorder);
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<InnerClient>(Seeing).await.unwrap();
-    second.serve::<HandingClient>(Hand(InnerClient::new(&second))).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
+    second.serve::<HandingClient>(Forwarder(InnerClient::new(&second))).await.unwrap();
     until("both nodes are discovered", || second.nodes().len() == 2).await;
     let client = HandingClient::new(&second);
     let call = client.hand_on().timeout(Duration::from_secs(60));
@@ -223,7 +223,7 @@ async fn cancelled_attempt_counts_as_failed() {
 
 /// REQ-14: each retry is counted with its reason.
 #[tokio::test(start_paused = true)]
-async fn retries_and_the_refused_attempts_before_them_are_counted() {
+async fn retries_and_the_rejected_attempts_before_them_are_counted() {
     struct Busy;
     impl Plugin for Busy {
         const HOOKS: Hooks = Hooks::BEFORE;
@@ -237,8 +237,8 @@ async fn retries_and_the_refused_attempts_before_them_are_counted() {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     let caller = site.node("caller").await;
-    first.serve::<InnerClient>(Seeing).await.unwrap();
-    second.serve(Service::new::<InnerClient>(Seeing).plugin(Busy)).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
+    second.serve(Service::new::<InnerClient>(InnerHandler).plugin(Busy)).await.unwrap();
     let serving = |node: &NodeInfo| node.services().any(|name| name == "Inner");
     until("both providers are discovered", || caller.nodes().iter().filter(|node| serving(node)).count() == 2).await;
     let client = InnerClient::new(&caller);
@@ -263,7 +263,7 @@ trait Narrow {
     async fn waits(&self);
 }
 
-impl Narrow for Seeing {
+impl Narrow for InnerHandler {
     async fn waits(&self) {
         std::future::pending().await
     }
@@ -271,12 +271,12 @@ impl Narrow for Seeing {
 
 /// Calls rejected by a concurrency limit are counted, whether they are local or remote.
 #[tokio::test(start_paused = true)]
-async fn calls_refused_by_a_concurrency_limit_are_counted() {
+async fn calls_rejected_by_a_concurrency_limit_are_counted() {
     let recorder = TestRecorder::default();
     let _guard = set_default_local_recorder(&recorder);
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<NarrowClient>(Seeing).await.unwrap();
+    first.serve::<NarrowClient>(InnerHandler).await.unwrap();
     let (near, far) = (NarrowClient::new(&first), NarrowClient::new(&second));
     until("the service is discovered", || !far.waits().available_nodes().is_empty()).await;
     let within = near.clone();

@@ -31,7 +31,7 @@ impl Shop for Publishing {
     }
 }
 
-const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 #[tokio::test(start_paused = true)]
 async fn event_continues_the_trace_of_the_handler_that_publishes_it() {
@@ -50,8 +50,8 @@ async fn event_continues_the_trace_of_the_handler_that_publishes_it() {
     assert_eq!(worked.recv().await.unwrap(), None);
 
     let client = ShopClient::new(&other);
-    client.order(1).header("traceparent", TEXT).await.unwrap();
-    let expected = TEXT.parse::<nebula::TraceContext>().unwrap().trace_id();
+    client.order(1).header("traceparent", TRACEPARENT).await.unwrap();
+    let expected = TRACEPARENT.parse::<nebula::TraceContext>().unwrap().trace_id();
     let order = orders.next().await.unwrap().unwrap();
     assert_eq!(Received::trace(&order).unwrap().trace_id(), expected);
     assert_eq!(worked.recv().await.unwrap().unwrap().trace_id(), expected);
@@ -88,5 +88,5 @@ async fn events_are_counted_where_they_are_published_received_and_missed() {
     assert_eq!(count("nebula_events_received_total", "other"), 10.0);
     let missed = format!("nebula_events_missed_total{},reason=slow_subscriber", labels("other"));
     assert_eq!(recorder.get(&missed), 7.0);
-    recorder.names_are_explained();
+    recorder.assert_names_are_documented();
 }

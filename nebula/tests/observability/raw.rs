@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use crate::fixture::{Site, until};
 use crate::node_metrics::TestRecorder;
-use crate::span_recorder::{InnerClient, MINE, Seeing, Spans, ids, read};
+use crate::span_recorder::{InnerClient, EXPLICIT_TRACEPARENT, InnerHandler, Spans, ids, read};
 
-const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 /// Calls `Inner` by name, without headers and with its own trace header.
 #[service(global)]
@@ -17,12 +17,12 @@ trait Tool {
     async fn ask(&self) -> Vec<(Option<String>, Option<String>)>;
 }
 
-struct Asking(Node);
+struct RawCaller(Node);
 
-impl Tool for Asking {
+impl Tool for RawCaller {
     async fn ask(&self) -> Vec<(Option<String>, Option<String>)> {
         let call = || self.0.call_raw("Inner", "seen", json!([]));
-        let seen = [call().await.unwrap(), call().header("traceparent", MINE).await.unwrap()];
+        let seen = [call().await.unwrap(), call().header("traceparent", EXPLICIT_TRACEPARENT).await.unwrap()];
         seen.into_iter().map(|seen| serde_json::from_value(seen).unwrap()).collect()
     }
 }
@@ -30,7 +30,7 @@ impl Tool for Asking {
 /// Starts a node that serves `Inner`, and one that knows the service.
 async fn pair(site: &mut Site) -> (Node, Node) {
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<InnerClient>(Seeing).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
     until("the service is discovered", || {
         second.nodes().iter().any(|node| node.services().any(|name| name == "Inner"))
     })
@@ -45,15 +45,15 @@ async fn call_by_name_continues_the_trace_of_its_handler() {
     let mut site = Site::new();
     let (first, second) = pair(&mut site).await;
     for node in [&first, &second] {
-        let tool = ToolClient::local(Asking(node.clone()));
-        let call = tool.ask().header("traceparent", TEXT).header("tracestate", "a=1");
+        let tool = ToolClient::local(RawCaller(node.clone()));
+        let call = tool.ask().header("traceparent", TRACEPARENT).header("tracestate", "a=1");
         let seen = call.await.unwrap();
-        let (outer, (parent, state)) = (read(&Some(TEXT.into())).unwrap(), &seen[0]);
+        let (outer, (parent, state)) = (read(&Some(TRACEPARENT.into())).unwrap(), &seen[0]);
         let parent = read(parent).unwrap();
         assert_eq!(parent.trace_id(), outer.trace_id());
         assert_ne!(parent.span_id(), outer.span_id());
         assert_eq!(state.as_deref(), Some("a=1"));
-        assert_eq!(seen[1], (Some(MINE.into()), None));
+        assert_eq!(seen[1], (Some(EXPLICIT_TRACEPARENT.into()), None));
         assert_eq!(tool.ask().await.unwrap()[0], (None, None));
     }
 }
@@ -65,7 +65,7 @@ async fn call_of_a_gateway_is_below_the_span_of_its_client() {
     let mut site = Site::new();
     let (first, second) = pair(&mut site).await;
     for node in [&first, &second] {
-        for (client, parent) in [(TEXT, TEXT), (MINE, MINE), ("no trace", "")] {
+        for (client, parent) in [(TRACEPARENT, TRACEPARENT), (EXPLICIT_TRACEPARENT, EXPLICIT_TRACEPARENT), ("no trace", "")] {
             let call = || {
                 let call = node.call_raw("Inner", "seen", json!([])).continue_trace();
                 call.header("traceparent", client).header("tracestate", "a=1")
@@ -92,7 +92,7 @@ async fn call_of_a_gateway_is_below_the_span_of_its_client() {
 
 /// Invalid headers are rejected before anything is sent.
 #[tokio::test(start_paused = true)]
-async fn call_by_name_with_invalid_or_too_many_headers_is_refused() {
+async fn call_by_name_with_invalid_or_too_many_headers_is_rejected() {
     let mut site = Site::new();
     let (first, second) = pair(&mut site).await;
     for node in [&first, &second] {

@@ -26,9 +26,9 @@ pub(crate) trait Inner {
     async fn waits(&self);
 }
 
-pub(crate) struct Seeing;
+pub(crate) struct InnerHandler;
 
-impl Inner for Seeing {
+impl Inner for InnerHandler {
     async fn seen(&self, cx: &Context) -> (Option<String>, Option<String>) {
         let text = |key: &str| cx.header(key).map(str::to_owned);
         (text("traceparent"), text("tracestate"))
@@ -54,25 +54,25 @@ pub(crate) trait Outer {
     async fn pass(&self, cx: &Context) -> Passed;
 }
 
-pub(crate) struct Passing(pub(crate) InnerClient);
+pub(crate) struct OuterHandler(pub(crate) InnerClient);
 
-pub(crate) const MINE: &str = "00-11111111111111111111111111111111-2222222222222222-01";
+pub(crate) const EXPLICIT_TRACEPARENT: &str = "00-11111111111111111111111111111111-2222222222222222-01";
 
-impl Outer for Passing {
+impl Outer for OuterHandler {
     async fn pass(&self, cx: &Context) -> Passed {
         let mut seen = vec![self.0.seen().await.unwrap()];
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         seen.push(self.0.seen().await.unwrap());
         let within = self.0.within(cx);
         seen.push(tokio::spawn(async move { within.seen().await }).await.unwrap().unwrap());
-        seen.push(self.0.seen().header("traceparent", MINE).await.unwrap());
+        seen.push(self.0.seen().header("traceparent", EXPLICIT_TRACEPARENT).await.unwrap());
         (seen, cx.trace().map(|trace| trace.to_string()))
     }
 }
 
 /// Serves `Outer` on this node; it calls `inner`.
 pub(crate) async fn pass_on(node: &Node, inner: InnerClient) {
-    node.serve::<OuterClient>(Passing(inner)).await.unwrap();
+    node.serve::<OuterClient>(OuterHandler(inner)).await.unwrap();
 }
 
 pub(crate) fn read(text: &Option<String>) -> Option<TraceContext> {

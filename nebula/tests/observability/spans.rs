@@ -7,7 +7,7 @@ use nebula::prelude::*;
 
 use crate::fixture::Site;
 use crate::span_recorder::{
-    InnerClient, MINE, OuterClient, RecordedSpan, Seeing, Spans, ids, pass_on,
+    InnerClient, EXPLICIT_TRACEPARENT, OuterClient, RecordedSpan, InnerHandler, Spans, ids, pass_on,
 };
 
 /// REQ-12, TR-08: the spans of the caller and the server are linked by their ids, for local and
@@ -16,7 +16,7 @@ use crate::span_recorder::{
 async fn spans_of_caller_and_server_are_linked() {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<InnerClient>(Seeing).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
     pass_on(&second, InnerClient::new(&second)).await;
     let spans = Spans::default();
     for (caller, remote) in [(&second, false), (&first, true)] {
@@ -46,7 +46,7 @@ async fn spans_of_caller_and_server_are_linked() {
             let ([trace_in, span, above], [same, _, parent]) = (ids(&pair[0]), ids(&pair[1]));
             assert_eq!((same, parent), (trace_in, span));
             match at {
-                3 => assert_eq!((trace_in, span), (&MINE[3..35], &MINE[36..52])),
+                3 => assert_eq!((trace_in, span), (&EXPLICIT_TRACEPARENT[3..35], &EXPLICIT_TRACEPARENT[36..52])),
                 _ => assert_eq!((trace_in, above), (trace, below)),
             }
         }
@@ -58,7 +58,7 @@ async fn spans_of_caller_and_server_are_linked() {
 async fn span_contains_the_outcome_of_its_call() {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<InnerClient>(Seeing).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
     let spans = Spans::default();
     for caller in [&second, &first] {
         let client = InnerClient::new(caller);
@@ -88,7 +88,7 @@ async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     for node in [&first, &second] {
-        node.serve::<InnerClient>(Seeing).await.unwrap();
+        node.serve::<InnerClient>(InnerHandler).await.unwrap();
     }
     crate::fixture::until("both providers are discovered", || {
         let known = first.nodes();
@@ -119,7 +119,7 @@ async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
 async fn cast_has_one_client_span_with_its_outcome() {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
-    first.serve::<InnerClient>(Seeing).await.unwrap();
+    first.serve::<InnerClient>(InnerHandler).await.unwrap();
     let spans = Spans::default();
     for caller in [&first, &second] {
         let client = InnerClient::new(caller);

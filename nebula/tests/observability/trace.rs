@@ -3,9 +3,9 @@
 use nebula::NodeId;
 
 use crate::fixture::Site;
-use crate::span_recorder::{InnerClient, MINE, OuterClient, Seeing, pass_on, read};
+use crate::span_recorder::{InnerClient, EXPLICIT_TRACEPARENT, OuterClient, InnerHandler, pass_on, read};
 
-const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 /// Starts two nodes. The second one serves both services, and the first one also serves `Inner` if
 /// `both` is set.
@@ -13,7 +13,7 @@ async fn site(both: bool) -> (Site, nebula::Node, nebula::Node) {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
     let inner = if both { &second } else { &first };
-    inner.serve::<InnerClient>(Seeing).await.unwrap();
+    inner.serve::<InnerClient>(InnerHandler).await.unwrap();
     pass_on(&second, InnerClient::new(&second)).await;
     (site, first, second)
 }
@@ -26,9 +26,9 @@ async fn nested_calls_continue_the_trace() {
         let (_site, first, second) = site(both).await;
         for caller in [&first, &second] {
             let client = OuterClient::new(caller);
-            let call = client.pass().header("traceparent", TEXT).header("tracestate", "a=1,b=2");
+            let call = client.pass().header("traceparent", TRACEPARENT).header("tracestate", "a=1,b=2");
             let (seen, said) = call.await.unwrap();
-            let outer = read(&Some(TEXT.into())).unwrap();
+            let outer = read(&Some(TRACEPARENT.into())).unwrap();
             assert_eq!(read(&said), Some(outer));
             let mut spans = vec![outer.span_id()];
             for (parent, state) in &seen[..3] {
@@ -41,7 +41,7 @@ async fn nested_calls_continue_the_trace() {
             spans.sort();
             spans.dedup();
             assert_eq!(spans.len(), 4, "each call has its own span");
-            assert_eq!(seen[3], (Some(MINE.into()), None), "an explicit header takes precedence");
+            assert_eq!(seen[3], (Some(EXPLICIT_TRACEPARENT.into()), None), "an explicit header takes precedence");
         }
     }
 }
@@ -52,7 +52,7 @@ async fn call_without_a_valid_trace_header_does_not_start_a_trace() {
     let (_site, first, second) = site(false).await;
     for caller in [&first, &second] {
         let client = OuterClient::new(caller);
-        let wrong = TEXT.replacen("00-", "ff-", 1);
+        let wrong = TRACEPARENT.replacen("00-", "ff-", 1);
         for call in [client.pass(), client.pass().header("traceparent", wrong)] {
             let (seen, said) = call.await.unwrap();
             assert_eq!(said, None);
@@ -68,16 +68,16 @@ async fn call_without_a_valid_trace_header_does_not_start_a_trace() {
 #[tokio::test(start_paused = true)]
 async fn all_nodes_of_a_fan_out_receive_the_trace() {
     let (_site, first, second) = site(false).await;
-    second.serve::<InnerClient>(Seeing).await.unwrap();
+    second.serve::<InnerClient>(InnerHandler).await.unwrap();
     let client = InnerClient::new(&first);
     crate::fixture::until("both providers are discovered", || {
         let known = first.nodes();
         known.iter().filter(|node| node.services().any(|name| name == "Inner")).count() == 2
     })
     .await;
-    let replies = client.seen().header("traceparent", TEXT).all().await.unwrap();
+    let replies = client.seen().header("traceparent", TRACEPARENT).all().await.unwrap();
     let told: Vec<_> = replies.ok().map(|(parent, _)| parent.clone()).collect();
-    assert_eq!(told, [Some(TEXT.to_owned()), Some(TEXT.to_owned())]);
+    assert_eq!(told, [Some(TRACEPARENT.to_owned()), Some(TRACEPARENT.to_owned())]);
     let gone = client.seen().to(NodeId::from_bytes([7; 32]));
-    gone.header("traceparent", TEXT).await.unwrap_err();
+    gone.header("traceparent", TRACEPARENT).await.unwrap_err();
 }

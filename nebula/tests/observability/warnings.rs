@@ -66,17 +66,17 @@ queues!(mail print);
 
 const CONFLICT: &str = "two contracts are called";
 /// The interval at which each node compares its contracts.
-const LOOK: Duration = Duration::from_secs(2);
+const CONTRACT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[tokio::test(start_paused = true)]
-async fn nodes_are_told_once_with_both_places_when_two_contracts_have_one_name() {
+async fn contract_name_conflict_is_logged_once_with_both_modules() {
     test_support::isolate!();
     let mut cluster = cluster();
     let mail = cluster.node("mail-1").serve(mail::Empty).start().await;
     let print = cluster.node("print-1").serve_fresh(|| print::Empty).start().await;
     let web = cluster.node("web").start().await;
     cluster.settle().await;
-    sleep(LOOK).await;
+    sleep(CONTRACT_CHECK_INTERVAL).await;
     let lines = take_lines(CONFLICT);
     assert_eq!(lines.len(), 2, "{lines:#?}");
     for line in lines {
@@ -99,22 +99,22 @@ async fn nodes_are_told_once_with_both_places_when_two_contracts_have_one_name()
     );
 
     let _client = mail::QueueClient::new(&web);
-    sleep(LOOK).await;
+    sleep(CONTRACT_CHECK_INTERVAL).await;
     let lines = take_lines(CONFLICT);
     assert!(matches!(&lines[..], [line] if line.contains("this node calls")), "{lines:#?}");
 
     cluster.shutdown(&print).await.unwrap();
-    sleep(LOOK).await;
+    sleep(CONTRACT_CHECK_INTERVAL).await;
     assert_eq!(web.cluster().report(mail.id()).await.unwrap().contract_conflicts, []);
     let _print = cluster.restart_as_new(&print).await;
     cluster.settle().await;
-    sleep(LOOK).await;
+    sleep(CONTRACT_CHECK_INTERVAL).await;
     let lines = take_lines(CONFLICT);
     assert!(matches!(&lines[..], [line] if line.contains("node=print-1")), "{lines:#?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_are_told_nothing_when_they_share_a_trait_or_name_theirs_apart() {
+async fn no_conflict_is_logged_for_a_shared_trait_or_distinct_names() {
     test_support::isolate!();
     let mut cluster = cluster();
     let _one = cluster.node("mail-1").serve(mail::Empty).start().await;
@@ -122,7 +122,7 @@ async fn nodes_are_told_nothing_when_they_share_a_trait_or_name_theirs_apart() {
     two.serve(Service::new(print::Empty).name("print-queue")).await.unwrap();
     let web = cluster.node("web").start().await;
     assert_eq!(print::QueueClient::new(&web).length().await.unwrap(), 0, "the trait is a copy");
-    sleep(LOOK).await;
+    sleep(CONTRACT_CHECK_INTERVAL).await;
     assert_eq!(take_lines(CONFLICT), [""; 0]);
 }
 

@@ -11,9 +11,9 @@ const MAP: Key<Map<u64, u64>> = Key::new("map");
 const ENTRIES: u64 = 5000;
 
 /// Counts the entries when it is first woken, which is when the map can be read again.
-struct FirstLook(Map<u64, u64>, OnceLock<usize>);
+struct CountOnFirstWake(Map<u64, u64>, OnceLock<usize>);
 
-impl Wake for FirstLook {
+impl Wake for CountOnFirstWake {
     fn wake(self: Arc<Self>) {
         self.1.get_or_init(|| (0..ENTRIES).filter(|key| self.0.get(*key).is_some()).count());
     }
@@ -29,7 +29,7 @@ async fn new_node_can_read_between_the_steps_of_its_first_merge() {
     }
 
     let new = cluster.node("new").start().await.shared(MAP);
-    let (look, mut watch) = (Arc::new(FirstLook(new.clone(), OnceLock::new())), new.watch());
+    let (look, mut watch) = (Arc::new(CountOnFirstWake(new.clone(), OnceLock::new())), new.watch());
     let waker = Waker::from(Arc::clone(&look));
     assert!(pin!(watch.next()).poll(&mut Context::from_waker(&waker)).is_pending());
     new.synced().await.unwrap();

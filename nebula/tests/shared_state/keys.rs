@@ -179,7 +179,7 @@ async fn keys_are_equal_if_their_values_are() {
 
 /// Another program uses the name for other types.
 #[tokio::test(start_paused = true)]
-async fn what_this_program_cannot_read_is_not_there() {
+async fn undecodable_entries_are_invisible() {
     let mut cluster = Cluster::new(3);
     let node = cluster.node("a").start().await;
     let texts = node.shared(Key::<Map<String, String>>::new("map"));

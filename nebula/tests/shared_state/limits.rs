@@ -6,7 +6,7 @@ use nebula::testing::Cluster;
 const FILES: Key<Presence<String, String>> = Key::new("files");
 
 #[tokio::test(start_paused = true)]
-async fn entries_are_refused_beyond_the_limits_and_change_nothing() {
+async fn entries_are_rejected_beyond_the_limits_and_change_nothing() {
     let mut cluster = Cluster::new(1);
     let node = cluster.node("a").start().await;
     let files = node.shared(FILES);
@@ -34,7 +34,7 @@ async fn entries_are_refused_beyond_the_limits_and_change_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entry_is_refused_after_the_node_has_stopped() {
+async fn entry_is_rejected_after_the_node_has_stopped() {
     let mut cluster = Cluster::new(2);
     let node = cluster.node("a").start().await;
     let files = node.shared(FILES);

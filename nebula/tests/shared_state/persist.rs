@@ -50,7 +50,7 @@ async fn objects_survive_when_all_nodes_stop_or_crash() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removed_key_does_not_return_with_a_node_that_was_away() {
+async fn removed_key_is_not_resurrected_by_a_returning_node() {
     let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(2));
     let a = start(&mut cluster, "a", &dir.path().join("a")).await;
     let b = start(&mut cluster, "b", &dir.path().join("b")).await;
@@ -68,7 +68,7 @@ async fn removed_key_does_not_return_with_a_node_that_was_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn directory_that_cannot_be_used_is_refused_with_the_reason() {
+async fn unusable_directory_is_rejected_with_the_reason() {
     let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(3));
     let a = start(&mut cluster, "a", &dir.path().join("a")).await;
     let b = cluster.node("b").start().await;
@@ -112,7 +112,7 @@ async fn file_of_format_1_opens_whole() {
 
 /// Re-executes this test in a process with a file size limit of one megabyte.
 #[cfg(target_os = "linux")]
-fn run_with_short_files() {
+fn run_with_file_size_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' XFSZ; ulimit -S -f 2048; exec \"$@\"", "sh"]);
@@ -127,7 +127,7 @@ const SHORT_FILES: &str = "SHARED_SHORT_FILES";
 #[tokio::test(start_paused = true)]
 async fn everything_is_stored_as_soon_as_the_disk_is_not_full_any_more() {
     let Some(dir) = std::env::var_os(SHORT_FILES) else {
-        return run_with_short_files();
+        return run_with_file_size_limit();
     };
     let mut cluster = Cluster::new(5);
     let a = start(&mut cluster, "a", dir.as_ref()).await;

@@ -142,7 +142,7 @@ async fn newcomer_has_all_entries_when_it_is_synced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watch_begins_with_the_content_and_merges_changes_that_nobody_read() {
+async fn watch_starts_with_the_content_and_coalesces_unread_changes() {
     let mut cluster = Cluster::new(7);
     let node = cluster.node("a").start().await;
     let online = node.shared(ONLINE);

@@ -15,7 +15,7 @@ const BANNED: Key<Set<u32>> = Key::new("banned");
 const FLAGS: Key<Map<String, u32>> = Key::new("flags");
 
 /// Waits until `read` returns `expected` on all nodes. Returns the time to converge.
-async fn agree<T: PartialEq + std::fmt::Debug>(
+async fn converge<T: PartialEq + std::fmt::Debug>(
     nodes: &[&Node],
     expected: T,
     read: impl Fn(&Node) -> T,
@@ -43,7 +43,7 @@ async fn counter_counts_what_all_nodes_add_at_the_same_time() {
         on_b.add(-1).unwrap();
     }
     assert_eq!((on_a.get() % 2, on_b.get()), (0, -1000));
-    agree(&[&a, &b], 1000, |node| node.shared(HITS).get()).await;
+    converge(&[&a, &b], 1000, |node| node.shared(HITS).get()).await;
     while next(&mut changes).await != 1000 {}
     assert!(is_quiet(&mut changes).await);
     on_a.add(1).unwrap().on(1).await.unwrap();
@@ -70,7 +70,7 @@ async fn objects_outlive_the_nodes_that_wrote_them() {
         assert_eq!(node.shared(FLAGS).entries(), [("dark".to_owned(), 1)]);
         node.shared(HITS).add(10).unwrap();
     }
-    agree(&[&a, &b, &c], 26, |node| node.shared(HITS).get()).await;
+    converge(&[&a, &b, &c], 26, |node| node.shared(HITS).get()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -105,7 +105,7 @@ async fn changes_are_seen_by_other_nodes_and_by_watchers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_agree_after_a_partition_in_which_both_sides_wrote() {
+async fn nodes_converge_after_a_partition_in_which_both_sides_wrote() {
     let mut cluster = Cluster::new(4);
     let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
     let (on_a, on_b) = (a.shared(FLAGS), b.shared(FLAGS));
@@ -133,7 +133,7 @@ async fn nodes_agree_after_a_partition_in_which_both_sides_wrote() {
         entries.sort();
         entries
     };
-    agree(&[&a, &b], expected, sorted).await;
+    converge(&[&a, &b], expected, sorted).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -152,7 +152,7 @@ async fn change_that_reached_one_node_reaches_all_when_its_writer_has_crashed() 
     a.shared(FLAGS).insert("dark", 1).unwrap().on(1).await.unwrap();
     cluster.kill(a);
     cluster.heal();
-    let time = agree(&[b, c], Some(1), |node| node.shared(FLAGS).get("dark")).await;
+    let time = converge(&[b, c], Some(1), |node| node.shared(FLAGS).get("dark")).await;
     assert!(time < Duration::from_secs(10), "{time:?}");
 }
 

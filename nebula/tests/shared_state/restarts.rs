@@ -56,7 +56,7 @@ async fn state_outlives_the_only_node_when_it_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_of_programs_that_stop_at_once_stay() {
+async fn writes_of_short_lived_programs_survive() {
     let mut cluster = Cluster::new(10);
     let web = cluster.node("web").start().await;
     write(&web, 0);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn silent_stream_ends_with_an_error_when_it_has_an_idle_limit() {
+async fn stalled_stream_fails_when_it_has_an_idle_timeout() {
     let world = world().await;
     for (place, files) in &world.clients {
         let mut items = files.stalls().idle(3 * SECOND).await.unwrap();
@@ -25,7 +25,7 @@ async fn silent_stream_ends_with_an_error_when_it_has_an_idle_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_reader_gets_all_items_and_one_that_stands_still_is_given_up() {
+async fn slow_reader_gets_all_items_and_stalled_reader_times_out() {
     let world = world().await;
     let [(_, files), ..] = &world.clients;
     let mut pieces = files.pieces(100).await.unwrap();
@@ -73,7 +73,7 @@ async fn timeout_limits_the_opening_and_the_reply_after_the_input() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_streams_leave_the_places_of_other_methods_free() {
+async fn open_streams_leave_the_slots_of_other_methods_free() {
     let files = FilesClient::local(Disk::default());
     let mut open = Vec::new();
     for _ in 0..1024 {
@@ -215,7 +215,7 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_ends_silent_streams_and_lets_others_finish() {
+async fn shutdown_closes_idle_streams_and_lets_others_finish() {
     let mut cluster = Cluster::new(6);
     let server = cluster.node("server").serve(Disk::default()).start().await;
     let caller = cluster.node("caller").start().await;

@@ -229,7 +229,7 @@ impl Files for Disk {
 }
 
 /// The service, and a client for each way of reaching it.
-struct World {
+struct Fixture {
     _cluster: Cluster,
     _nodes: [TestNode; 2],
     running: Arc<AtomicUsize>,
@@ -237,7 +237,7 @@ struct World {
     clients: [(&'static str, FilesClient); 3],
 }
 
-async fn world() -> World {
+async fn world() -> Fixture {
     let mut cluster = Cluster::new(7);
     let (running, ended) = (Arc::<AtomicUsize>::default(), Arc::<Notify>::default());
     let disk = || Disk { name: "disk", running: running.clone(), ended: ended.clone() };
@@ -249,10 +249,10 @@ async fn world() -> World {
         ("local node", FilesClient::new(&server)),
         ("no node", FilesClient::local(disk())),
     ];
-    World { _cluster: cluster, _nodes: [server, caller], running, ended, clients }
+    Fixture { _cluster: cluster, _nodes: [server, caller], running, ended, clients }
 }
 
-impl World {
+impl Fixture {
     /// Waits until no handler runs.
     async fn idle(&self) {
         let idle = async {
@@ -277,7 +277,7 @@ async fn all<T, E>(mut items: nebula::Streaming<T, E>) -> Result<Vec<T>, CallErr
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_of_all_four_kinds_work_in_every_place() {
+async fn streams_of_all_four_kinds_work_remotely_locally_and_without_a_node() {
     let world = world().await;
     for (place, files) in &world.clients {
         let lines = all(files.tail(3, 500).await.unwrap()).await.unwrap();
@@ -315,7 +315,7 @@ async fn streams_of_all_four_kinds_work_in_every_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn own_errors_are_items_and_the_stream_goes_on() {
+async fn application_errors_are_items_and_the_stream_continues() {
     for (place, files) in &world().await.clients {
         let items: Vec<_> = files.even(3).await.unwrap().collect().await;
         let error = CallError::App(Missing("1".into()));
@@ -428,7 +428,7 @@ async fn call_fails_with_the_reason_when_its_input_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn input_goes_to_another_node_when_one_refuses_the_call() {
+async fn input_goes_to_another_node_when_one_rejects_the_call() {
     let mut cluster = Cluster::new(3);
     let full = Disk::default();
     let running = full.running.clone();

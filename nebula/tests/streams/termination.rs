@@ -211,7 +211,7 @@ async fn panic_of_a_source_ends_the_call_with_its_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn conversation_that_does_not_open_ends_by_its_timeout_or_its_idle_limit() {
+async fn bidirectional_stream_that_does_not_open_fails_at_its_timeout_or_idle_timeout() {
     let places = places().await;
     for (place, uploads) in &places.clients {
         // The caller sends nothing, something after half the time, or too few items.

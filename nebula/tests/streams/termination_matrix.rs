@@ -15,7 +15,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE: Duration = Duration::from_secs(3);
 /// The timeout for calls that another cause is expected to terminate.
-const PATIENCE: Duration = Duration::from_secs(100);
+const LONG_TIMEOUT: Duration = Duration::from_secs(100);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
@@ -56,7 +56,7 @@ enum Cause {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Place {
+enum Location {
     Remote,
     Own,
     Alone,
@@ -67,7 +67,7 @@ impl Cause {
     fn limit(self) -> Duration {
         match self {
             // A timer that is not reset by each item may need two periods.
-            Self::Silence => 2 * IDLE,
+            Self::Stall => 2 * IDLE,
             // The grace period, and the time to leave.
             Self::ServerStops | Self::CallerStops => 13 * SECOND,
             // The time until an unresponsive node is declared dead.
@@ -93,10 +93,10 @@ impl Cause {
 type Ended = Result<u64, CallError<String>>;
 
 /// Drives calls of every kind to every phase, terminates them, and returns the violations.
-async fn faults(place: Place, end: Cause) -> Vec<String> {
+async fn violations(place: Location, end: Cause) -> Vec<String> {
     let (due, go) = watch::channel(false);
     let mut cases = Vec::new();
-    for kind in [Kind::Download, Kind::Upload, Kind::Conversation] {
+    for kind in [Kind::Download, Kind::Upload, Kind::Bidirectional] {
         for phase in [Phase::Queued, Phase::Begun, Phase::Opening, Phase::Flowing, Phase::Finishing]
         {
             for is_spawned in [false, true] {
@@ -122,9 +122,9 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
     let server = server.serve_as::<FullClient>(served.clone()).start().await;
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
-    let node = if place == Place::Remote { &caller } else { &server };
+    let node = if place == Location::Remote { &caller } else { &server };
     let (plain, spawned, full) = match place {
-        Place::Alone => (
+        Location::WithoutNode => (
             PlainClient::local(served.clone()),
             SpawnedClient::local(served.clone()),
             FullClient::local(served),
@@ -133,7 +133,7 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
     };
 
     let occupier = full.clone();
-    tokio::spawn(async move { occupier.occupy().timeout(2 * PATIENCE).await });
+    tokio::spawn(async move { occupier.occupy().timeout(2 * LONG_TIMEOUT).await });
     sleep(SECOND / 10).await;
     let began = Instant::now();
     let calls = Vec::from_iter(cases.iter().cloned().enumerate().map(|(index, case)| {
@@ -163,13 +163,13 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
         _ => {}
     }
     tokio::time::sleep_until(last).await;
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (case, call) in cases.iter().zip(calls) {
         let ended = match call.now_or_never() {
             None => Err("the caller is still waiting".to_owned()),
             Some(Err(error)) if error.is_cancelled() => check(case, None, last),
             Some(ended) => match ended.unwrap() {
-                (_, at) if end == Cause::Silence && !silence(case).contains(&(at - began)) => {
+                (_, at) if end == Cause::Stall && !stall_timeout(case).contains(&(at - began)) => {
                     Err(format!("the wrong timeout expired, after {:?}", at - began))
                 }
                 (ended, at) if at <= last => check(case, Some(ended), last),
@@ -178,13 +178,13 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
         };
         let Case { kind, phase, is_spawned, .. } = **case;
         let row = format!("{place:?}, {end:?}, {kind:?}, {phase:?}, spawned: {is_spawned}");
-        faults.extend(ended.err().map(|fault| format!("{row}: {fault}")));
+        violations.extend(ended.err().map(|fault| format!("{row}: {fault}")));
     }
-    faults
+    violations
 }
 
 /// Returns the time after which a stalled call times out.
-fn silence(case: &Case) -> Range<Duration> {
+fn stall_timeout(case: &Case) -> Range<Duration> {
     let limit = match (case.kind, case.phase) {
         (_, Phase::Queued | Phase::Begun) | (Kind::Download, Phase::Opening) => TIMEOUT,
         (Kind::Upload, Phase::Finishing) => TIMEOUT,
@@ -215,7 +215,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
         (Cause::SourceFails | Cause::SourcePanics, Err(CallError::Protocol(_))) => {
             says("the source is broken")
         }
-        (Cause::Silence, Err(CallError::Deadline(_))) => has_run || says("while the call waited"),
+        (Cause::Stall, Err(CallError::Deadline(_))) => has_run || says("while the call waited"),
         (Cause::ServerStops, ended) if !has_run => matches!(ended, Err(CallError::NoProvider(_))),
         (
             Cause::ServerStops
@@ -233,7 +233,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
         // Valid only if no reply can have arrived, and no item has.
         Executed::Unknown => {
             let is_unanswered =
-                case.end.limit() > 10 * SECOND || (case.end == Cause::Silence && has_run);
+                case.end.limit() > 10 * SECOND || (case.end == Cause::Stall && has_run);
             is_unanswered && !is_open
         }
     };
@@ -243,10 +243,10 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
     }
 }
 
-async fn assert_table(places: &[Place], ends: &[Cause]) {
+async fn assert_table(places: &[Location], ends: &[Cause]) {
     let mut all = Vec::new();
     for (place, end) in places.iter().flat_map(|place| ends.iter().map(move |end| (place, end))) {
-        all.extend(faults(*place, *end).await);
+        all.extend(violations(*place, *end).await);
     }
     assert!(all.is_empty(), "{}", all.join("\n"));
 }
@@ -264,16 +264,16 @@ async fn each_part_of_a_call_ends_when_one_of_them_does() {
         SourcePanics,
         ReaderDrops,
     ];
-    assert_table(&[Place::Remote, Place::Own, Place::Alone], &ends).await;
+    assert_table(&[Location::Remote, Location::Local, Location::WithoutNode], &ends).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_part_of_a_call_ends_when_its_server_stops() {
-    assert_table(&[Place::Remote, Place::Own], &[Cause::ServerStops]).await;
+    assert_table(&[Location::Remote, Location::Local], &[Cause::ServerStops]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_part_of_a_call_ends_when_the_other_node_is_lost() {
     let ends = [Cause::ServerKilled, Cause::CallerStops, Cause::CallerKilled, Cause::Partition];
-    assert_table(&[Place::Remote], &ends).await;
+    assert_table(&[Location::Remote], &ends).await;
 }

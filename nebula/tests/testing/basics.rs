@@ -50,13 +50,13 @@ fn testing_run_provides_a_runtime_with_a_paused_clock() {
 
 #[tokio::test]
 #[should_panic(expected = "write `#[tokio::test(start_paused = true)]`")]
-async fn cluster_refuses_a_running_clock() {
+async fn cluster_rejects_a_running_clock() {
     Cluster::new(1);
 }
 
 #[test]
 #[should_panic(expected = "run the test by `nebula::testing::run`")]
-fn cluster_refuses_to_work_without_a_runtime() {
+fn cluster_panics_without_a_runtime() {
     Cluster::new(1);
 }
 
@@ -82,7 +82,7 @@ async fn try_start_returns_the_error_of_a_node() {
 
 #[tokio::test(start_paused = true)]
 #[should_panic(expected = "`a` is a node of another cluster")]
-async fn cluster_refuses_a_node_of_another_cluster() {
+async fn cluster_rejects_a_node_of_another_cluster() {
     let (mut one, other) = (Cluster::new(1), Cluster::new(2));
     let a = one.node("a").start().await;
     other.kill(&a);

@@ -91,7 +91,7 @@ fn contract_is_accepted_when_both_releases_can_read_each_other() {
 }
 
 #[test]
-fn contract_is_refused_with_each_reason_when_it_breaks() {
+fn contract_is_rejected_with_each_reason_when_it_breaks() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("users.toml");
     check(first::Store, &path).unwrap_err();
@@ -153,7 +153,7 @@ mod hidden {
 }
 
 #[test]
-fn contract_is_refused_for_fields_that_old_types_deny_and_for_a_hidden_service() {
+fn contract_is_rejected_for_fields_that_old_types_deny_and_for_a_hidden_service() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("users.toml");
     check(strict::Store, &path).unwrap_err();
@@ -208,7 +208,7 @@ streams!(lines { pub(crate) text: String });
 streams!(timed_lines { pub(crate) text: String, pub(crate) time: u64 });
 
 #[test]
-fn contract_is_refused_when_the_items_of_its_streams_change() {
+fn contract_is_rejected_when_the_items_of_its_streams_change() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("log.toml");
     check(lines::Store, &path).unwrap_err();
@@ -221,7 +221,7 @@ fn contract_is_refused_when_the_items_of_its_streams_change() {
 }
 
 #[test]
-fn file_is_refused_when_it_is_no_contract() {
+fn invalid_contract_file_is_rejected() {
     let folder = tempdir().unwrap();
     let path = folder.path().join("users.toml");
     for (text, reason) in [

@@ -94,7 +94,7 @@ async fn one_way_partition_removes_both_nodes_from_each_others_view() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_cut_off_from_one_other_stays_a_member() {
+async fn node_partitioned_from_one_other_stays_a_member() {
     let mut cluster = Cluster::new(6);
     let [a, b, _c, _d] = four(&mut cluster).await;
     cluster.cut(&a, &b);
@@ -144,7 +144,7 @@ async fn call_survives_a_short_pause_of_its_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repair_ends_all_faults_at_once() {
+async fn repair_removes_all_faults() {
     let mut cluster = Cluster::new(9);
     let [a, b, c, d] = four(&mut cluster).await;
     cluster.partition(&[&a], &[&b]);

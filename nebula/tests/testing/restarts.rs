@@ -109,7 +109,7 @@ async fn restart_with_a_new_key_is_another_node() {
 }
 
 /// Ten years.
-const FAR: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const TEN_YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 #[tokio::test(start_paused = true)]
 async fn changed_clock_does_not_prevent_a_restart() {
@@ -129,12 +129,12 @@ async fn changed_clock_does_not_prevent_a_restart() {
         }
         life(db)
     };
-    cluster.clock_ahead(&db, FAR);
+    cluster.clock_ahead(&db, TEN_YEARS);
     assert_eq!(life(&db), usual, "the node reads its clock only at startup");
     let db = cluster.restart(&db).await;
     let ahead = usable(&db).await;
-    assert!(ahead - usual >= FAR.as_millis() as u64);
-    cluster.clock_behind(&db, FAR);
+    assert!(ahead - usual >= TEN_YEARS.as_millis() as u64);
+    cluster.clock_behind(&db, TEN_YEARS);
     let db = cluster.restart(&db).await;
     assert_eq!(usable(&db).await, ahead + 1, "incarnations must increase");
 
@@ -161,7 +161,7 @@ async fn changed_clock_does_not_prevent_a_restart() {
     cluster.repair();
     let db = cluster.restart_as_new(&db).await;
     let new = usable(&db).await;
-    assert!((usual..usual + FAR.as_millis() as u64 / 2).contains(&new), "{new}");
+    assert!((usual..usual + TEN_YEARS.as_millis() as u64 / 2).contains(&new), "{new}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,7 +177,7 @@ async fn service_from_serve_fresh_loses_its_state_on_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_nodes_notice_a_shutdown_at_once() {
+async fn other_nodes_notice_a_shutdown_immediately() {
     let mut cluster = Cluster::new(5);
     let (db, web) = pair(&mut cluster, Book::new()).await;
     let begun = Instant::now();

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_right_for_a_thousand_and_for_a_few_values() {
+    fn percentiles_are_correct_for_many_and_for_few_values() {
         let ms = Duration::from_millis;
         let thousand = Figures::of((1..=1000).rev().map(ms));
         assert_eq!([500, 990, 999].map(|share| thousand.permille(share)), [500, 990, 999].map(ms));

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_agrees_with_a_search_for_an_order() {
+    fn checker_agrees_with_a_linearization_search() {
         let (mut draw, mut counts) = (Draw(29), [0; 2]);
         for _ in 0..5000 {
             let (grants, is_linearizable) = random_history(&mut draw);

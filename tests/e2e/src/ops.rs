@@ -85,34 +85,34 @@ impl Default for Desk {
     }
 }
 
-fn words<T>(result: Result<T, ServiceError>) -> Result<T, String> {
+fn stringify_error<T>(result: Result<T, ServiceError>) -> Result<T, String> {
     result.map_err(|error| error.to_string())
 }
 
 impl Ops for Desk {
     async fn pause(&self) -> Result<(), String> {
-        words(self.ledger().await?.pause("by its operator").await)
+        stringify_error(self.ledger().await?.pause("by its operator").await)
     }
 
     async fn activate(&self) -> Result<(), String> {
-        words(self.ledger().await?.activate("by its operator").await)
+        stringify_error(self.ledger().await?.activate("by its operator").await)
     }
 
     async fn drain(&self) -> Result<(), String> {
-        words(self.ledger().await?.drain(PATIENCE).await)
+        stringify_error(self.ledger().await?.drain(PATIENCE).await)
     }
 
     async fn add_tally(&self, step: u64) -> Result<bool, String> {
         let tally = Tally { step: AtomicU64::new(0), counted: Arc::clone(&self.counted) };
-        words(self.ledger().await?.add_plugin_with(tally, format!("step = {step}")).await)
+        stringify_error(self.ledger().await?.add_plugin_with(tally, format!("step = {step}")).await)
     }
 
     async fn remove_tally(&self) -> Result<(), String> {
-        words(self.ledger().await?.remove_plugin("Tally").await)
+        stringify_error(self.ledger().await?.remove_plugin("Tally").await)
     }
 
     async fn reconfigure(&self, toml: String) -> Result<(), String> {
-        words(self.ledger().await?.reconfigure(toml).await)
+        stringify_error(self.ledger().await?.reconfigure(toml).await)
     }
 
     async fn tally(&self) -> (u64, u64) {

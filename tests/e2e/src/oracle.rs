@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn true_results_are_accepted_and_each_false_one_is_found() {
+    async fn correct_outcomes_pass_and_incorrect_outcomes_are_detected() {
         let dir = tempfile::tempdir().unwrap();
         let books = ["a", "b"].map(|name| Book::open(dir.path(), name).unwrap());
         for book in &books {

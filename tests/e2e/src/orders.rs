@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::until;
 
 /// The timeout of a call, across all attempts.
-const LIMIT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Declares a release. Only the types differ between releases.
 macro_rules! release {
@@ -91,7 +91,7 @@ impl Orders {
         let mut orders =
             Self { stop: Arc::default(), placed: Arc::default(), callers: JoinSet::new() };
         for _ in 0..callers {
-            let client = old::OrdersClient::new(node).with(|options| options.timeout(LIMIT));
+            let client = old::OrdersClient::new(node).with(|options| options.timeout(CALL_TIMEOUT));
             orders.place(move |id| {
                 let client = client.clone();
                 async move {
@@ -103,7 +103,7 @@ impl Orders {
                     (server, read)
                 }
             });
-            let client = new::OrdersClient::new(node).with(|options| options.timeout(LIMIT));
+            let client = new::OrdersClient::new(node).with(|options| options.timeout(CALL_TIMEOUT));
             orders.place(move |id| {
                 let client = client.clone();
                 async move {

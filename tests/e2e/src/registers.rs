@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn register_refuses_a_token_that_is_smaller_than_the_greatest() {
+    async fn register_rejects_a_stale_fencing_token() {
         let dir = tempfile::tempdir().unwrap();
         let registers = Registers::serve(dir.path()).unwrap();
         let write =

@@ -54,7 +54,7 @@ impl Relay {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let addr = socket.local_addr()?;
         let rules = self.rules.clone();
-        let door = Door { rules, name: name.to_owned(), home, socket: Arc::new(socket) };
+        let door = ProxySocket { rules, name: name.to_owned(), home, socket: Arc::new(socket) };
         self.doors.spawn(door.keep());
         Ok(addr)
     }
@@ -112,12 +112,12 @@ impl Rules {
 
     /// Counts a datagram from an unknown address. One-byte datagrams are not counted: nodes send
     /// them from other sockets to probe whether a process is listening.
-    fn count_stranger(&self, length: usize) {
+    fn count_unknown_sender(&self, length: usize) {
         self.strangers.fetch_add(u64::from(length > 1), Ordering::Relaxed);
     }
 
     /// Returns whether a datagram may pass, and counts it.
-    fn lets(&self, from: &str, to: &str) -> bool {
+    fn may_pass(&self, from: &str, to: &str) -> bool {
         let cut = lock(&self.cuts).contains(&(from.to_owned(), to.to_owned()));
         let lost = !cut && lock(&self.loss).takes();
         let count = match (cut, lost) {
@@ -143,14 +143,14 @@ impl Loss {
     }
 }
 
-struct Door {
+struct ProxySocket {
     rules: Arc<Rules>,
     name: String,
     home: SocketAddr,
     socket: Arc<UdpSocket>,
 }
 
-impl Door {
+impl ProxySocket {
     async fn keep(self) {
         let mut answers = JoinSet::new();
         let mut callers: BTreeMap<SocketAddr, (String, Arc<UdpSocket>)> = BTreeMap::new();
@@ -162,7 +162,7 @@ impl Door {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
                     let Some(name) = self.rules.name(from) else {
-                        self.rules.count_stranger(length);
+                        self.rules.count_unknown_sender(length);
                         continue;
                     };
                     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await;
@@ -171,7 +171,7 @@ impl Door {
                     new.insert((name, socket))
                 }
             };
-            if self.rules.lets(name, &self.name) {
+            if self.rules.may_pass(name, &self.name) {
                 // There may be no process listening at that address.
                 let _ = socket.send_to(&buffer[..length], self.home).await;
             }
@@ -192,8 +192,8 @@ impl Door {
             loop {
                 let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
                 if from != home {
-                    rules.count_stranger(length);
-                } else if rules.lets(&name, &caller) {
+                    rules.count_unknown_sender(length);
+                } else if rules.may_pass(&name, &caller) {
                     let _ = door.send_to(&buffer[..length], to).await;
                 }
             }
@@ -216,7 +216,7 @@ mod tests {
         (socket, addr)
     }
 
-    async fn heard(socket: &UdpSocket) -> (u8, SocketAddr) {
+    async fn receive_byte(socket: &UdpSocket) -> (u8, SocketAddr) {
         let mut buffer = [0; 8];
         let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
         assert_eq!(length, 1);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_find_their_sender_and_each_direction_is_cut_alone() {
+    async fn replies_are_routed_back_and_partitions_are_per_direction() {
         let mut relay = Relay::new();
         let ((a, a_home), (b, b_home), (c, _)) = (socket().await, socket().await, socket().await);
         relay.door("a", a_home).await.unwrap();
@@ -233,20 +233,20 @@ mod tests {
             from.send_to(&[number], to).await.unwrap();
         };
         say(1, &a, to_b).await;
-        let (said, back) = heard(&b).await;
+        let (said, back) = receive_byte(&b).await;
         assert_eq!(said, 1);
         say(2, &b, back).await;
-        assert_eq!(heard(&a).await, (2, to_b), "the reply must come from the proxy address");
+        assert_eq!(receive_byte(&a).await, (2, to_b), "the reply must come from the proxy address");
 
         // Datagrams that were sent during the partition do not arrive later.
         relay.cut(&["a"], &["b"]);
         say(3, &a, to_b).await;
         until("one datagram is dropped", async || relay.stopped() == 1).await;
         say(4, &b, back).await;
-        assert_eq!(heard(&a).await, (4, to_b), "the other direction is open");
+        assert_eq!(receive_byte(&a).await, (4, to_b), "the other direction is open");
         relay.heal();
         say(5, &a, to_b).await;
-        assert_eq!(heard(&b).await, (5, back));
+        assert_eq!(receive_byte(&b).await, (5, back));
 
         relay.part(&["b"], &["a"]);
         say(6, &a, to_b).await;
@@ -259,7 +259,7 @@ mod tests {
         c.send_to(&[8, 8], to_b).await.unwrap();
         until("the unknown sender is counted", async || relay.strangers() == 1).await;
         say(9, &a, to_b).await;
-        assert_eq!(heard(&b).await, (9, back));
+        assert_eq!(receive_byte(&b).await, (9, back));
     }
 
     #[test]
@@ -283,7 +283,7 @@ mod tests {
         until("one datagram is lost", async || relay.lost() == 1).await;
         relay.lose(0, 1);
         a.send_to(&[2], to_b).await.unwrap();
-        assert_eq!(heard(&b).await.0, 2);
+        assert_eq!(receive_byte(&b).await.0, 2);
         assert_eq!((relay.passed(), relay.stopped()), (1, 0));
     }
 }

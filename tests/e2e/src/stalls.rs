@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 /// A machine stall this long may have kept a node from renewing its locks: an election has several
 /// steps, and each waits for a CPU or a disk.
-const LONG: Duration = Duration::from_millis(500);
-const PAUSE: Duration = Duration::from_millis(10);
+const LONG_STALL: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Measures machine stalls, with a thread that repeatedly writes to disk.
 ///
@@ -31,7 +31,7 @@ impl Stalls {
         thread::spawn(move || {
             while let Some(longest) = measured.upgrade() {
                 let began = Instant::now();
-                thread::sleep(PAUSE);
+                thread::sleep(WRITE_INTERVAL);
                 file.write_all(b"1").and_then(|()| file.sync_data()).expect("cannot write the file");
                 longest.fetch_max(began.elapsed().as_millis() as u64, Ordering::Relaxed);
             }
@@ -46,6 +46,6 @@ impl Stalls {
 
     /// Whether a stall may explain a lost lock, or a node that was declared dead.
     pub fn were_long(&self) -> bool {
-        self.longest() > LONG
+        self.longest() > LONG_STALL
     }
 }

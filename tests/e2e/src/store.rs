@@ -8,7 +8,7 @@ use nebula::Node;
 use nebula::prelude::*;
 
 /// The interval at which a waiting handler polls its gate.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A store that is replicated on several nodes. Each `put` waits until its [`Gate`] is opened, and
 /// then returns twice the call number.
@@ -93,9 +93,9 @@ impl Store {
 
     async fn write(&self, call: u64) -> u64 {
         self.mark(Mark::Began, call);
-        let mut body = Body { store: self, call, mark: Mark::Dropped };
+        let mut body = HandlerGuard { store: self, call, mark: Mark::Dropped };
         while !self.gate.is_open(&self.name, call) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         body.mark = Mark::Ended;
         call * 2
@@ -127,13 +127,13 @@ pub(crate) fn serving(node: &Node) -> Vec<String> {
 }
 
 /// Writes the last line of a call, however it ends.
-struct Body<'a> {
+struct HandlerGuard<'a> {
     store: &'a Store,
     call: u64,
     mark: Mark,
 }
 
-impl Drop for Body<'_> {
+impl Drop for HandlerGuard<'_> {
     fn drop(&mut self) {
         self.store.mark(self.mark, self.call);
     }

@@ -10,7 +10,7 @@ use crate::patience::until;
 use crate::{LedgerClient, Outcome, Site};
 
 /// A caller's delay between two calls.
-const PAUSE: Duration = Duration::from_millis(5);
+const CALL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The kind of calls that a caller makes.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ impl Traffic {
                 while !stop.load(Ordering::Relaxed) {
                     outcomes.push(work.once(&site, &node, timeout).await);
                     done.fetch_add(1, Ordering::Relaxed);
-                    sleep(PAUSE).await;
+                    sleep(CALL_INTERVAL).await;
                 }
                 outcomes
             }

@@ -10,7 +10,7 @@ use tokio::net::{TcpSocket, UnixStream};
 use tokio::time::{sleep, timeout};
 
 /// A timeout that only a failure reaches.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reserves an address for a server for as long as the returned socket exists, even while the
 /// server restarts. The socket does not listen.
@@ -55,7 +55,7 @@ impl Nginx {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, listens).await.unwrap();
+        timeout(RESPONSE_TIMEOUT, listens).await.unwrap();
         nginx
     }
 
@@ -68,7 +68,7 @@ impl Nginx {
         connection.write_all(request.as_bytes()).await.unwrap();
         let mut response = Vec::new();
         // A truncated response ends with an error.
-        let _ = timeout(PATIENCE, connection.read_to_end(&mut response)).await.unwrap();
+        let _ = timeout(RESPONSE_TIMEOUT, connection.read_to_end(&mut response)).await.unwrap();
         String::from_utf8(response).unwrap()
     }
 

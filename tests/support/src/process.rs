@@ -13,7 +13,7 @@ use rustix::process::{
 
 pub const COOKIE: &str = "of this test alone";
 /// A timeout that only a failure reaches.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A command that runs in `home`, and only connects to nodes of the same `home`.
 pub fn program(path: &str, home: &Path) -> Command {
@@ -53,7 +53,7 @@ pub fn lift_file_size_limit() {
 /// Polls `ask` until it returns a value.
 #[track_caller]
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(answer) = ask() {
             return answer;
@@ -86,7 +86,7 @@ impl Process {
     #[track_caller]
     pub fn wait_for(&self, begin: &str) -> String {
         loop {
-            let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
+            let Ok(line) = self.lines.recv_timeout(WAIT_TIMEOUT) else {
                 panic!("no line begins with `{begin}`");
             };
             if let Some(rest) = line.strip_prefix(begin) {

@@ -20,7 +20,7 @@ use crate::workload::Traffic;
 /// The prefix of the address in the broker's log.
 const LISTENING: &str = "Listening for client connections on ";
 /// Subscription capacity in events, enough for a subscriber that lags for a whole turn.
-const KEPT: usize = 1 << 24;
+const SUBSCRIPTION_CAPACITY: usize = 1 << 24;
 
 /// A client. In the host process, it also owns the broker.
 pub struct Nats {
@@ -73,7 +73,7 @@ impl Drop for Broker {
 }
 
 async fn connect(addr: &str) -> Result<Client, Failure> {
-    Ok(ConnectOptions::new().subscription_capacity(KEPT).connect(addr).await?)
+    Ok(ConnectOptions::new().subscription_capacity(SUBSCRIPTION_CAPACITY).connect(addr).await?)
 }
 
 fn subject(topic: Topic) -> &'static str {

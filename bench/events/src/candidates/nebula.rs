@@ -17,9 +17,9 @@ use crate::workload::Traffic;
 /// The realm and the cluster secret of the nodes.
 const CLUSTER: &str = "bench";
 /// Subscription capacity, in events.
-const KEPT: usize = 65_536;
+const SUBSCRIPTION_CAPACITY: usize = 65_536;
 /// The payload of a call.
-const CALL: Bytes = Bytes::from_static(&[7; 64]);
+const CALL_PAYLOAD: Bytes = Bytes::from_static(&[7; 64]);
 
 /// An event of [`Topic::Ticks`].
 #[event]
@@ -43,9 +43,9 @@ pub trait Echo {
     async fn echo(&self, payload: Bytes) -> Bytes;
 }
 
-struct Parrot;
+struct EchoServer;
 
-impl Echo for Parrot {
+impl Echo for EchoServer {
     async fn echo(&self, payload: Bytes) -> Bytes {
         payload
     }
@@ -80,7 +80,7 @@ impl Connection for Nebula {
 
     async fn join(addr: &str) -> Result<Self, Failure> {
         let node = builder(format!("subscriber-{}", std::process::id()));
-        Ok(Self(node.seed(addr).serve(Parrot).start().await?))
+        Ok(Self(node.seed(addr).serve(EchoServer).start().await?))
     }
 
     async fn publisher(&self, topic: Topic, _: Traffic) -> Result<Self::Publisher, Failure> {
@@ -89,8 +89,8 @@ impl Connection for Nebula {
 
     async fn subscriber(&self, topic: Topic) -> Result<Self::Subscriber, Failure> {
         Ok(match topic {
-            Topic::Ticks => Events::Ticks(self.0.subscribe().buffer(KEPT).lossless().await?),
-            Topic::Answers => Events::Answers(self.0.subscribe().buffer(KEPT).lossless().await?),
+            Topic::Ticks => Events::Ticks(self.0.subscribe().buffer(SUBSCRIPTION_CAPACITY).lossless().await?),
+            Topic::Answers => Events::Answers(self.0.subscribe().buffer(SUBSCRIPTION_CAPACITY).lossless().await?),
         })
     }
 
@@ -132,7 +132,7 @@ impl Subscriber for Events {
 
 impl RoundTrip for EchoClient {
     async fn run(&mut self) -> Result<(), Failure> {
-        self.echo(CALL).await?;
+        self.echo(CALL_PAYLOAD).await?;
         Ok(())
     }
 }

@@ -22,9 +22,9 @@ use super::etcd_messages::{
 const LEASE: i64 = 5;
 const RENEW_PERIOD: Duration = Duration::from_secs(1);
 /// The delay before a failed call is retried.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Timeout after which a request for a free lock fails over to another member.
-const MAX_ANSWER: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A client with a lease.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl EtcdClient {
         let granted = client.call("/etcdserverpb.Lease/LeaseGrant", request).await?;
         let LeaseGrantResponse { id } = granted;
         client.lease = id;
-        tokio::spawn(client.clone().keep_lease());
+        tokio::spawn(client.clone().renew_lease());
         Ok(client)
     }
 
@@ -66,9 +66,9 @@ impl EtcdClient {
     pub async fn take_free(&self, name: &str) -> Vec<u8> {
         loop {
             let asked = self.asked.load(Ordering::Relaxed);
-            match timeout(MAX_ANSWER, self.take(name)).await {
+            match timeout(REQUEST_TIMEOUT, self.take(name)).await {
                 Ok(Ok(key)) => return key,
-                Ok(Err(_)) | Err(_) => self.ask_another(asked).await,
+                Ok(Err(_)) | Err(_) => self.fail_over(asked).await,
             }
         }
     }
@@ -83,7 +83,7 @@ impl EtcdClient {
     }
 
     /// Renews the lease periodically, reusing one stream for as long as its member responds.
-    async fn keep_lease(self) {
+    async fn renew_lease(self) {
         let id = self.lease;
         loop {
             let asked = self.asked.load(Ordering::Relaxed);
@@ -100,7 +100,7 @@ impl EtcdClient {
                     while let Ok(Some(_)) = answers.message().await {}
                 }
             }
-            self.ask_another(asked).await;
+            self.fail_over(asked).await;
         }
     }
 
@@ -109,10 +109,10 @@ impl EtcdClient {
     }
 
     /// Fails over from member `old` to the next, unless that has already happened.
-    async fn ask_another(&self, old: usize) {
+    async fn fail_over(&self, old: usize) {
         let (set, read) = (Ordering::Relaxed, Ordering::Relaxed);
         let _ = self.asked.compare_exchange(old, old + 1, set, read);
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 
     async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Failure>

@@ -18,9 +18,9 @@ use self::locks::{HeldLock, LockClient};
 use crate::voter::start_node;
 
 /// Timeout for a command.
-const LIMIT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for acquiring a free lock.
-const MAX_TAKE: Duration = Duration::from_secs(1);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The clients, and the locks that they hold.
 #[derive(Default)]
@@ -50,7 +50,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     runtime.block_on(process.start(&mut args))?;
     orders::ready("", &[])?;
     orders::carry_out(|order, words| {
-        let work = async { timeout(LIMIT, process.carry_out(order, words)).await };
+        let work = async { timeout(COMMAND_TIMEOUT, process.carry_out(order, words)).await };
         runtime.block_on(work).unwrap_or_else(|_| Err("timed out".into()))
     })?;
     process.kept.clear();
@@ -107,7 +107,7 @@ impl ClientProcess {
                 Ok(Vec::new())
             }
             "is-free" => {
-                let taken = timeout(MAX_TAKE, client.take(&name()?)).await;
+                let taken = timeout(ACQUIRE_TIMEOUT, client.take(&name()?)).await;
                 Ok(vec![f64::from(u8::from(matches!(taken, Ok(Ok(_)))))])
             }
             other => Err(format!("unknown command `{other}`").into()),

@@ -11,7 +11,7 @@ use super::locks::LockClient;
 /// How long a contended lock is held, so that all other clients are waiting for it.
 const HOLD: Duration = Duration::from_millis(20);
 /// Duration of the measurement with many callers.
-const LASTS: Duration = Duration::from_secs(2);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
 
 /// Acquires and releases a free lock `ROUND` times. Returns each acquisition latency in ms.
 pub(super) async fn free(client: LockClient) -> Result<Vec<f64>, Failure> {
@@ -46,7 +46,7 @@ pub(super) async fn callers(client: &LockClient, callers: usize) -> Result<Vec<f
         let client = client.clone();
         tokio::spawn(async move {
             let (name, mut taken) = (format!("caller-{number}"), 0);
-            while began.elapsed() < LASTS {
+            while began.elapsed() < MEASUREMENT_TIME {
                 client.release(client.take(&name).await?).await?;
                 taken += 1;
             }

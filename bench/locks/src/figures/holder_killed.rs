@@ -12,7 +12,7 @@ use crate::servers;
 use crate::servers::{LockServers, kill_process};
 
 /// The time after which the other client is waiting for the lock.
-const WAITS: Duration = Duration::from_secs(1);
+const QUEUE_DELAY: Duration = Duration::from_secs(1);
 /// Staggers the rounds, so that they end at different times after the last session renewal.
 const STEP: Duration = Duration::from_millis(200);
 /// The target in seconds.
@@ -49,7 +49,7 @@ fn kill_holder(servers: &dyn LockServers, number: usize) -> Result<f64, Failure>
     let [_] = holder.order(&take)?;
     thread::scope(|scope| {
         let waits = scope.spawn(|| next.order(&take));
-        thread::sleep(WAITS + STEP * u32::try_from(number)?);
+        thread::sleep(QUEUE_DELAY + STEP * u32::try_from(number)?);
         let killed = now()? as f64;
         kill_process(holder.id())?;
         let [taken] = waits.join().unwrap_or_else(|_| Err("a thread panicked".into()))?;

@@ -16,7 +16,7 @@ const CLIENTS: usize = 100;
 const PROCESSES: usize = 4;
 /// The settling time before a measurement, and the measurement's duration.
 const SETTLE: Duration = Duration::from_secs(10);
-const LASTS: Duration = Duration::from_secs(30);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(30);
 /// The target in per cent of a core.
 const CPU: f64 = 5.0;
 
@@ -28,7 +28,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 /// A process fails.
 pub fn measure() -> Result<Vec<Row>, Failure> {
     let all = servers::start_all()?;
-    let measured = all.iter().map(|servers| use_of_idle(&**servers));
+    let measured = all.iter().map(|servers| idle_usage(&**servers));
     let measured = measured.collect::<Result<Vec<_>, _>>()?;
     let values = |at: usize| measured.iter().map(move |used| [used[at]]);
     let figure = |what| format!("{CLIENTS} idle clients with a lock each: {what}");
@@ -41,7 +41,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
 
 /// The maximum usage over all servers: per cent of a core, memory in MiB, and bytes written per
 /// second.
-fn use_of_idle(servers: &dyn LockServers) -> Result<[f64; 3], Failure> {
+fn idle_usage(servers: &dyn LockServers) -> Result<[f64; 3], Failure> {
     let mut clients = Vec::new();
     for _ in 0..PROCESSES {
         clients.push(servers.start_clients(CLIENTS / PROCESSES)?);
@@ -53,14 +53,14 @@ fn use_of_idle(servers: &dyn LockServers) -> Result<[f64; 3], Failure> {
     let processes = servers.processes();
     let read = |process: &u32| Ok((cpu_time(*process)?, written(*process)?));
     let before = processes.iter().map(read).collect::<Result<Vec<_>, Failure>>()?;
-    sleep(LASTS);
+    sleep(MEASUREMENT_TIME);
     let mut most = [0.0_f64; 3];
     for (process, (cpu_before, written_before)) in processes.iter().zip(before) {
         let (cpu, written) = read(process)?;
         let used = [
-            100.0 * (cpu - cpu_before).as_secs_f64() / LASTS.as_secs_f64(),
+            100.0 * (cpu - cpu_before).as_secs_f64() / MEASUREMENT_TIME.as_secs_f64(),
             resident(*process)? as f64 / MIB,
-            (written - written_before) / LASTS.as_secs_f64(),
+            (written - written_before) / MEASUREMENT_TIME.as_secs_f64(),
         ];
         most.iter_mut().zip(used).for_each(|(most, used)| *most = used.max(*most));
     }

@@ -12,10 +12,10 @@ use crate::servers;
 use crate::servers::{LockServers, kill_process, wait_for_leader};
 
 /// The time after which a lock would be free if its holder had lost it.
-const EXPIRED: Duration = Duration::from_secs(7);
+const EXPIRY_WAIT: Duration = Duration::from_secs(7);
 /// The interval between failures, in which sessions are renewed. Sessions last 4.5 s, and an
 /// election takes up to 2 s.
-const RECOVERS: Duration = Duration::from_secs(3);
+const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// The target in seconds.
 const TARGET: f64 = 2.5;
 
@@ -50,9 +50,9 @@ fn kill_leaders(servers: &mut dyn LockServers) -> Result<Vec<f64>, Failure> {
         let [taken] = other.order(&format!("take-free new-{number}"))?;
         delays.push((taken - killed) / 1e9);
         servers.restart(leader)?;
-        sleep(RECOVERS);
+        sleep(RECOVERY_TIME);
     }
-    sleep(EXPIRED);
+    sleep(EXPIRY_WAIT);
     match other.order("is-free kept")? {
         [0.0] => Ok(delays),
         [_] => Err("a lock was lost when a server was killed".into()),

@@ -14,7 +14,7 @@ use self::etcd::EtcdMembers;
 use self::voters::Voters;
 
 /// Timeout for electing a leader.
-const LIMIT: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Three servers, each in its own process, terminated on drop.
 pub trait LockServers: Sync {
@@ -67,7 +67,7 @@ pub fn start_all() -> Result<AllServers, Failure> {
 /// No leader is elected before the timeout.
 pub fn wait_for_leader(servers: &mut dyn LockServers) -> Result<usize, Failure> {
     let began = Instant::now();
-    while began.elapsed() < LIMIT {
+    while began.elapsed() < ELECTION_TIMEOUT {
         if let Some(leader) = servers.find_leader()? {
             return Ok(leader);
         }

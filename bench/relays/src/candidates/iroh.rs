@@ -71,7 +71,7 @@ impl Product for Iroh {
         let (requests, replies) = endpoint.connect(server, ALPN).await?.open_bi().await?;
         let (awaited, callers) = mpsc::unbounded_channel();
         // If this task fails, the pending calls fail too.
-        tokio::spawn(hand_out(replies, callers));
+        tokio::spawn(dispatch_replies(replies, callers));
         Ok(Client { requests: Mutex::new(requests), awaited, _endpoint: endpoint })
     }
 
@@ -124,7 +124,7 @@ async fn echo_one_stream(endpoint: Endpoint) -> Result<(), Failure> {
 }
 
 /// Dispatches each reply to its caller.
-async fn hand_out(
+async fn dispatch_replies(
     mut replies: RecvStream,
     mut callers: mpsc::UnboundedReceiver<AwaitedReply>,
 ) -> Result<(), Failure> {

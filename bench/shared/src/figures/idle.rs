@@ -17,11 +17,11 @@ const NODES: u8 = 10;
 /// The latency of a datagram.
 const LATENCY: Duration = Duration::from_millis(1);
 /// The time allowed for the nodes to discover each other.
-const FIND: Duration = Duration::from_secs(60);
+const DISCOVERY_TIME: Duration = Duration::from_secs(60);
 /// The idle time before a measurement, after which the connections opened for joining are closed.
 const IDLE: Duration = Duration::from_secs(60);
 /// The duration of a measurement.
-const LASTS: Duration = Duration::from_secs(600);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(600);
 /// The bytes of the UDP and IPv4 headers of a datagram.
 const HEADERS: u64 = 28;
 /// The target in bytes per second.
@@ -71,11 +71,11 @@ fn sent(shares: bool) -> Result<f64, Failure> {
             sent.bytes + HEADERS * sent.messages
         };
         let before = count();
-        sleep(LASTS).await;
+        sleep(MEASUREMENT_TIME).await;
         let bytes = count() - before;
         // Skip the graceful shutdown, which would take longer than the measurement.
         nodes.iter().for_each(|node| node.mesh().abort());
-        Ok(bytes as f64 / f64::from(NODES) / LASTS.as_secs_f64())
+        Ok(bytes as f64 / f64::from(NODES) / MEASUREMENT_TIME.as_secs_f64())
     })
 }
 
@@ -89,7 +89,7 @@ async fn start(network: &MemoryNetwork) -> Result<Vec<Node>, Failure> {
         nodes.push(node.memory(network.clone(), addr(number)).start().await?);
     }
     for node in &nodes {
-        node.wait_for_nodes(usize::from(NODES), FIND).await?;
+        node.wait_for_nodes(usize::from(NODES), DISCOVERY_TIME).await?;
     }
     Ok(nodes)
 }

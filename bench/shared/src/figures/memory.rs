@@ -10,7 +10,7 @@ use crate::cluster::FirstNode;
 /// The number of entries.
 const ENTRIES: usize = 100_000;
 /// Timeout for the entries to arrive.
-const ARRIVE: Duration = Duration::from_secs(60);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time after which the transfer buffers have been freed.
 const SETTLE: Duration = Duration::from_secs(5);
 /// The target in MiB.
@@ -36,7 +36,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         if keys == ENTRIES as f64 {
             break;
         }
-        if began.elapsed() > ARRIVE {
+        if began.elapsed() > SYNC_TIMEOUT {
             return Err(format!("timed out: only {keys} entries have arrived").into());
         }
         std::thread::sleep(Duration::from_millis(100));

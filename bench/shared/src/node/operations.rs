@@ -14,7 +14,7 @@ use super::{HITS, ONLINE, PRICES, value};
 const CALLS: u64 = 1_000;
 const BATCHES: usize = 100;
 /// The interval between batches, in which the changes are replicated.
-const PAUSE: Duration = Duration::from_millis(20);
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// The stride between keys. Visits all keys if it is coprime with the number of keys.
 const STRIDE: u64 = 7_919;
 
@@ -56,7 +56,7 @@ async fn nanoseconds(mut call: impl FnMut(u64) -> Result<(), SharedError>) -> Re
             call(batch * CALLS + number)?;
         }
         times.push(began.elapsed());
-        sleep(PAUSE).await;
+        sleep(BATCH_INTERVAL).await;
     }
     times.sort_unstable();
     let median = times.get(BATCHES / 2).copied().unwrap_or_default();

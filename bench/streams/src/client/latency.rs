@@ -13,7 +13,7 @@ use crate::candidates::{Items, Peer, ReadItems};
 /// The size of the single item of a stream, and of the argument of a call.
 const SMALL: u64 = 64;
 /// The interval between calls that run alongside streams.
-const GAP: Duration = Duration::from_millis(1);
+const CALL_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of warm-up calls alongside streams, before the measurement.
 const WARM_UP: u64 = 200;
 
@@ -57,7 +57,7 @@ pub(super) async fn mixed(
         readers.push(peer.download(Items { size, count: u64::MAX }).await?);
     }
     let stream = BusyStream::open(peer, size).await?;
-    let (mut ticks, mut calls) = (interval(GAP), JoinSet::new());
+    let (mut ticks, mut calls) = (interval(CALL_INTERVAL), JoinSet::new());
     let (mut from, mut began) = (0, Instant::now());
     for number in 0..WARM_UP + lasts {
         ticks.tick().await;

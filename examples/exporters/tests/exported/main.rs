@@ -22,7 +22,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 const TRIES: usize = 300;
 
 /// Metrics that only exist after their first increment, and event metrics, which are not used here.
-const LATER: [&str; 12] = [
+const ABSENT_METRICS: [&str; 12] = [
     "nebula_retries_total",
     "nebula_hedges_total",
     "nebula_attempts_failed_total",
@@ -62,16 +62,16 @@ async fn metrics_and_spans_are_exported() {
             && scraped.get("nebula_calls_here{node=\"back\",service=\"Stock\"}") == Some(0.0);
         told.then_some(scraped)
     });
-    the_metrics_are_those_of_the_guide(&scraped.await);
+    assert_metrics_match_the_guide(&scraped.await);
     market.close().await.unwrap();
     spans.flush().await.unwrap();
     let all = collector.received();
-    the_spans_are_one_trace(&all);
+    assert_spans_form_one_trace(&all);
     spans.stop().await.unwrap();
     let _ = std::fs::remove_dir_all(home);
 }
 
-fn the_metrics_are_those_of_the_guide(scraped: &Scraped) {
+fn assert_metrics_match_the_guide(scraped: &Scraped) {
     // Rows like `| `name` | kind | …` in the guide. This program has no voter.
     let rows = GUIDE.lines().take_while(|row| *row != "### Voters");
     let told = rows.filter_map(|row| row.strip_prefix("| `nebula_")?.split_once("` | "));
@@ -80,7 +80,7 @@ fn the_metrics_are_those_of_the_guide(scraped: &Scraped) {
         .collect();
     for (name, kind) in &known {
         match scraped.kinds.get(name) {
-            None => assert!(LATER.contains(&name.as_str()), "{name}"),
+            None => assert!(ABSENT_METRICS.contains(&name.as_str()), "{name}"),
             shown => assert_eq!(shown, Some(kind), "{name}"),
         }
     }
@@ -105,7 +105,7 @@ fn the_metrics_are_those_of_the_guide(scraped: &Scraped) {
     assert_eq!(of("nebula_client_call_duration_seconds_bucket", &all), Some(1.0));
 }
 
-fn the_spans_are_one_trace(all: &[Exported]) {
+fn assert_spans_form_one_trace(all: &[Exported]) {
     let mut ids: Vec<_> = all.iter().map(|span| (&span.trace, &span.id)).collect();
     ids.sort_unstable();
     ids.dedup();

@@ -29,7 +29,7 @@ impl Table {
 pub fn text(path: &Path) -> Result<String, LoadError> {
     String::from_utf8(read(path)?).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
-        not_text(path.display().to_string(), error.as_bytes(), valid).into()
+        invalid_utf8_error(path.display().to_string(), error.as_bytes(), valid).into()
     })
 }
 
@@ -46,7 +46,7 @@ fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     Ok(bytes)
 }
 
-fn not_text(file: String, bytes: &[u8], valid: usize) -> ParseError {
+fn invalid_utf8_error(file: String, bytes: &[u8], valid: usize) -> ParseError {
     let (good, bad) = bytes.split_at(valid);
     let line_start = good.iter().rposition(|&b| b == b'\n').map_or(0, |at| at + 1);
     ParseError {

@@ -4,7 +4,7 @@ use super::Zone;
 
 /// A column with an invalid format.
 #[derive(Debug)]
-pub(super) struct Fault {
+pub(super) struct ColumnError {
     /// From 1.
     pub(super) column: usize,
     pub(super) expected: &'static str,
@@ -17,7 +17,7 @@ pub(super) const NAME: usize = 3;
 const COMMENT: usize = 4;
 
 /// Parses a row that is not a comment, without its line break.
-pub(super) fn parse(line: &str) -> Result<Zone, Fault> {
+pub(super) fn parse(line: &str) -> Result<Zone, ColumnError> {
     let mut columns = line.split('\t');
     let countries = countries(columns.next().unwrap_or_default())?;
     let coordinates_text =
@@ -49,7 +49,7 @@ pub(super) fn excerpt(text: &str) -> String {
     format!("`{}{rest}`", cut.escape_debug())
 }
 
-fn countries(text: &str) -> Result<Vec<String>, Fault> {
+fn countries(text: &str) -> Result<Vec<String>, ColumnError> {
     let mut codes: Vec<String> = Vec::new();
     for code in text.split(',') {
         if code.len() != 2 || !code.bytes().all(|b| b.is_ascii_uppercase()) {
@@ -65,7 +65,7 @@ fn countries(text: &str) -> Result<Vec<String>, Fault> {
 }
 
 /// Parses coordinates in one of the two ISO 6709 formats of the table.
-fn coordinates(text: &str) -> Result<(f64, f64), Fault> {
+fn coordinates(text: &str) -> Result<(f64, f64), ColumnError> {
     let expected = "coordinates as ±DDMM±DDDMM or ±DDMMSS±DDDMMSS";
     let at = match text.len() {
         11 => 5,
@@ -128,10 +128,10 @@ fn is_name(text: &str) -> bool {
     text.split('/').all(|part| !part.is_empty() && part.bytes().all(plain))
 }
 
-fn fault(column: usize, expected: &'static str, found: &str) -> Fault {
-    Fault { column, expected, found: excerpt(found) }
+fn fault(column: usize, expected: &'static str, found: &str) -> ColumnError {
+    ColumnError { column, expected, found: excerpt(found) }
 }
 
-fn missing(column: usize, expected: &'static str) -> Fault {
-    Fault { column, expected, found: "the end of the line".to_owned() }
+fn missing(column: usize, expected: &'static str) -> ColumnError {
+    ColumnError { column, expected, found: "the end of the line".to_owned() }
 }

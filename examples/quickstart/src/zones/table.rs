@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::row::{self, Fault, excerpt};
+use super::row::{self, ColumnError, excerpt};
 use super::{CorrectionError, ParseError};
 
 /// The longest comment a correction may set, in characters.
@@ -38,7 +38,7 @@ impl Table {
     /// # Errors
     /// The first line that is malformed or repeats a zone; or the table has no rows.
     pub fn parse(text: &str, file: &str) -> Result<Self, ParseError> {
-        let at = |line: usize, fault: Fault| ParseError {
+        let at = |line: usize, fault: ColumnError| ParseError {
             file: file.to_owned(),
             line,
             column: fault.column,
@@ -52,13 +52,13 @@ impl Table {
             if let Some(earlier) = lines_by_name.insert(zone.name.clone(), line) {
                 let found = format!("{}, a duplicate of line {earlier}", excerpt(&zone.name));
                 let expected = "a unique name";
-                return Err(at(line, Fault { column: row::NAME, expected, found }));
+                return Err(at(line, ColumnError { column: row::NAME, expected, found }));
             }
             zones.push(zone);
         }
         if zones.is_empty() {
             let fault =
-                Fault { column: 1, expected: "at least one row", found: "the end of the file".to_owned() };
+                ColumnError { column: 1, expected: "at least one row", found: "the end of the file".to_owned() };
             return Err(at(text.lines().count() + 1, fault));
         }
         Ok(Self { zones })

@@ -15,7 +15,7 @@ use super::program;
 const NODES: usize = 4;
 const USERS: usize = 40;
 /// A timeout that only a failure reaches.
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[service(global, keyed)]
 trait Cart {
@@ -52,7 +52,7 @@ async fn until(what: &str, is_true: impl Fn() -> bool) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
+    timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
             if items.as_ref().is_ok_and(has_all) {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "cart {user} has {items:?}, expected {added:?}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "cart {user} has {items:?}, expected {added:?}");
             sleep(Duration::from_millis(100)).await;
         }
     }

@@ -39,7 +39,7 @@ fn output_of(path: &str) -> String {
     story.to_owned()
 }
 
-fn has_lines(story: &str, lines: &[&str]) {
+fn assert_has_lines(story: &str, lines: &[&str]) {
     for line in lines {
         assert!(story.lines().any(|told| told == *line), "`{line}` is missing in:\n{story}");
     }
@@ -53,7 +53,7 @@ fn hello_example_prints_its_greeting() {
 #[test]
 fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
     let story = output_of(env!("CARGO_BIN_EXE_selectors"));
-    has_lines(
+    assert_has_lines(
         &story,
         &[
             "by tag:      cache@h1",
@@ -73,13 +73,13 @@ fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
 #[ignore = "slow"]
 fn replicas_have_the_same_items_after_one_restarts_during_writes() {
     let story = output_of(env!("CARGO_BIN_EXE_replicas"));
-    has_lines(&story, &["r1 has restarted", "all three replicas have the same 100 items"]);
+    assert_has_lines(&story, &["r1 has restarted", "all three replicas have the same 100 items"]);
 }
 
 #[test]
 fn build_with_all_roles_runs_as_db_and_as_web_node() {
     let story = output_of(env!("CARGO_BIN_EXE_roles"));
-    has_lines(
+    assert_has_lines(
         &story,
         &[
             "this build carries: db, web",
@@ -95,7 +95,7 @@ fn build_with_all_roles_runs_as_db_and_as_web_node() {
 fn repository_behaves_the_same_in_another_process() {
     let (path, home) = (env!("CARGO_BIN_EXE_repository"), tempfile::tempdir().unwrap());
     let monolith = output_of(path);
-    has_lines(&monolith, &["error: cannot save grace: the address has no @"]);
+    assert_has_lines(&monolith, &["error: cannot save grace: the address has no @"]);
     let store = Server::spawn(path, home.path(), &["store"]);
     let app = program(path, home.path()).arg("app").output().unwrap();
     let multicast =
@@ -189,7 +189,7 @@ fn client_without_a_server_fails_with_advice_to_start_one() {
 /// The tutorials of Malla: the cases CB-23, RT-17 and CFG-14.
 #[test]
 fn calculator_example_changes_plugins_and_configuration_at_run_time() {
-    has_lines(
+    assert_has_lines(
         &output_of(env!("CARGO_BIN_EXE_calculator")),
         &[
             "plugins, outermost first: Guard, Float, round, add, multiply",
@@ -208,7 +208,7 @@ fn calculator_example_changes_plugins_and_configuration_at_run_time() {
 
 #[test]
 fn storage_example_serves_reads_while_one_node_is_paused() {
-    has_lines(
+    assert_has_lines(
         &output_of(env!("CARGO_BIN_EXE_storage")),
         &[
             "written on 3 nodes",
@@ -302,7 +302,7 @@ fn send(server: &str, request: &str) -> TcpStream {
 }
 
 #[test]
-fn chat_prints_messages_of_another_process_and_ends_with_its_input() {
+fn chat_prints_messages_of_another_process_and_exits_at_eof() {
     let home = tempfile::tempdir().unwrap();
     let [mut ada, mut bob] = ["ada", "bob"]
         .map(|name| Running::start(env!("CARGO_BIN_EXE_chat"), home.path(), &[name, "lobby"]));
@@ -318,7 +318,7 @@ fn chat_prints_messages_of_another_process_and_ends_with_its_input() {
 }
 
 #[test]
-fn live_example_shows_events_of_another_process_and_ends_with_a_page_open() {
+fn live_example_shows_events_of_another_process_and_exits_with_a_page_open() {
     let home = tempfile::tempdir().unwrap();
     let start = || Running::start(env!("CARGO_BIN_EXE_live"), home.path(), &["0"]);
     let (mut shows, publishes) = (start(), start());
@@ -346,7 +346,7 @@ fn live_example_shows_events_of_another_process_and_ends_with_a_page_open() {
 
 /// `.ci/clients` tests the rest with generated clients.
 #[test]
-fn gateway_example_describes_all_its_types_and_ends_at_a_signal() {
+fn gateway_example_describes_all_its_types_and_exits_on_a_signal() {
     let home = tempfile::tempdir().unwrap();
     let mut gateway = Running::start(env!("CARGO_BIN_EXE_gateway"), home.path(), &["0"]);
     let address = gateway.address().replace("/openapi.json", "");
@@ -393,7 +393,7 @@ fn online_example_shows_who_is_there_until_a_process_is_killed_or_a_page_closed(
 }
 
 #[test]
-fn relay_example_says_how_the_other_nodes_join_and_refuses_a_wrong_address() {
+fn relay_example_prints_its_seed_and_rejects_an_invalid_address() {
     let home = tempfile::tempdir().unwrap();
     let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let relay = Running::start(env!("CARGO_BIN_EXE_relay"), home.path(), &[&port.to_string()]);
@@ -404,7 +404,7 @@ fn relay_example_says_how_the_other_nodes_join_and_refuses_a_wrong_address() {
 }
 
 #[test]
-fn singleton_example_goes_on_in_another_process_when_one_is_killed() {
+fn singleton_example_fails_over_when_its_process_is_killed() {
     let home = tempfile::tempdir().unwrap();
     let mut nodes = ["1", "2", "3"]
         .map(|number| Running::start(env!("CARGO_BIN_EXE_singleton"), home.path(), &[number]));
@@ -425,7 +425,7 @@ fn singleton_example_goes_on_in_another_process_when_one_is_killed() {
 
 #[test]
 #[ignore = "slow"]
-fn copy_example_goes_on_at_the_same_byte_when_the_sending_process_is_killed() {
+fn copy_example_resumes_at_the_same_offset_when_the_sender_is_killed() {
     let home = tempfile::tempdir().unwrap();
     let [folder, copy] = ["folder", "copy"].map(|name| home.path().join(name));
     std::fs::create_dir(&folder).unwrap();

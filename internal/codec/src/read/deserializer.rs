@@ -82,7 +82,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             exact_f32(cbor::take(&mut reader.bytes)?)?;
         deserialize_f64 F64 visit_f64(reader) f64::from_le_bytes(take_array(&mut reader.bytes)?),
             exact_f64(cbor::take(&mut reader.bytes)?)?;
-        deserialize_bool Bool visit_bool(reader) reader.flag()?, reader.named_flag()?;
+        deserialize_bool Bool visit_bool(reader) reader.flag()?, reader.cbor_bool()?;
         deserialize_char Char visit_char(reader) reader.character()?, reader.character()?;
         deserialize_str Text visit_borrowed_str(reader) reader.text()?, reader.text()?;
     }

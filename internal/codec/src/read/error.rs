@@ -29,7 +29,7 @@ impl ReadError {
         Self { reason, path: String::new(), is_other_type: false }
     }
 
-    fn other_type(reason: impl Into<String>) -> Self {
+    fn type_mismatch(reason: impl Into<String>) -> Self {
         Self { is_other_type: true, ..Self::new(reason) }
     }
 
@@ -60,11 +60,11 @@ impl de::Error for ReadError {
     }
 
     fn missing_field(field: &'static str) -> Self {
-        Self::other_type(format!("missing field `{field}`"))
+        Self::type_mismatch(format!("missing field `{field}`"))
     }
 
     fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
-        Self::other_type(format!("unknown field `{field}`"))
+        Self::type_mismatch(format!("unknown field `{field}`"))
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
@@ -72,7 +72,7 @@ impl de::Error for ReadError {
         match found {
             // The sender's type is an `Option`, which may contain a valid value next time.
             Unexpected::Unit | Unexpected::Option => Self::new(reason),
-            _ => Self::other_type(reason),
+            _ => Self::type_mismatch(reason),
         }
     }
 }

@@ -201,7 +201,7 @@ impl<'de> ValueReader<'de> {
         }
     }
 
-    fn named_flag(&mut self) -> Result<bool> {
+    fn cbor_bool(&mut self) -> Result<bool> {
         match cbor::take(&mut self.bytes)? {
             CborToken::Bool(value) => Ok(value),
             item => Err(ReadError::invalid_type(unexpected(item), &"a boolean")),

@@ -119,8 +119,8 @@ impl<'w, 'o> ValueWriter<'o> {
                 return Err(WriteError::NeedsNames(reason.to_owned()));
             }
             (Format::Cbor, Some(entries)) => put_head(kind, entries as u64, self.out),
-            (Format::Cbor, None) if kind == cbor::MAP => self.out.push(cbor::MAP_OPEN),
-            (Format::Cbor, None) => self.out.push(cbor::ARRAY_OPEN),
+            (Format::Cbor, None) if kind == cbor::MAP => self.out.push(cbor::MAP_INDEFINITE),
+            (Format::Cbor, None) => self.out.push(cbor::ARRAY_INDEFINITE),
         }
         Ok(EntryWriter { writer: self, left: entries })
     }

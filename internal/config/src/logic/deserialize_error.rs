@@ -132,7 +132,7 @@ impl de::Error for DeserializeError {
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::expected(words(&expected.to_string()), kind(&found))
+        Self::expected(describe_expected(&expected.to_string()), kind(&found))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
@@ -140,7 +140,7 @@ impl de::Error for DeserializeError {
     }
 
     fn invalid_length(_: usize, expected: &dyn Expected) -> Self {
-        Self::expected(words(&expected.to_string()), "an array of another length")
+        Self::expected(describe_expected(&expected.to_string()), "an array of another length")
     }
 
     fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {
@@ -167,7 +167,7 @@ impl de::Error for DeserializeError {
 }
 
 /// Converts the type names of serde to readable descriptions.
-fn words(expected: &str) -> String {
+fn describe_expected(expected: &str) -> String {
     let plain = match expected {
         "u8" => "an integer from 0 to 255",
         "u16" => "an integer from 0 to 65535",

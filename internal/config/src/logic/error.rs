@@ -49,7 +49,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// No layer contains a required value.
-    #[error("missing value for {}{}", subject(key), after(reason))]
+    #[error("missing value for {}{}", subject(key), missing_suffix(reason))]
     Missing {
         /// The path of the key.
         key: String,
@@ -305,7 +305,7 @@ fn subject(key: &str) -> String {
     }
 }
 
-fn after(reason: &Option<String>) -> String {
+fn missing_suffix(reason: &Option<String>) -> String {
     match reason {
         None => ": no layer sets it, and it has no default".to_owned(),
         Some(reason) => format!(": {reason}"),

@@ -22,7 +22,7 @@ use super::section::{SectionDefinition, SectionDefinitions};
 use super::value::ConfigValue;
 
 /// The maximum number of separate updates of a section with a custom merge.
-const MAX_KEPT: usize = 64;
+const MAX_SEPARATE_UPDATES: usize = 64;
 
 /// The layers that override the defaults from code.
 #[derive(Clone, Default)]
@@ -87,7 +87,7 @@ impl OverrideLayers {
         let crowded = self.count() > MAX_VALUES;
         for (part, section) in sections.iter().filter(|(_, section)| section.has_merge()) {
             let kept = self.updates.get(part).map_or(0, |updates| updates.kept.len());
-            if kept > MAX_KEPT || crowded && kept > 0 {
+            if kept > MAX_SEPARATE_UPDATES || crowded && kept > 0 {
                 let base = Some(self.fold(part, section)?);
                 let folded = RuntimeUpdates { base, ..RuntimeUpdates::default() };
                 self.updates.insert(part.clone(), folded);

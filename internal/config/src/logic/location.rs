@@ -195,29 +195,29 @@ impl KeyPath<'_> {
     /// Returns whether the value at this path is redacted in messages.
     ///
     /// This is the case if a key in the path, without `_` and `-`, ends in `key` or contains one of
-    /// the words in [`HIDDEN`].
+    /// the words in [`SECRET_WORDS`].
     pub(crate) fn is_secret(&self) -> bool {
         match self {
             Self::Top => false,
             Self::Index(parent, _) => parent.is_secret(),
-            Self::Field(parent, name) => sounds_secret(name) || parent.is_secret(),
+            Self::Field(parent, name) => looks_secret(name) || parent.is_secret(),
         }
     }
 }
 
 /// Like [`KeyPath::is_secret`], for a path in text form.
 pub(crate) fn is_secret_path(path: &str) -> bool {
-    path.split(['.', '[']).any(sounds_secret)
+    path.split(['.', '[']).any(looks_secret)
 }
 
 /// The words that mark a key as secret.
-const HIDDEN: [&str; 8] =
+const SECRET_WORDS: [&str; 8] =
     ["auth", "cookie", "credential", "passphrase", "passwd", "password", "secret", "token"];
 
-fn sounds_secret(name: &str) -> bool {
+fn looks_secret(name: &str) -> bool {
     let name: String =
         name.chars().filter(|c| !matches!(c, '_' | '-')).flat_map(char::to_lowercase).collect();
-    name.ends_with("key") || HIDDEN.iter().any(|word| name.contains(word))
+    name.ends_with("key") || SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
 impl fmt::Display for KeyPath<'_> {

@@ -157,7 +157,7 @@ impl<'a> LossCheck<'a> {
                     return;
                 }
             }
-            (WrittenValue::OwnText(_), _) if is_of_layer(node) => {}
+            (WrittenValue::CustomString(_), _) if is_of_layer(node) => {}
             _ => return,
         }
         self.remaining.insert(path, (written, node));
@@ -303,7 +303,7 @@ fn is_same_type(read: &TracedStruct, written: &WrittenValue) -> bool {
 fn includes(all: &WrittenValue, part: &WrittenValue) -> bool {
     let WrittenValue::Table { entries, .. } = part else { return false };
     entries.iter().all(|(name, value)| match value {
-        WrittenValue::Scalar(_) | WrittenValue::OwnText(_) => {
+        WrittenValue::Scalar(_) | WrittenValue::CustomString(_) => {
             all.get(name).and_then(WrittenValue::to_value) == value.to_value()
         }
         _ => true,

@@ -141,7 +141,7 @@ impl SectionDefinition {
     where
         C: DeserializeOwned + Serialize + Send + Sync + 'static,
     {
-        let written = guarded(part, "writes", || serialize(&value))?;
+        let written = catch_config_panic(part, "writes", || serialize(&value))?;
         let written = written.map_err(|error| ConfigError::Unwritable {
             what: format!("the default configuration of {part}"),
             reason: error.to_string(),
@@ -165,13 +165,13 @@ impl SectionDefinition {
                     let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
                         .check_defaults(&defaults)
                         .map_err(|path| not_written(key, &path, Layer::Code))?;
-                    let (value, unused) = guarded(part, "reads", || read::<C>(&node, key))??;
+                    let (value, unused) = catch_config_panic(part, "reads", || read::<C>(&node, key))??;
                     (Arc::new(value), unused)
                 }
             };
             if let Some(validate) = &validate {
-                guarded(part, "validates", || validate(&value))?
-                    .map_err(|invalid| refusal(invalid, &node, key))?;
+                catch_config_panic(part, "validates", || validate(&value))?
+                    .map_err(|invalid| validation_error(invalid, &node, key))?;
             }
             Ok(CheckedSection { node, value, unused })
         };
@@ -226,7 +226,7 @@ impl SectionDefinition {
             reason,
         };
         let (old, new) = (current.to_table(), update.to_table());
-        let merged = guarded(part, "merges", || merge(&old, &new))?.map_err(refused)?;
+        let merged = catch_config_panic(part, "merges", || merge(&old, &new))?.map_err(refused)?;
         let Some(merged) = merged else { return Ok(None) };
         let mut node = ConfigValue::from_value(merged.into(), &update.origin)?;
         node.attribute(Some(current), Some(update));
@@ -270,7 +270,7 @@ fn not_written(section: &KeyPath<'_>, path: &[KeyStep], layer: Layer) -> ConfigE
 }
 
 /// Converts an error of `validate`.
-fn refusal(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
+fn validation_error(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
     let Invalid { key: path, message: reason } = invalid;
     let key = match (key.to_string(), path.as_str()) {
         (section, "") => section,
@@ -289,7 +289,7 @@ fn refusal(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigErr
 }
 
 /// Runs application code, and converts a panic to an error.
-fn guarded<T>(
+fn catch_config_panic<T>(
     part: &SectionId,
     task: &'static str,
     run: impl FnOnce() -> T,

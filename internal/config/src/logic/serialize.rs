@@ -24,7 +24,7 @@ pub(crate) enum WrittenValue {
     /// Neither an array nor a table.
     Scalar(Value),
     /// A string produced by custom serialization code. It may be a mask, such as `[REDACTED]`.
-    OwnText(String),
+    CustomString(String),
     Array(Vec<Self>),
     Table {
         entries: BTreeMap<String, Self>,
@@ -43,7 +43,7 @@ impl WrittenValue {
         Some(match self {
             Self::None | Self::Skipped => return None,
             Self::Scalar(value) => value.clone(),
-            Self::OwnText(text) => Value::String(text.clone()),
+            Self::CustomString(text) => Value::String(text.clone()),
             Self::Array(items) => Value::Array(items.iter().filter_map(Self::to_value).collect()),
             Self::Table { .. } => Value::Table(self.to_table()),
         })
@@ -62,7 +62,7 @@ impl WrittenValue {
 
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
-            Self::OwnText(text) | Self::Scalar(Value::String(text)) => Some(text),
+            Self::CustomString(text) | Self::Scalar(Value::String(text)) => Some(text),
             _ => None,
         }
     }
@@ -92,8 +92,8 @@ const MAX_NESTING: usize = 128;
 const DATE: &str = "$__toml_private_Datetime";
 
 const TOO_LARGE_HINT: &str = ", the largest TOML integer; use a string";
-const WIDE: &str = "is a 128-bit integer, which TOML does not support; use a string";
-const ABSENT: &str =
+const UNSUPPORTED_128_BIT: &str = "is a 128-bit integer, which TOML does not support; use a string";
+const UNSUPPORTED_NONE: &str =
     "is `None`, which TOML cannot represent here; omit it, or use a sentinel value";
 
 type Result<T = WrittenValue> = std::result::Result<T, Error>;
@@ -114,7 +114,7 @@ fn nested<T: Serialize + ?Sized>(value: &T, path: &KeyPath<'_>) -> Result {
     value.serialize(TomlWriter::new(value, path))
 }
 
-fn refuse(path: &KeyPath<'_>, reason: impl fmt::Display) -> Error {
+fn error_at(path: &KeyPath<'_>, reason: impl fmt::Display) -> Error {
     match path {
         KeyPath::Top => Error::custom(reason),
         _ => Error::custom(format!("`{}` {reason}", unquoted(path))),
@@ -212,19 +212,19 @@ impl<'a> Serializer for TomlWriter<'a> {
 
     fn serialize_u64(self, value: u64) -> Result {
         // The number is not shown, because it may be a secret.
-        let too_large = |_| refuse(self.path, format_args!("exceeds {}{TOO_LARGE_HINT}", i64::MAX));
+        let too_large = |_| error_at(self.path, format_args!("exceeds {}{TOO_LARGE_HINT}", i64::MAX));
         self.serialize_i64(value.try_into().map_err(too_large)?)
     }
     // The TOML parser does not return 128-bit integers.
     fn serialize_i128(self, _: i128) -> Result {
-        Err(refuse(self.path, WIDE))
+        Err(error_at(self.path, UNSUPPORTED_128_BIT))
     }
     fn serialize_u128(self, _: u128) -> Result {
-        Err(refuse(self.path, WIDE))
+        Err(error_at(self.path, UNSUPPORTED_128_BIT))
     }
     fn serialize_str(self, value: &str) -> Result {
         Ok(match self.may_mask() {
-            true => WrittenValue::OwnText(value.to_owned()),
+            true => WrittenValue::CustomString(value.to_owned()),
             false => WrittenValue::Scalar(Value::String(value.to_owned())),
         })
     }
@@ -238,7 +238,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         value.serialize(Self::new(value, self.path))
     }
     fn serialize_unit(self) -> Result {
-        Err(refuse(self.path, "is a unit value, which TOML cannot represent; omit it"))
+        Err(error_at(self.path, "is a unit value, which TOML cannot represent; omit it"))
     }
     fn serialize_unit_struct(self, _: &str) -> Result {
         self.serialize_unit()
@@ -257,7 +257,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         value: &T,
     ) -> Result {
         match nested(value, &self.path.field(variant))? {
-            WrittenValue::None => Err(refuse(self.path, ABSENT)),
+            WrittenValue::None => Err(error_at(self.path, UNSUPPORTED_NONE)),
             value => Ok(self.in_variant(variant).finish(value)),
         }
     }
@@ -307,7 +307,7 @@ impl ArrayWriter<'_> {
         let array = self.to.content_path();
         let path = array.index(self.items.len());
         match nested(value, &path)? {
-            WrittenValue::None => return Err(refuse(&path, ABSENT)),
+            WrittenValue::None => return Err(error_at(&path, UNSUPPORTED_NONE)),
             value => self.items.push(value),
         }
         Ok(())
@@ -387,10 +387,10 @@ impl ser::SerializeMap for TableWriter<'_> {
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
         let reason = "has non-string keys, which TOML does not support; use string keys";
         match key.serialize(self.to) {
-            Ok(WrittenValue::Scalar(Value::String(key)) | WrittenValue::OwnText(key)) => {
+            Ok(WrittenValue::Scalar(Value::String(key)) | WrittenValue::CustomString(key)) => {
                 self.key = Some(key)
             }
-            _ => return Err(refuse(self.to.path, reason)),
+            _ => return Err(error_at(self.to.path, reason)),
         }
         Ok(())
     }
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn value_without_a_toml_form_is_refused_with_its_path() {
+    fn value_without_a_toml_form_is_rejected_with_its_path() {
         let table = [
             (refused(u64::MAX), "`outer.inner` is over 9223372036854775807, the"),
             (refused(5_i128), "`outer.inner` is a number of 128 bits"),

@@ -256,7 +256,7 @@ impl ValueBudget {
 }
 
 /// The maximum number of characters of a string that are shown.
-const SHOWN: usize = 64;
+const MAX_SHOWN_CHARS: usize = 64;
 
 /// Formats a value. Scalars are truncated to 64 characters. Arrays, tables and possible secrets are
 /// described only by their kind.
@@ -271,8 +271,8 @@ pub(crate) fn shown(node: &ConfigValue, secret: bool) -> String {
         ValueKind::Scalar(scalar) => scalar,
     };
     match scalar {
-        Value::String(text) if text.chars().nth(SHOWN).is_some() => {
-            let cut: String = text.chars().take(SHOWN).collect();
+        Value::String(text) if text.chars().nth(MAX_SHOWN_CHARS).is_some() => {
+            let cut: String = text.chars().take(MAX_SHOWN_CHARS).collect();
             format!("\"{}…\"", Safe(&cut))
         }
         Value::String(text) => format!("\"{}\"", Safe(text)),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_cut_strings_to_64_characters_and_only_describe_arrays_and_tables() {
+    fn messages_truncate_strings_to_64_characters_and_only_describe_arrays_and_tables() {
         assert_eq!(of("many", false), r#""many""#);
         assert_eq!(of("x".repeat(64), false), format!("\"{}\"", "x".repeat(64)));
         assert_eq!(of("é".repeat(65), false), format!("\"{}…\"", "é".repeat(64)));

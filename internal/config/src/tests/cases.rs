@@ -147,7 +147,7 @@ fn custom_merge_accepts_any_number_of_updates() {
 
 /// CFG-9: the error of a custom merge is returned, and nothing changes.
 #[test]
-fn update_refused_by_a_custom_merge_changes_nothing() {
+fn update_rejected_by_a_custom_merge_changes_nothing() {
     let cell = ConfigCell::new(vec![ConfigChange::Sections(adding())]).unwrap();
     let refused = change(&cell, vec![runtime("plugins.sum.refused = 1")]).unwrap_err();
     assert_eq!(
@@ -161,7 +161,7 @@ fn update_refused_by_a_custom_merge_changes_nothing() {
 
 /// CFG-10: reserved keys are rejected by name in each layer.
 #[test]
-fn reserved_top_level_keys_are_refused_in_each_layer() {
+fn reserved_top_level_keys_are_rejected_in_each_layer() {
     for key in ["class", "name", "paused", "silent", "version"] {
         let text = format!("a = 1\n{key} = 'x'");
         let variable = format!("USERS__{}", key.to_uppercase());
@@ -313,7 +313,7 @@ async fn config_change_wakes_a_waiting_watcher() {
 
 /// Of two plans from one state, only the first can be committed.
 #[test]
-fn stale_plan_is_refused() {
+fn stale_plan_is_rejected() {
     let cell = cell(vec![]);
     let (one, two) = (
         cell.plan(vec![runtime("decimals = 1")]).unwrap(),
@@ -371,7 +371,7 @@ fn environment_variables_match_plugin_names_in_any_case() {
 /// Values from code for an unknown plugin are rejected. Files and the environment may be shared
 /// with other services, so their values are accepted.
 #[test]
-fn start_and_runtime_values_for_an_unknown_plugin_are_refused() {
+fn start_and_runtime_values_for_an_unknown_plugin_are_rejected() {
     let cell = cell(vec![file("plugins.limits.per_second = 5")]);
     let shared = vec![environment(&[("USERS__PLUGINS__LIMITS__PER_SECOND", "7")])];
     change(&cell, shared).unwrap();

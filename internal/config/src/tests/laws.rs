@@ -190,7 +190,7 @@ proptest! {
 
     /// A rejected change leaves the configuration unchanged, and the next change is accepted.
     #[test]
-    fn refused_change_leaves_the_config_unchanged(
+    fn rejected_change_leaves_the_config_unchanged(
         decimals in 0..=12_u8,
         bad in 13..400_i64,
         limit in any::<bool>(),

@@ -54,7 +54,7 @@ where
 }
 
 #[track_caller]
-fn assert_carried<T>(it: T)
+fn assert_preserved<T>(it: T)
 where
     T: Clone + std::fmt::Debug + PartialEq + DeserializeOwned + Serialize + Send + Sync + 'static,
 {
@@ -85,7 +85,7 @@ enum Access {
 }
 
 #[test]
-fn field_that_is_never_written_is_refused_by_name_when_a_layer_changes_the_section() {
+fn unserialized_field_is_rejected_by_name_when_a_layer_changes_the_section() {
     assert_eq!(lost(login()), "it.pin");
     assert_eq!(lost(Some(Box::new(login()))), "it.pin");
     assert_eq!(lost(vec![login(), login()]), "it[0].pin");
@@ -172,7 +172,7 @@ enum Tagged {
 }
 
 #[test]
-fn skipped_value_is_refused_by_name_when_it_would_come_back_as_another_one() {
+fn skipped_value_is_rejected_by_name_when_it_does_not_round_trip() {
     let never = || Retry { times: 0, ..Retry::default() };
     assert_eq!(lost(never()), "it.times");
     assert_eq!(lost(vec![Retry::default(), never()]), "it[1].times");
@@ -186,12 +186,12 @@ fn skipped_value_is_refused_by_name_when_it_would_come_back_as_another_one() {
 }
 
 #[test]
-fn none_is_carried_when_the_default_of_its_field_is_a_value() {
+fn none_is_preserved_when_the_field_default_is_some() {
     let none = || Retry { pause: None, limit: None, ..Retry::default() };
-    assert_carried(none());
-    assert_carried(vec![Retry::default(), none()]);
-    assert_carried(Flat { inner: none() });
-    assert_carried(Tagged::Again(none()));
+    assert_preserved(none());
+    assert_preserved(vec![Retry::default(), none()]);
+    assert_preserved(Flat { inner: none() });
+    assert_preserved(Tagged::Again(none()));
     for text in ["it.pause = 5", "it.wait = 5"] {
         assert_eq!(merged(with(none()), text).unwrap().it, Retry { pause: Some(5), ..none() });
     }
@@ -236,7 +236,7 @@ impl From<Lenient> for String {
 }
 
 #[test]
-fn masked_text_is_refused_by_name_when_no_layer_replaces_it() {
+fn masked_string_is_rejected_by_name_when_no_layer_replaces_it() {
     let each = [lost(masked::<0>()), lost(masked::<1>()), lost(masked::<2>())];
     assert_eq!((each, lost(masked::<3>())), (["it"; 3].map(String::from), "it".into()));
     assert_eq!(lost(Some(vec![masked::<4>()])), "it[0]");
@@ -253,17 +253,17 @@ fn day_of_may(day: u32) -> chrono::NaiveDate {
 }
 
 #[test]
-fn values_are_carried_when_their_types_write_all_of_them() {
-    assert_carried(Retry::default());
-    assert_carried((Lenient(true), Lenient(false), "***".to_owned(), String::new()));
-    assert_carried((Masked::<4>("db".into()), day_of_may(1), std::time::Duration::from_millis(7)));
+fn values_are_preserved_when_serialization_is_lossless() {
+    assert_preserved(Retry::default());
+    assert_preserved((Lenient(true), Lenient(false), "***".to_owned(), String::new()));
+    assert_preserved((Masked::<4>("db".into()), day_of_may(1), std::time::Duration::from_millis(7)));
     let retry =
         |times| Retry { times, codes: vec![500; usize::from(times % 2)], ..Retry::default() };
-    assert_carried((1..30).map(retry).collect::<HashSet<_>>());
+    assert_preserved((1..30).map(retry).collect::<HashSet<_>>());
 }
 
 #[test]
-fn texts_are_carried_when_they_come_back_unchanged_and_are_no_masks() {
+fn unmasked_strings_are_preserved_when_they_round_trip() {
     #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
     #[serde(transparent)]
     struct Zone(String);
@@ -273,19 +273,19 @@ fn texts_are_carried_when_they_come_back_unchanged_and_are_no_masks() {
         size: u32,
     }
     let zones = ["eu-west-1a", "eu-west-1b", "/srv/a", "/srv/b"].map(|zone| Zone(zone.into()));
-    assert_carried(std::collections::BTreeSet::from(zones));
-    assert_carried(Disk { size: 7 });
+    assert_preserved(std::collections::BTreeSet::from(zones));
+    assert_preserved(Disk { size: 7 });
 }
 
 #[test]
-fn defaults_of_a_plugin_are_refused_with_the_key_of_its_section() {
+fn plugin_defaults_are_rejected_with_the_section_key() {
     let sections = [(plugin("ldap"), section(&plugin("ldap"), with(login())))];
     let layers = vec![ConfigChange::Sections(sections.into()), start("plugins.ldap.port = 2")];
     assert_eq!(lost_key(ConfigCell::new(layers).unwrap_err()), "plugins.ldap.it.pin");
 }
 
 #[test]
-fn patch_is_refused_by_name_when_its_type_leaves_out_a_value() {
+fn patch_is_rejected_by_name_when_its_type_skips_a_value() {
     let codes = |codes: &[u16]| with(Retry { codes: codes.to_vec(), ..Retry::default() });
     let cell = started(codes(&[]), Vec::new()).unwrap();
     assert_eq!(patch(&cell, &codes(&[])), Ok(()));
@@ -308,7 +308,7 @@ fn patch_is_refused_by_name_when_its_type_leaves_out_a_value() {
 }
 
 #[test]
-fn patch_changes_nothing_by_none_or_by_what_a_type_of_its_own_leaves_out() {
+fn patch_ignores_none_and_fields_that_a_separate_patch_type_omits() {
     #[derive(Serialize)]
     struct RetryChange {
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -167,7 +167,7 @@ fn panic_in_validate_or_merge_becomes_a_config_error() {
 }
 
 #[test]
-fn code_values_without_a_toml_form_are_refused() {
+fn code_values_without_a_toml_form_are_rejected() {
     let refused =
         SectionDefinition::new(&plugin("limit"), Limit { per_second: u64::MAX }, None).err();
     let told = refused.unwrap().to_string();
@@ -336,7 +336,7 @@ fn environment_variables_are_parsed_as_the_expected_type() {
 }
 
 #[test]
-fn list_in_a_variable_is_refused_with_its_form_when_it_has_no_brackets() {
+fn list_variable_without_brackets_is_rejected_with_a_syntax_hint() {
     #[derive(Debug, Default, Deserialize)]
     #[serde(default)]
     #[allow(dead_code, reason = "only deserialized")]
@@ -352,7 +352,7 @@ fn list_in_a_variable_is_refused_with_its_form_when_it_has_no_brackets() {
 }
 
 #[test]
-fn invalid_or_conflicting_environment_variables_are_refused() {
+fn invalid_or_conflicting_environment_variables_are_rejected() {
     let error_of =
         |variables: &[(&str, &str)]| read_variables::<toml::Table>(variables).unwrap_err();
     for (variables, expected) in [

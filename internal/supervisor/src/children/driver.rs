@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::restart_limiter::RestartLimiter;
-use super::supervisor::{ChildEndReaction, Supervisor};
+use super::supervisor::{ChildExitReaction, Supervisor};
 use super::{ChildResult, ChildSpec, Children, MAX_CHILDREN};
 
 /// How long to wait for an aborted child, which may block its thread and never exit.
@@ -92,9 +92,9 @@ struct SupervisorTask {
     supervisor: Supervisor,
     slots: Vec<ChildSlot>,
     /// The current runs. Dropping one aborts it.
-    tasks: FuturesUnordered<BoxFuture<'static, EndedChildRun>>,
+    tasks: FuturesUnordered<BoxFuture<'static, ChildExit>>,
     /// Runs that exited while the driver was waiting for another run.
-    backlog: VecDeque<EndedChildRun>,
+    backlog: VecDeque<ChildExit>,
     grace: Duration,
     /// The parent of the tokens of all runs.
     root_token: CancellationToken,
@@ -113,7 +113,7 @@ struct ChildSlot {
 }
 
 /// The exit of a run.
-struct EndedChildRun {
+struct ChildExit {
     position: usize,
     run: u64,
     end: ChildResult,
@@ -159,14 +159,14 @@ impl SupervisorTask {
         let run = slot.run;
         let ended = AbortOnDropHandle::new(task).map(move |joined| {
             let end = joined.unwrap_or_else(|_| Err("task was aborted".into()));
-            EndedChildRun { position, run, end }
+            ChildExit { position, run, end }
         });
         self.tasks.push(ended.boxed());
     }
 
     /// Executes the supervisor's reaction to a child's exit, unless the child was stopped
     /// deliberately.
-    async fn ended(&mut self, EndedChildRun { position, run, end }: EndedChildRun) {
+    async fn ended(&mut self, ChildExit { position, run, end }: ChildExit) {
         let Some(slot) = self.slots.get_mut(position) else { return };
         if slot.run != run || slot.stop.take().is_none() {
             return;
@@ -190,13 +190,13 @@ impl SupervisorTask {
             }
         }
         match self.supervisor.ended(position, &end, Instant::now()) {
-            ChildEndReaction::Nothing => {}
-            ChildEndReaction::Stop(others) => {
+            ChildExitReaction::Nothing => {}
+            ChildExitReaction::Stop(others) => {
                 for other in others {
                     self.stop(other).await;
                 }
             }
-            ChildEndReaction::GiveUp(why) => {
+            ChildExitReaction::Escalate(why) => {
                 tracing::error!(
                     target: "nebula::service::children::driver",
                     plugin = %owner,
@@ -217,7 +217,7 @@ impl SupervisorTask {
         let (run, name) = (slot.run, Arc::clone(&slot.child.name));
         token.cancel();
         let grace = self.grace();
-        if timeout(grace, self.end_of(position, run)).await.is_ok() {
+        if timeout(grace, self.wait_for_exit(position, run)).await.is_ok() {
             return;
         }
         let owner = &self.owner;
@@ -228,7 +228,7 @@ impl SupervisorTask {
             "child task did not exit within its grace period of {grace:?}; aborting it"
         );
         abort.abort();
-        if timeout(ABORT_TIMEOUT, self.end_of(position, run)).await.is_err() {
+        if timeout(ABORT_TIMEOUT, self.wait_for_exit(position, run)).await.is_err() {
             let owner = &self.owner;
             tracing::error!(
                 target: "nebula::service::children::driver",
@@ -248,8 +248,8 @@ impl SupervisorTask {
         until.saturating_duration_since(Instant::now())
     }
 
-    async fn end_of(&mut self, position: usize, run: u64) {
-        let is_it = |ended: &EndedChildRun| (ended.position, ended.run) == (position, run);
+    async fn wait_for_exit(&mut self, position: usize, run: u64) {
+        let is_it = |ended: &ChildExit| (ended.position, ended.run) == (position, run);
         if self.backlog.iter().any(is_it) {
             return;
         }

@@ -33,10 +33,10 @@ pub use driver::ChildrenHandle;
 /// The maximum number of children of a plugin.
 pub(crate) const MAX_CHILDREN: usize = 1024;
 /// The default restart intensity, as in OTP.
-const RESTARTS: u32 = 3;
-const WITHIN: Duration = Duration::from_secs(5);
+const DEFAULT_MAX_RESTARTS: u32 = 3;
+const DEFAULT_RESTART_WINDOW: Duration = Duration::from_secs(5);
 /// The default grace period of a child.
-const GRACE: Duration = Duration::from_secs(5);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The restart policy of a child: whether it is restarted after it exits.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -147,7 +147,7 @@ impl Children {
     /// Creates an empty set of children.
     pub fn new() -> Self {
         let (children, strategy) = (Vec::new(), Strategy::default());
-        Self { children, strategy, most: RESTARTS, within: WITHIN, grace: GRACE }
+        Self { children, strategy, most: DEFAULT_MAX_RESTARTS, within: DEFAULT_RESTART_WINDOW, grace: DEFAULT_GRACE_PERIOD }
     }
 
     /// Adds a child. `run` is called on each start, with a new token. The name appears in logs and

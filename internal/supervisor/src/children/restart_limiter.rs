@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The delay of the second restart in the window. It doubles with each further restart.
-const BASE: Duration = Duration::from_millis(100);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The minimum window. A zero-length window would count nothing.
-const SHORTEST: Duration = Duration::from_millis(1);
+const MIN_WINDOW: Duration = Duration::from_millis(1);
 /// The maximum restart limit, which bounds memory use.
-const MOST: u32 = 1000;
+const MAX_RESTART_LIMIT: u32 = 1000;
 
 /// The sliding window over the restarts of one supervisor.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct RestartLimiter {
 impl RestartLimiter {
     /// Allows `most` restarts (capped at 1000) per window of length `within`.
     pub(crate) fn new(most: u32, within: Duration) -> Self {
-        Self { most: most.min(MOST), within: within.max(SHORTEST), restarts: VecDeque::new() }
+        Self { most: most.min(MAX_RESTART_LIMIT), within: within.max(MIN_WINDOW), restarts: VecDeque::new() }
     }
 
     /// Records a restart and returns its delay. Returns `None` if the limit is exceeded.
@@ -44,7 +44,7 @@ impl RestartLimiter {
         self.restarts.push_back(now);
         let doubled = match before.checked_sub(1) {
             None => Duration::ZERO,
-            Some(doublings) => BASE.saturating_mul(2_u32.saturating_pow(doublings)),
+            Some(doublings) => INITIAL_BACKOFF.saturating_mul(2_u32.saturating_pow(doublings)),
         };
         let wait = doubled.min(self.within / self.most.saturating_mul(2));
         Some(Duration::from_millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)))
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn restart_over_the_limit_is_refused_until_an_earlier_one_leaves_the_window() {
+    fn restart_over_the_limit_is_rejected_until_an_earlier_one_leaves_the_window() {
         let (mut intensity, now) = (RestartLimiter::new(3, 5 * SECOND), start());
         let at = |intensity: &mut RestartLimiter, time| intensity.restart(now + time);
         assert_eq!(at(&mut intensity, Duration::ZERO), Some(Duration::ZERO));
@@ -101,9 +101,9 @@ mod tests {
                 // Some time passes between restarts, less than the resolution of the timer.
                 now += wait + Duration::from_nanos(500);
                 restarts += 1;
-                prop_assert!(restarts <= most.min(MOST));
+                prop_assert!(restarts <= most.min(MAX_RESTART_LIMIT));
             }
-            prop_assert_eq!(restarts, most.min(MOST));
+            prop_assert_eq!(restarts, most.min(MAX_RESTART_LIMIT));
         }
     }
 }

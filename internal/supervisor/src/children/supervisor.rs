@@ -14,13 +14,13 @@ use super::{ChildResult, Restart, Strategy};
 
 /// The reaction to a child's exit.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum ChildEndReaction {
+pub(crate) enum ChildExitReaction {
     /// The child is not restarted, and its siblings keep running.
     Nothing,
     /// Stop these children now, in this order. [`Supervisor::due`] returns the children to restart.
     Stop(Vec<usize>),
     /// The limit is exceeded: no child is restarted. The message names the child that exited last.
-    GiveUp(String),
+    Escalate(String),
 }
 
 /// The state of the children, which are identified by their position in the start order.
@@ -52,9 +52,9 @@ impl Supervisor {
         position: usize,
         end: &ChildResult,
         now: Instant,
-    ) -> ChildEndReaction {
+    ) -> ChildExitReaction {
         let Some((name, restart)) = self.children.get(position) else {
-            return ChildEndReaction::Nothing;
+            return ChildExitReaction::Nothing;
         };
         let again = match restart {
             Restart::Never => false,
@@ -62,14 +62,14 @@ impl Supervisor {
             Restart::Always => true,
         };
         if !again || self.gave_up {
-            return ChildEndReaction::Nothing;
+            return ChildExitReaction::Nothing;
         }
         let Some(wait) = self.intensity.restart(now) else {
             self.gave_up = true;
             self.waiting.clear();
             let why = Safe(end.as_ref().err().map_or("completed normally", String::as_str));
             let (name, limit) = (Safe(name), self.intensity.limit());
-            return ChildEndReaction::GiveUp(format!("child `{name}` exited: {why}; {limit}"));
+            return ChildExitReaction::Escalate(format!("child `{name}` exited: {why}; {limit}"));
         };
         let affected = match self.strategy {
             Strategy::OneForOne => position..position + 1,
@@ -81,7 +81,7 @@ impl Supervisor {
             self.children.get(*other).is_some_and(|(_, restart)| *restart != Restart::Never)
         });
         self.waiting.extend(again.map(|other| (other, now + wait)));
-        ChildEndReaction::Stop(affected.rev().filter(|other| *other != position).collect())
+        ChildExitReaction::Stop(affected.rev().filter(|other| *other != position).collect())
     }
 
     /// Returns the time of the next restart.
@@ -138,7 +138,7 @@ mod tests {
         ] {
             let (mut supervisor, now) = (supervisor(&[restart], OneForOne), start());
             let then =
-                if again { ChildEndReaction::Stop(Vec::new()) } else { ChildEndReaction::Nothing };
+                if again { ChildExitReaction::Stop(Vec::new()) } else { ChildExitReaction::Nothing };
             assert_eq!(supervisor.ended(0, &end, now), then, "{restart:?} {end:?}");
             assert_eq!(supervisor.next(), again.then_some(now));
             assert_eq!(supervisor.due(now).len(), usize::from(again));
@@ -157,7 +157,7 @@ mod tests {
             let (mut supervisor, now) = (supervisor(&restarts, strategy), start());
             assert_eq!(
                 supervisor.ended(1, &failed(), now),
-                ChildEndReaction::Stop(stopped),
+                ChildExitReaction::Stop(stopped),
                 "{strategy:?}"
             );
             assert_eq!(supervisor.due(now), started);
@@ -180,12 +180,12 @@ mod tests {
     fn supervisor_gives_up_once_and_permanently_over_the_restart_limit() {
         let (mut supervisor, now) = (supervisor(&[Always; 2], OneForOne), start());
         for _ in 0..3 {
-            assert_eq!(supervisor.ended(0, &failed(), now), ChildEndReaction::Stop(Vec::new()));
+            assert_eq!(supervisor.ended(0, &failed(), now), ChildExitReaction::Stop(Vec::new()));
         }
-        let ChildEndReaction::GiveUp(gave_up) = supervisor.ended(1, &Ok(()), now) else { panic!() };
+        let ChildExitReaction::Escalate(gave_up) = supervisor.ended(1, &Ok(()), now) else { panic!() };
         let said = "child `child 1` ended: it came to an end; more than 3 restarts within 5s";
         assert_eq!(gave_up, said);
         assert_eq!(supervisor.next(), None);
-        assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildEndReaction::Nothing);
+        assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildExitReaction::Nothing);
     }
 }

@@ -18,12 +18,12 @@ use super::reconcile::{
     DualClockTime, LifecycleAction, LifecycleEvent, LifecycleMachine, LifecycleWork, jitter,
 };
 pub use super::runner::HookRunner;
-pub(super) use super::runner::READY_LIMIT;
+pub(super) use super::runner::READY_HOOK_TIMEOUT;
 use super::runner::ReadinessPoller;
 use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
 
 /// The maximum number of waiting callers for each service. Further commands stay in the channel.
-const WAITERS: usize = 64;
+const MAX_WAITERS: usize = 64;
 
 /// A request from a handle to the driver.
 pub(super) enum LifecycleCommand {
@@ -86,7 +86,7 @@ impl LifecycleDriver {
     async fn run(mut self, mut commands: mpsc::Receiver<LifecycleRequest>) {
         while !self.finished {
             let Self { hooks, machine, readiness, work, reports, waiters, .. } = &mut self;
-            let has_room = waiters.len() < WAITERS;
+            let has_room = waiters.len() < MAX_WAITERS;
             tokio::select! {
                 biased;
                 event = or_pending(work.as_mut()) => {

@@ -202,8 +202,8 @@ pub fn log_panic(what: &str, work: impl FnOnce()) {
 }
 
 /// The layout of the packed byte: three bits of `ServiceState`, then two of `DesiredState`.
-const RUNNING: u8 = 0b111;
-const ADMIN_AT: u8 = 3;
+const STATE_MASK: u8 = 0b111;
+const DESIRED_STATE_SHIFT: u8 = 3;
 
 /// The status of one service.
 pub struct StatusCell {
@@ -240,14 +240,14 @@ impl StatusCell {
     /// Returns the actual state.
     #[inline]
     pub fn running(&self) -> ServiceState {
-        let number = self.packed.load(SeqCst) & RUNNING;
+        let number = self.packed.load(SeqCst) & STATE_MASK;
         ServiceState::ALL.get(usize::from(number)).copied().unwrap_or(ServiceState::Stopped)
     }
 
     /// Returns the desired state.
     #[inline]
     pub fn admin(&self) -> DesiredState {
-        let number = self.packed.load(SeqCst) >> ADMIN_AT;
+        let number = self.packed.load(SeqCst) >> DESIRED_STATE_SHIFT;
         DesiredState::ALL.get(usize::from(number)).copied().unwrap_or(DesiredState::Inactive)
     }
 
@@ -268,7 +268,7 @@ impl StatusCell {
 }
 
 fn pack(status: &ServiceStatus) -> u8 {
-    status.running as u8 | (status.admin as u8) << ADMIN_AT
+    status.running as u8 | (status.admin as u8) << DESIRED_STATE_SHIFT
 }
 
 #[cfg(test)]

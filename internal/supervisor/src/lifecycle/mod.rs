@@ -21,7 +21,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use self::driver::{LifecycleCommand, LifecycleRequest, READY_LIMIT};
+use self::driver::{LifecycleCommand, LifecycleRequest, READY_HOOK_TIMEOUT};
 use self::managed::{ManagedService, SERVICE, StatusCell};
 use self::runner::drained;
 pub use driver::{HookRunner, LifecycleError};
@@ -29,7 +29,7 @@ pub use managed::NotReady;
 pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
 
 /// The capacity of the command channel. Further callers wait for capacity.
-const WAITING: usize = 16;
+const COMMAND_QUEUE_CAPACITY: usize = 16;
 
 /// A handle for requesting state changes of one service.
 ///
@@ -49,7 +49,7 @@ impl LifecycleHandle {
     /// Spawns the driver of a service, without starting the service. [`start`](Self::start) then
     /// requests the state `initial`. Must be called in a tokio runtime.
     pub fn new(hooks: HookRunner, initial: DesiredState) -> Self {
-        let (commands, taken) = mpsc::channel(WAITING);
+        let (commands, taken) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (cell, managed) = (Arc::clone(&hooks.cell), Arc::downgrade(&hooks.managed));
         Self { commands, cell, managed, driver: driver::spawn(hooks, initial, taken) }
     }
@@ -154,7 +154,7 @@ impl LifecycleHandle {
             return not("cannot check readiness from one of the service's own hooks, which \
              cannot wait for other hooks".into());
         }
-        managed.ready(READY_LIMIT).await
+        managed.ready(READY_HOOK_TIMEOUT).await
     }
 
     fn ask(&self, command: LifecycleCommand) -> BoxFuture<'_, Result<(), LifecycleError>> {

@@ -259,7 +259,7 @@ impl LifecycleMachine {
     }
 
     fn fail(&mut self, cause: FailureCause, now: DualClockTime, jitter: u32) {
-        if self.up.is_some_and(|since| now.at.duration_since(since) >= MAX_WAIT) {
+        if self.up.is_some_and(|since| now.at.duration_since(since) >= MAX_BACKOFF) {
             self.attempts = 0;
         }
         self.attempts = self.attempts.saturating_add(1);
@@ -387,8 +387,8 @@ pub(crate) enum LifecycleAction {
 }
 
 /// The initial and the maximum backoff, before jitter.
-const BASE: Duration = Duration::from_secs(1);
-pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The jitter in thousandths, so that services that failed together do not restart together.
 pub(crate) const JITTER: u32 = 100;
 
@@ -396,7 +396,7 @@ pub(crate) const JITTER: u32 = 100;
 /// from one second, is capped at one minute, and varies by ± 10 %. `jitter` comes from [`jitter`].
 pub(crate) fn backoff(attempt: u32, jitter: u32) -> Duration {
     let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
-    let wait = BASE.saturating_mul(doubled).min(MAX_WAIT);
+    let wait = INITIAL_BACKOFF.saturating_mul(doubled).min(MAX_BACKOFF);
     wait * (1000 - JITTER + jitter.min(2 * JITTER)) / 1000
 }
 

@@ -16,9 +16,9 @@ use crate::lifecycle::status::{ServiceState, ServiceStatus};
 
 /// The timeout of each stop hook. Also the time allowed for stopping a plugin's children one by
 /// one, before the rest are stopped concurrently.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
+const STOP_HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of each status hook for one change.
-const STATUS_LIMIT: Duration = Duration::from_secs(5);
+const STATUS_HOOK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the hooks of one service for its driver, and logs their failures.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl HookRunner {
                 "{new}"
             );
         }
-        let hooks = async { self.managed.changed(old, &new, STATUS_LIMIT).await };
+        let hooks = async { self.managed.changed(old, &new, STATUS_HOOK_TIMEOUT).await };
         if let Err(why) = self.cell.hook_scope().contain(hooks).await {
             tracing::error!(
                 target: "nebula::service::lifecycle::runner",
@@ -74,7 +74,7 @@ impl HookRunner {
     pub(super) async fn stop(&self) {
         // Each hook has its own timeout. With an overall timeout, the remaining plugins would never
         // be stopped.
-        let hooks = async { self.managed.stop(STOP_LIMIT).await };
+        let hooks = async { self.managed.stop(STOP_HOOK_TIMEOUT).await };
         if let Err(why) = self.cell.hook_scope().contain(hooks).await {
             tracing::error!(
                 target: "nebula::service::lifecycle::runner",
@@ -97,11 +97,11 @@ impl HookRunner {
 }
 
 /// The timeout of each readiness hook.
-pub(crate) const READY_LIMIT: Duration = Duration::from_secs(1);
+pub(crate) const READY_HOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The polling interval while the service is ready.
-const READY_PERIOD: Duration = Duration::from_secs(1);
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The initial polling interval while the service is not ready. Doubles up to the normal interval.
-const FIRST_RECHECK: Duration = Duration::from_millis(100);
+const INITIAL_READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The readiness checks of a running service.
 pub(super) struct ReadinessPoller {
@@ -115,12 +115,12 @@ pub(super) struct ReadinessPoller {
 impl ReadinessPoller {
     /// Calls the hooks now and then periodically.
     pub(super) fn new(hooks: &HookRunner) -> Self {
-        Self { asking: ask(hooks, Instant::now()), last: None, pause: FIRST_RECHECK }
+        Self { asking: check_readiness_at(hooks, Instant::now()), last: None, pause: INITIAL_READY_POLL_INTERVAL }
     }
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self { asking: Box::pin(pending()), last: Some(Vec::new()), pause: FIRST_RECHECK }
+        Self { asking: Box::pin(pending()), last: Some(Vec::new()), pause: INITIAL_READY_POLL_INTERVAL }
     }
 
     /// Returns whether the hooks have returned at least once.
@@ -132,9 +132,9 @@ impl ReadinessPoller {
     pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
         let waiting = (&mut self.asking).await;
         let is_ready = waiting.is_empty();
-        let pause = if is_ready { READY_PERIOD } else { self.pause.min(READY_PERIOD) };
-        self.pause = if is_ready { FIRST_RECHECK } else { pause * 2 };
-        self.asking = ask(hooks, Instant::now() + pause);
+        let pause = if is_ready { READY_POLL_INTERVAL } else { self.pause.min(READY_POLL_INTERVAL) };
+        self.pause = if is_ready { INITIAL_READY_POLL_INTERVAL } else { pause * 2 };
+        self.asking = check_readiness_at(hooks, Instant::now() + pause);
         if self.last.as_ref() != Some(&waiting) {
             match waiting.as_slice() {
                 [] => tracing::info!(
@@ -155,17 +155,17 @@ impl ReadinessPoller {
     }
 }
 
-fn ask(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec<NotReady>> {
+fn check_readiness_at(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec<NotReady>> {
     let managed = Arc::clone(&hooks.managed);
     Box::pin(async move {
         sleep_until(at).await;
-        managed.ready(READY_LIMIT).await
+        managed.ready(READY_HOOK_TIMEOUT).await
     })
 }
 
 /// The initial and the maximum polling interval of the drain hooks.
-const SOON: Duration = Duration::from_millis(10);
-const PERIOD: Duration = Duration::from_secs(1);
+const INITIAL_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits for in-flight calls and then polls the drain hooks, because a call may leave work behind.
 /// After `within`, returns the parts that still have work.
@@ -182,7 +182,7 @@ pub(crate) async fn drained(
         return Err(vec![NotReady::new("calls", left)]);
     }
     let mut waiting: Vec<NotReady> = Vec::new();
-    let mut pause = SOON;
+    let mut pause = INITIAL_DRAIN_POLL_INTERVAL;
     loop {
         let mut still = managed.drained(left()).await;
         if still.is_empty() {
@@ -198,7 +198,7 @@ pub(crate) async fn drained(
         }
         waiting = still;
         sleep_until(until.min(Instant::now() + pause)).await;
-        pause = (pause * 2).min(PERIOD);
+        pause = (pause * 2).min(MAX_DRAIN_POLL_INTERVAL);
     }
 }
 

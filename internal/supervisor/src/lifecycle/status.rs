@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use nebula_util::text::Safe;
 
 /// The maximum length of the invalid input quoted in an error, in bytes.
-const REPEATED: usize = 64;
+const MAX_QUOTED_BYTES: usize = 64;
 
 /// The desired state of a service. The actual state, [`ServiceState`], follows asynchronously and
 /// may never reach it.
@@ -126,7 +126,7 @@ pub struct UnknownStatus {
 
 impl UnknownStatus {
     fn new(text: &str, known: &[&str]) -> Self {
-        let text = text[..text.floor_char_boundary(REPEATED)].to_owned();
+        let text = text[..text.floor_char_boundary(MAX_QUOTED_BYTES)].to_owned();
         Self { text, known: known.join(", ") }
     }
 }
@@ -242,7 +242,7 @@ mod tests {
         let said = "`pause\\u{1b}` is no status: write one of active, paused, inactive";
         assert_eq!(error.to_string(), said);
         let long = "ä".repeat(1000).parse::<ServiceState>().unwrap_err();
-        assert!(long.to_string().len() < 2 * REPEATED + 64);
+        assert!(long.to_string().len() < 2 * MAX_QUOTED_BYTES + 64);
         assert!("Running".parse::<ServiceState>().is_err());
     }
 

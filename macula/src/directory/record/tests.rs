@@ -58,7 +58,7 @@ fn sealed_record_opens_unchanged() {
 }
 
 #[test]
-fn record_with_an_altered_byte_is_refused() {
+fn record_with_an_altered_byte_is_rejected() {
     let sealed = seal(record()).unwrap();
     for at in 0..sealed.bytes().len() {
         let mut bytes = sealed.bytes().to_vec();
@@ -68,7 +68,7 @@ fn record_with_an_altered_byte_is_refused() {
 }
 
 #[test]
-fn record_of_another_realm_or_key_is_refused() {
+fn record_of_another_realm_or_key_is_rejected() {
     let node = record().node;
     let bytes = seal(record()).unwrap().bytes().clone();
     let elsewhere = SignedRecord::open(bytes, *b"realm-02", NodeId::verify);
@@ -80,7 +80,7 @@ fn record_of_another_realm_or_key_is_refused() {
 }
 
 #[test]
-fn record_that_is_too_short_or_too_long_or_has_trailing_bytes_is_refused() {
+fn record_that_is_too_short_or_too_long_or_has_trailing_bytes_is_rejected() {
     assert_eq!(open(vec![0; 95]), Err(RecordError::Malformed));
     assert_eq!(open(Vec::new()), Err(RecordError::Malformed));
     let bytes = MAX_RECORD_BYTES + 1;
@@ -139,7 +139,7 @@ fn record_limits_apply_when_sealing_and_when_opening() {
 }
 
 #[test]
-fn record_with_hidden_characters_in_a_text_is_refused() {
+fn record_with_invisible_characters_is_rejected() {
     type Put = fn(&mut NodeRecord, String);
     let texts: [(Put, Field); 8] = [
         (|r, text| r.name = text, Field::NodeName),
@@ -170,7 +170,7 @@ fn record_with_hidden_characters_in_a_text_is_refused() {
 }
 
 #[test]
-fn record_over_the_total_size_limit_is_refused_before_it_is_signed() {
+fn oversized_record_is_rejected_before_signing() {
     let mut large = record();
     large.services[0].methods = vec![large.services[0].methods[0].clone(); 256];
     large.services = vec![large.services[0].clone(); 256];

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use foca::Timer;
 use tokio::time::Instant;
 
-use super::{LEFT, MembershipMachine};
+use super::{LEFT_INCARNATION, MembershipMachine};
 use crate::directory::encoding::{ListCodecError, decode_list};
 use crate::identity::NodeId;
 use crate::membership::claims::{ClaimVerdict, MemberClaim, Packet};
@@ -40,7 +40,7 @@ impl MembershipMachine {
     /// is dropped.
     pub(super) fn screen(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
         let mut read = Packet::read(&packet)?;
-        if !self.has_room_for(&read.from) {
+        if !self.has_capacity_for(&read.from) {
             return None;
         }
         self.forget_unconfirmed_generation(&read.from);
@@ -58,7 +58,7 @@ impl MembershipMachine {
             |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;
         let leave_claim = read.claims.iter_mut().find(leaves);
         let leaves =
-            leave_claim.map(|claim| *claim = MemberClaim::new(*claim.id(), LEFT, claim.state()));
+            leave_claim.map(|claim| *claim = MemberClaim::new(*claim.id(), LEFT_INCARNATION, claim.state()));
         read.claims.retain(|claim| self.accepts(claim, ClaimSource::Packet(from), now));
         // If there are more hints than possible nodes, some are about nodes that do not exist.
         let full = self.foca.custom_broadcast_backlog() >= self.max_members;
@@ -101,7 +101,7 @@ impl MembershipMachine {
 
     /// Returns whether there is capacity for this member. Always true for a node that is known in
     /// any generation.
-    pub(super) fn has_room_for(&self, member: &Member) -> bool {
+    pub(super) fn has_capacity_for(&self, member: &Member) -> bool {
         let mut known = self.foca.iter_membership_state();
         let room = self.foca.num_members() < self.max_members
             && known.len() < self.max_members.saturating_mul(2);
@@ -141,7 +141,7 @@ impl MembershipMachine {
 
     /// Records a departure if the accepted claim says that its node has left.
     fn note_left(&mut self, claim: &MemberClaim) {
-        if claim.state() == foca::State::Down && claim.incarnation() == LEFT {
+        if claim.state() == foca::State::Down && claim.incarnation() == LEFT_INCARNATION {
             self.note_departure(claim.id());
         }
     }

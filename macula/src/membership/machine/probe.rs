@@ -13,7 +13,7 @@ use crate::membership::claims::Packet;
 /// and a member that has none is probed too.
 const ANY_MEMBER_INTERVAL: usize = 32;
 /// Maximum number of members skipped for one probe.
-const MAX_PASSED_OVER: usize = 256;
+const MAX_SKIPPED_MEMBERS: usize = 256;
 
 impl MembershipMachine {
     /// Probes the next member for which `is_preferred` returns true, if there is one. In a large
@@ -24,7 +24,7 @@ impl MembershipMachine {
         self.probes = self.probes.wrapping_add(1);
         let most = match self.probes % ANY_MEMBER_INTERVAL {
             0 => 0,
-            _ => self.foca.num_members().min(MAX_PASSED_OVER),
+            _ => self.foca.num_members().min(MAX_SKIPPED_MEMBERS),
         };
         for passed_over in 0..=most {
             let mut probe = HeldProbe::new(&mut self.outputs);

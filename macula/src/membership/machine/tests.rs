@@ -81,7 +81,7 @@ fn node_declared_dead_continues_under_a_new_identity_when_its_first_packets_are_
 
 /// Updates are sent with probes, so they must not be lost with a probe that is not sent.
 #[test]
-fn other_members_are_probed_only_now_and_then_and_still_get_all_updates() {
+fn non_preferred_members_are_probed_rarely_and_still_get_all_updates() {
     let (mut now, mut one) = (start(), machine(1));
     for other in [2, 3] {
         run(&mut one, Some(MembershipInput::Alive(member(other))), now, now);

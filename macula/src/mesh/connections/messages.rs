@@ -105,7 +105,7 @@ impl ControlMessageHandler for PeerMessageHandler {
 const MIN_CONNECTIONS: usize = 16;
 /// Like [`MIN_CONNECTIONS`], for targets behind a relay. Such a connection costs the relay about 6
 /// KB, and relays link all nodes anyway.
-const MIN_CONNECTIONS_BESIDE_RELAYS: usize = 4;
+const MIN_CONNECTIONS_FOR_RELAYED_TARGETS: usize = 4;
 
 impl MeshInner {
     /// Whether this peer is a preferred probe target: it is connected, or a new connection would be
@@ -135,7 +135,7 @@ impl MeshInner {
         // address.
         let Some(member) = self.state().alive.get(&to.id).copied() else { return };
         let least = match needs_relay(&member) {
-            true => MIN_CONNECTIONS_BESIDE_RELAYS,
+            true => MIN_CONNECTIONS_FOR_RELAYED_TARGETS,
             false => MIN_CONNECTIONS,
         };
         if let Some((channel, other)) = self.alternative_channel(packet, least) {

@@ -20,7 +20,7 @@ use crate::transport::link::PeerLink;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
 /// Two connections that were opened within this time may come from simultaneous dials.
-const SIMULTANEOUS: Duration = Duration::from_secs(3);
+const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(3);
 
 /// The result of a dial, for which several callers may wait.
 pub(crate) type PendingDial = watch::Receiver<Option<Result<Arc<Channel>, DialError>>>;
@@ -179,7 +179,7 @@ impl ConnectionPool {
         needed: &BTreeSet<NodeId>,
     ) -> Vec<Arc<Channel>> {
         // A younger channel may still be compared with one from a simultaneous dial.
-        let unused = unused.max(SIMULTANEOUS);
+        let unused = unused.max(SIMULTANEOUS_DIAL_WINDOW);
         // `unused` is called for all channels, because it also updates their time of last use.
         let mut channels: Vec<_> =
             self.channels().map(|channel| (channel.unused(), channel.clone())).collect();
@@ -259,7 +259,7 @@ impl ConnectionPool {
             if !is_open || old.peer.generation != link.peer.generation {
                 return is_open && old.peer.generation > link.peer.generation;
             }
-            let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS;
+            let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS_DIAL_WINDOW;
             match detour(old).cmp(&detour(link)) {
                 // The worse path was dialled before the better one existed, or because the better
                 // one is unresponsive.
@@ -320,7 +320,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
-    async fn newer_dial_goes_on_when_an_older_one_ends() {
+    async fn newer_dial_continues_when_an_older_one_finishes() {
         let (id, now) = (NodeId::from_bytes([2; 32]), Instant::now());
         let addr = |port| SocketAddr::from(([10, 0, 0, 2], port));
         for (new_port, has_failed) in [(1, false), (1, true), (2, false), (2, true)] {

@@ -17,7 +17,7 @@ use crate::{MemoryNetwork, Mesh};
 const MS: Duration = Duration::from_millis(1);
 const KEY: [u8; 8] = *b"a shape!";
 /// The one-way delay of a datagram.
-const WAY: Duration = Duration::from_millis(20);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
 
 /// Counts the calls, and returns their bodies.
 #[derive(Default)]
@@ -50,7 +50,7 @@ fn node(network: &MemoryNetwork, name: &str, host: u8) -> crate::MeshBuilder {
     Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
-async fn ask(mesh: &Mesh, node: NodeId, body: Vec<u8>) -> Result<Bytes, crate::rpc::RpcError> {
+async fn call_echo(mesh: &Mesh, node: NodeId, body: Vec<u8>) -> Result<Bytes, crate::rpc::RpcError> {
     let request = Request {
         method: 1,
         key: KEY,
@@ -71,7 +71,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
     let server = node(&network, "server", 1).service(echo.service()).start().await.unwrap();
     let client = node(&network, "client", 2).seed(server.addr().to_string());
     let client = client.start().await.unwrap();
-    network.delay(WAY);
+    network.delay(ONE_WAY_DELAY);
     let member = loop {
         let known = server.0.state().alive.get(&client.id()).copied();
         match known {
@@ -85,7 +85,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
         let length = if round % 2 == 0 { 10 } else { 50_000 };
         let first = [0, 0, 30, 200][round as usize / 2 % 4];
         // The new connection differs from the former one.
-        while let Err(failure) = ask(&client, server.id(), vec![0; 10]).await {
+        while let Err(failure) = call_echo(&client, server.id(), vec![0; 10]).await {
             assert_eq!(failure.executed(), Executed::No, "{round}: {failure}");
             tokio::time::sleep(MS).await;
         }
@@ -93,9 +93,9 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
         let (client, id) = (client.clone(), server.id());
         let call = tokio::spawn(async move {
             tokio::time::sleep(MS * 2 * round).await;
-            ask(&client, id, vec![first; length]).await
+            call_echo(&client, id, vec![first; length]).await
         });
-        tokio::time::sleep(WAY * 2).await;
+        tokio::time::sleep(ONE_WAY_DELAY * 2).await;
         server.0.on_membership(MembershipOutput::Down(member));
         let result = call.await.unwrap();
         let began = echo.0.load(Ordering::SeqCst) - before;
@@ -122,17 +122,17 @@ async fn new_calls_of_a_live_node_declared_dead_fail_with_that_reason() {
     let server = node(&network, "server", 1).service(echo.service()).start().await.unwrap();
     let client = node(&network, "client", 2).seed(server.addr().to_string());
     let client = client.start().await.unwrap();
-    while ask(&client, server.id(), vec![0]).await.is_err() {
+    while call_echo(&client, server.id(), vec![0]).await.is_err() {
         tokio::time::sleep(MS).await;
     }
     let (first, id) = (client.clone(), server.id());
-    let first = tokio::spawn(async move { ask(&first, id, vec![200]).await });
+    let first = tokio::spawn(async move { call_echo(&first, id, vec![200]).await });
     tokio::time::sleep(50 * MS).await;
     let member = server.0.state().alive[&client.id()];
     server.0.on_membership(MembershipOutput::Down(member));
     tokio::time::sleep(MS).await;
     for length in [1, 50_000] {
-        let failure = ask(&client, server.id(), vec![0; length]).await.unwrap_err();
+        let failure = call_echo(&client, server.id(), vec![0; length]).await.unwrap_err();
         assert_eq!(failure, crate::rpc::RpcError::Parted { held_for_dead: true });
         assert_eq!(failure.executed(), Executed::No);
         assert!(failure.to_string().contains("held this one for dead"), "{failure}");
@@ -140,7 +140,7 @@ async fn new_calls_of_a_live_node_declared_dead_fail_with_that_reason() {
     assert!(first.await.unwrap().is_ok());
     // The next connection is opened as soon as this one has closed.
     let began = Instant::now();
-    while ask(&client, server.id(), vec![0]).await.is_err() {
+    while call_echo(&client, server.id(), vec![0]).await.is_err() {
         tokio::time::sleep(MS).await;
     }
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
@@ -212,13 +212,13 @@ async fn connection_is_not_closed_as_unused_while_a_long_request_arrives() {
         node(&network, "server", 1).limits(limits).service(echo.service()).start().await.unwrap();
     let client = node(&network, "client", 2).seed(server.addr().to_string());
     let client = client.start().await.unwrap();
-    while ask(&client, server.id(), vec![0]).await.is_err() {
+    while call_echo(&client, server.id(), vec![0]).await.is_err() {
         tokio::time::sleep(MS).await;
     }
     // The transfer takes some eight seconds of the twenty that the call has.
     network.faults(|_| crate::Faults::none().delay(10 * MS).bandwidth(125_000));
     let began = Instant::now();
-    let result = ask(&client, server.id(), vec![0; 1_000_000]).await;
+    let result = call_echo(&client, server.id(), vec![0; 1_000_000]).await;
     assert!(result.is_ok(), "after {:?}: {:?}", began.elapsed(), result.map(|body| body.len()));
 }
 
@@ -240,7 +240,7 @@ async fn call_whose_reply_arrived_only_in_part_is_not_reported_as_not_executed()
     let client = client.start().await.unwrap();
     let other = node(&network, "other", 3).limits(limits(9)).seed(server.addr().to_string());
     let other = other.start().await.unwrap();
-    while ask(&client, server.id(), vec![0]).await.is_err() {
+    while call_echo(&client, server.id(), vec![0]).await.is_err() {
         tokio::time::sleep(MS).await;
     }
     tokio::time::sleep(2 * second).await;

@@ -102,12 +102,12 @@ impl MeshInner {
                 }
                 match change {
                     PeerHealthChange::None => {}
-                    PeerHealthChange::FellSilent => self.log_silent(peer),
-                    PeerHealthChange::Answers => self.log_answers(peer),
+                    PeerHealthChange::FellSilent => self.log_unresponsive(peer),
+                    PeerHealthChange::Answers => self.log_responsive(peer),
                     PeerHealthChange::Ended => self.close_after_exit(channel),
                 }
                 if channel.is_silent() {
-                    self.try_another_way(channel);
+                    self.try_another_path(channel);
                 }
                 lost |= matches!(change, PeerHealthChange::FellSilent | PeerHealthChange::Ended);
             }
@@ -141,7 +141,7 @@ impl MeshInner {
 impl MeshInner {
     /// Gracefully closes surplus connections that have had no calls for a while. Requests that the
     /// peer sends on them in the meantime are rejected as not executed.
-    pub(crate) fn end_unused(&self) {
+    pub(crate) fn close_unused(&self) {
         let (kept, time) = (self.limits.kept_connections, self.limits.unused_connection_time);
         let needed = self.needed_nodes();
         let surplus = self.pool().surplus(kept, time, &needed);
@@ -160,7 +160,7 @@ impl MeshInner {
     /// Sends keep-alive pings to peers from which no packet has arrived for most of the QUIC idle
     /// timeout. A request in flight at the timeout would be lost, and its caller could not know
     /// whether it ran.
-    pub(crate) fn wake_quiet(&self) {
+    pub(crate) fn send_keep_alives(&self) {
         let quiet = self.limits.idle_timeout * 2 / 3;
         for channel in self.channels() {
             if channel.link.time_since_received() >= quiet {
@@ -171,7 +171,7 @@ impl MeshInner {
 }
 
 /// How long a replaced connection must be unused before it is closed.
-const RETIREMENT: Duration = Duration::from_secs(2);
+const RETIRED_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Grace period for the last replies of a node that left.
 const LAST_REPLIES_TIME: Duration = Duration::from_secs(1);
 
@@ -195,7 +195,7 @@ impl MeshInner {
                 if former && channel.is_silent() {
                     return channel.link.close();
                 }
-                let unused = since.elapsed().min(channel.link.time_since_received()) >= RETIREMENT;
+                let unused = since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
                 if unused && channel.is_idle() {
                     return channel.end(false).await;
                 }

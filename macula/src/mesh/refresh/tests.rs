@@ -10,9 +10,9 @@ use crate::rpc::{Answer, Handler, HandlerError, Incoming, Method, Service};
 use crate::{Limits, MemoryNetwork, MeshBuilder};
 
 const MS: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The one-way delay of a datagram.
-const WAY: Duration = Duration::from_millis(20);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
 
 struct Idle;
 
@@ -35,7 +35,7 @@ fn build(network: &MemoryNetwork, host: u8) -> MeshBuilder {
     let cookie = Cookie::new(&b"of a test"[..]).unwrap();
     let limits = Limits { kept_connections: 2, ..Limits::default() };
     let builder = Mesh::builder(format!("n{host}")).realm("test").cookie(cookie).limits(limits);
-    builder.memory(network.clone(), addr).join_timeout(PATIENCE)
+    builder.memory(network.clone(), addr).join_timeout(TEST_TIMEOUT)
 }
 
 /// Nodes that all know each other.
@@ -53,7 +53,7 @@ async fn cluster(network: &MemoryNetwork, nodes: u8) -> Vec<Mesh> {
             sleep(MS).await;
         }
     }
-    network.delay(WAY);
+    network.delay(ONE_WAY_DELAY);
     all
 }
 
@@ -77,7 +77,7 @@ async fn refreshed_node_knows_what_each_member_had_published() {
             assert!(!knows(first, other, &name));
         }
         first.serve(service(&name)).unwrap();
-        assert_eq!(first.refresh(PATIENCE).await, []);
+        assert_eq!(first.refresh(TEST_TIMEOUT).await, []);
         assert!(others.iter().all(|other| knows(first, other, &name)), "{round}");
         assert!(others.iter().all(|other| knows(other, first, &name)), "{round}");
     }
@@ -87,22 +87,22 @@ async fn refreshed_node_knows_what_each_member_had_published() {
 async fn refresh_does_not_wait_long_for_dead_members() {
     let network = MemoryNetwork::new(2);
     let nodes = cluster(&network, 3).await;
-    sleep(PATIENCE).await;
+    sleep(TEST_TIMEOUT).await;
     let [first, second, dead] = &nodes[..] else { panic!() };
-    assert_eq!(first.refresh(PATIENCE).await, []);
+    assert_eq!(first.refresh(TEST_TIMEOUT).await, []);
     network.unplug(dead.addr());
     dead.abort();
     second.serve(service("late")).unwrap();
     let began = Instant::now();
-    assert_eq!(first.refresh(PATIENCE).await, [dead.id()]);
+    assert_eq!(first.refresh(TEST_TIMEOUT).await, [dead.id()]);
     assert!(began.elapsed() < 700 * MS, "{:?}", began.elapsed());
     assert!(knows(first, second, "late"));
     // Shorter than a round trip.
-    assert!(first.refresh(WAY).await.contains(&second.id()));
+    assert!(first.refresh(ONE_WAY_DELAY).await.contains(&second.id()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn refresh_is_not_held_up_by_members_that_leave() {
+async fn refresh_is_not_delayed_by_members_that_leave() {
     for after in [0, 10, 30, 60, 100, 200, 1000] {
         let network = MemoryNetwork::new(2);
         let nodes = cluster(&network, 3).await;
@@ -112,7 +112,7 @@ async fn refresh_is_not_held_up_by_members_that_leave() {
         let refresh = async {
             sleep(after * MS).await;
             let began = Instant::now();
-            assert_eq!(first.refresh(PATIENCE).await, [], "{after}");
+            assert_eq!(first.refresh(TEST_TIMEOUT).await, [], "{after}");
             began.elapsed()
         };
         let (took, ()) = tokio::join!(refresh, leave);
@@ -122,17 +122,17 @@ async fn refresh_is_not_held_up_by_members_that_leave() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refresh_tells_that_the_node_has_not_joined() {
+async fn refresh_reports_that_the_node_has_not_joined() {
     let network = MemoryNetwork::new(3);
     let alone = build(&network, 1).seed("10.0.0.2:7000").join_timeout(MS).start().await.unwrap();
-    assert_eq!(alone.refresh(PATIENCE / 10).await, [alone.id()]);
-    let (missing, other) = tokio::join!(alone.refresh(PATIENCE), build(&network, 2).start());
+    assert_eq!(alone.refresh(TEST_TIMEOUT / 10).await, [alone.id()]);
+    let (missing, other) = tokio::join!(alone.refresh(TEST_TIMEOUT), build(&network, 2).start());
     assert_eq!(missing, []);
     assert!(alone.view().node(&other.unwrap().id()).is_some_and(|node| node.record.is_some()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn simultaneous_refreshes_are_done_together() {
+async fn concurrent_refreshes_are_coalesced() {
     let network = MemoryNetwork::new(4);
     let nodes = cluster(&network, 3).await;
     let (first, second) = (&nodes[0], &nodes[1]);
@@ -141,7 +141,7 @@ async fn simultaneous_refreshes_are_done_together() {
         let name = format!("s{after}");
         second.serve(service(&name)).unwrap();
         // The first refresh times out, and its result must not be reused for the others.
-        let within = if after == 0 { MS } else { PATIENCE };
+        let within = if after == 0 { MS } else { TEST_TIMEOUT };
         let missing = first.refresh(within).await;
         assert_eq!((missing.is_empty(), knows(first, second, &name)), (after > 0, after > 0));
     };
@@ -159,7 +159,7 @@ async fn refreshed_hidden_node_knows_what_each_member_had_published() {
     for round in 0..3 {
         let name = format!("s{round}");
         nodes.iter().for_each(|node| node.serve(service(&name)).unwrap());
-        assert_eq!(hidden.refresh(PATIENCE).await, []);
+        assert_eq!(hidden.refresh(TEST_TIMEOUT).await, []);
         assert!(nodes.iter().all(|node| knows(&hidden, node, &name)));
     }
 }

@@ -11,7 +11,7 @@ use crate::{MemoryNetwork, Mesh};
 
 const MS: Duration = Duration::from_millis(1);
 /// The one-way delay of a datagram. Answers arrive between two ticks.
-const WAY: Duration = Duration::from_millis(18);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(18);
 
 async fn node(network: &MemoryNetwork, host: u8, seed: Option<&Mesh>) -> Mesh {
     let addr = SocketAddr::from(([10, 0, 0, host], 7000));
@@ -28,7 +28,7 @@ async fn two() -> (Mesh, Mesh, Arc<Channel>) {
     let network = MemoryNetwork::new(1);
     let one = node(&network, 1, None).await;
     let other = node(&network, 2, Some(&one)).await;
-    network.delay(WAY);
+    network.delay(ONE_WAY_DELAY);
     loop {
         if let Some(channel) = one.0.channel(&other.id()) {
             sleep(Duration::from_secs(1)).await;
@@ -67,7 +67,7 @@ async fn simultaneous_pings_each_get_their_answer() {
 
 /// Time during which this process is paused does not count, because no answer can be received.
 #[tokio::test(start_paused = true)]
-async fn pause_of_this_process_does_not_count_as_silence_of_the_pinged_node() {
+async fn local_process_pause_does_not_make_the_pinged_node_unresponsive() {
     let (one, other, _channel) = two().await;
     let asking = tokio::spawn(async move { one.0.answers(&other.id(), SUSPECT_TIMEOUT).await });
     sleep(MS).await;
@@ -94,7 +94,7 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
     };
     let one = build(1).start().await.unwrap();
     let other = build(2).seed(one.addr().to_string()).start().await.unwrap();
-    network.delay(WAY);
+    network.delay(ONE_WAY_DELAY);
     let (mut wrong, mut asked) = (Vec::new(), 0);
     for round in 0..60_u32 {
         let (ends, later) = if round % 2 == 0 { (&one, &other) } else { (&other, &one) };
@@ -115,7 +115,7 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
             asked += 1;
             let ending = async {
                 sleep(2 * MS * (round / 2)).await;
-                ends.0.end_unused();
+                ends.0.close_unused();
             };
             let (id, asking) = (other.id(), &one.0);
             let (answers, ()) = tokio::join!(asking.answers(&id, SUSPECT_TIMEOUT), ending);

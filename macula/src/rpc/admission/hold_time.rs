@@ -135,7 +135,7 @@ mod tests {
         }
 
         #[test]
-        fn shorter_wait_or_more_time_never_refuses_a_call_whose_hold_time_fits(
+        fn shorter_wait_or_more_time_never_rejects_a_call_whose_hold_time_fits(
             (wait, held, left) in (0..1000_u32, 0..1000_u32, 0..1000_u32),
             (less, more) in (0..1000_u32, 0..1000_u32),
         ) {

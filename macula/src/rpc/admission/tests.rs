@@ -23,7 +23,7 @@ fn queued(gate: &Arc<Gate>) -> BoxFuture<'static, Permit> {
 }
 
 #[tokio::test]
-async fn gate_admits_then_queues_in_order_then_refuses() {
+async fn gate_admits_then_queues_fifo_then_rejects() {
     let gate = Gate::new(1, 2);
     let running = admitted(&gate);
     let (mut first, mut second) = (queued(&gate), queued(&gate));
@@ -69,7 +69,7 @@ async fn retry_after_follows_the_duration_of_calls() {
         other => panic!("{other:?}"),
     };
     let running = admitted(&gate);
-    assert_eq!(refused(&gate), UNMEASURED);
+    assert_eq!(refused(&gate), DEFAULT_HOLD_TIME);
     tokio::time::advance(Duration::from_secs(2)).await;
     drop(running);
     let running = admitted(&gate);
@@ -149,7 +149,7 @@ async fn gate_becomes_idle_when_its_last_call_has_ended() {
 }
 
 #[tokio::test]
-async fn gate_passes_an_unused_turn_to_the_next_call() {
+async fn gate_passes_an_unused_slot_to_the_next_call() {
     let gate = Gate::new(1, 3);
     let running = admitted(&gate);
     let (mut gone, mut next) = (queued(&gate), queued(&gate));

@@ -17,11 +17,11 @@ use std::time::Duration;
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// Ticks without a message before a ping: 150 ms.
-const PING_AFTER: u32 = 3;
+const PING_AFTER_TICKS: u32 = 3;
 /// Ticks without a message before the peer is marked unresponsive, on a low-latency path: 500 ms.
-const SILENT_AFTER: u32 = 10;
+const UNRESPONSIVE_AFTER_TICKS: u32 = 10;
 /// Ticks between pings to an unresponsive peer, to detect its recovery: 1 s.
-const RETRY_EVERY: u32 = 20;
+const PING_RETRY_TICKS: u32 = 20;
 
 /// Detector state for one connection.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,16 +43,16 @@ impl SilenceDetector {
     /// Called when a call has timed out or another peer was lost. Returns `true` if the peer must
     /// be pinged now; any later message counts as its answer.
     pub(crate) fn needs_ping(&mut self) -> bool {
-        let asks = !self.silent && self.quiet < PING_AFTER;
+        let asks = !self.silent && self.quiet < PING_AFTER_TICKS;
         if asks {
-            self.quiet = PING_AFTER;
+            self.quiet = PING_AFTER_TICKS;
         }
         asks
     }
 
     /// Whether the peer has been pinged and has not answered yet.
     pub(crate) const fn awaits_answer(&self) -> bool {
-        !self.silent && self.quiet > PING_AFTER
+        !self.silent && self.quiet > PING_AFTER_TICKS
     }
 
     /// Advances by one tick. `busy`: calls with the peer are pending. `heard`: something was
@@ -65,20 +65,20 @@ impl SilenceDetector {
         }
         if self.silent {
             self.quiet = self.quiet.wrapping_add(1);
-            return if self.quiet.is_multiple_of(RETRY_EVERY) {
+            return if self.quiet.is_multiple_of(PING_RETRY_TICKS) {
                 SilenceEvent::Ping
             } else {
                 SilenceEvent::None
             };
         }
-        if !busy && self.quiet < PING_AFTER {
+        if !busy && self.quiet < PING_AFTER_TICKS {
             self.quiet = 0;
             return SilenceEvent::None;
         }
         self.quiet += 1;
         let four_trips = round_trip.as_millis() * 4 / TICK.as_millis();
-        let silent_after = SILENT_AFTER.max(u32::try_from(four_trips).unwrap_or(200).min(200));
-        if self.quiet == PING_AFTER {
+        let silent_after = UNRESPONSIVE_AFTER_TICKS.max(u32::try_from(four_trips).unwrap_or(200).min(200));
+        if self.quiet == PING_AFTER_TICKS {
             SilenceEvent::Ping
         } else if self.quiet > silent_after {
             self.silent = true;

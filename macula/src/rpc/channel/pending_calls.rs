@@ -91,12 +91,12 @@ impl DeadlineTimer {
 
 impl Channel {
     /// Schedules a check at `deadline`, which fails the requests that have expired by then.
-    pub(crate) fn end_calls_at(&self, deadline: Instant) {
+    pub(crate) fn schedule_expiry(&self, deadline: Instant) {
         self.deadlines.add(deadline);
     }
 
     /// Fails expired requests until the connection closes.
-    pub(super) async fn keep_deadlines(self: Arc<Self>) {
+    pub(super) async fn enforce_deadlines(self: Arc<Self>) {
         loop {
             let earlier = self.deadlines.earlier.notified();
             let due = self.deadlines.due();
@@ -110,12 +110,12 @@ impl Channel {
                 biased;
                 () = self.link.closed.cancelled() => return,
                 () = earlier => {}
-                () = look => self.end_late(),
+                () = look => self.fail_expired(),
             }
         }
     }
 
-    fn end_late(&self) {
+    fn fail_expired(&self) {
         // Calls that are added from here on update `due` themselves; earlier ones are checked
         // below.
         self.deadlines.due.store(NEVER, SeqCst);

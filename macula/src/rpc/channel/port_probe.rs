@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_has_ended() {
+    fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_exited() {
         let mut port = PortEvidence::default();
         assert!(port.wants_probe(NONE));
         port.sent(true);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn remote_port_refusal_after_an_accepted_probe_shows_that_the_peer_has_ended() {
+    fn remote_port_refusal_after_an_accepted_probe_shows_that_the_peer_exited() {
         let mut port = tested(HEARD);
         assert_eq!(port, PortEvidence::Reliable);
         assert!(port.wants_probe(UNANSWERED) && !port.wants_probe(BUSY));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn first_refusal_of_a_remote_port_shows_the_end_of_a_peer_only_when_it_is_silent() {
+    fn first_remote_port_refusal_shows_an_exit_only_when_the_peer_is_unresponsive() {
         let mut port = PortEvidence::default();
         port.sent(false);
         assert!(!port.tick(true, BUSY) && !port.tick(false, UNANSWERED));

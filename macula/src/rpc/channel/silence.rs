@@ -69,12 +69,12 @@ impl Channel {
                 self.ping();
                 if self.is_silent() {
                     // Fail the calls made since the peer became unresponsive.
-                    self.end_retryable();
+                    self.fail_retryable();
                 }
             }
             SilenceEvent::FellSilent => {
                 self.silence.silent.store(true, Ordering::Relaxed);
-                self.end_retryable();
+                self.fail_retryable();
             }
             SilenceEvent::Recovered => {
                 self.silence.silent.store(false, Ordering::Relaxed);
@@ -144,7 +144,7 @@ impl Channel {
 
     /// Fails the calls that may be retried on another node, and wakes the other callers, which may
     /// have found another node by now.
-    fn end_retryable(&self) {
+    fn fail_retryable(&self) {
         let ended = self
             .calls()
             .end_if(|call| call.leaves_if_silent, |call| call.end(Err(RpcError::Silent)));

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 /// Histogram resolution: the number of buckets per doubling of the latency.
-const PER_DOUBLING: usize = 4;
+const BUCKETS_PER_DOUBLING: usize = 4;
 /// The number of histogram buckets. The last bucket starts at 117 s.
-const BUCKETS: usize = 26 * PER_DOUBLING;
+const BUCKETS: usize = 26 * BUCKETS_PER_DOUBLING;
 
 /// The counters of one method. Recording a call is lock-free: at most three atomic increments.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl CallCounters {
         if has_failed {
             self.failed.fetch_add(1, Relaxed);
         }
-        if let Some(bucket) = self.times.get(bucket_of(took)) {
+        if let Some(bucket) = self.times.get(bucket_index(took)) {
             bucket.fetch_add(1, Relaxed);
         }
     }
@@ -122,29 +122,29 @@ impl CallCounts {
             seen += *count;
             seen >= wanted
         };
-        self.times.iter().position(reaches).map_or(Duration::ZERO, middle_of)
+        self.times.iter().position(reaches).map_or(Duration::ZERO, bucket_midpoint)
     }
 }
 
 /// Returns the index of a latency's bucket in the log-linear histogram. The first eight buckets are
 /// one microsecond wide. After that, the width doubles every four buckets.
-fn bucket_of(took: Duration) -> usize {
+fn bucket_index(took: Duration) -> usize {
     let micros = usize::try_from(took.as_micros()).unwrap_or(usize::MAX);
-    if micros < PER_DOUBLING {
+    if micros < BUCKETS_PER_DOUBLING {
         return micros;
     }
-    let doublings = micros.ilog2() as usize - PER_DOUBLING.ilog2() as usize;
-    let within = (micros >> doublings) - PER_DOUBLING;
-    ((doublings + 1) * PER_DOUBLING + within).min(BUCKETS - 1)
+    let doublings = micros.ilog2() as usize - BUCKETS_PER_DOUBLING.ilog2() as usize;
+    let within = (micros >> doublings) - BUCKETS_PER_DOUBLING;
+    ((doublings + 1) * BUCKETS_PER_DOUBLING + within).min(BUCKETS - 1)
 }
 
-fn middle_of(bucket: usize) -> Duration {
-    let (doublings, within) = (bucket / PER_DOUBLING, (bucket % PER_DOUBLING) as u64);
+fn bucket_midpoint(bucket: usize) -> Duration {
+    let (doublings, within) = (bucket / BUCKETS_PER_DOUBLING, (bucket % BUCKETS_PER_DOUBLING) as u64);
     let nanos = match doublings {
         0 => within * 1000 + 500,
         _ => {
             let width = 1000 << (doublings - 1);
-            (PER_DOUBLING as u64 + within) * width + width / 2
+            (BUCKETS_PER_DOUBLING as u64 + within) * width + width / 2
         }
     };
     Duration::from_nanos(nanos)
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_of_an_interval_leave_out_earlier_calls() {
+    fn counts_of_an_interval_exclude_earlier_calls() {
         let ms = Duration::from_millis;
         let counters = CallCounters::default();
         (0..10).for_each(|_| counters.note(ms(1), false));

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_extension_returns_a_reason_and_leaves_the_deadline_budget_unchanged() {
+    fn rejected_extension_returns_a_reason_and_leaves_the_deadline_budget_unchanged() {
         let now = start();
         let mut term = DeadlineBudget::new(now + 10 * MS, 15 * MS, 2);
         let before = term;
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn deadline_budget_caps_excessive_room_and_number_of_extensions() {
+    fn deadline_budget_caps_total_time_and_number_of_extensions() {
         let now = start();
         let mut term = DeadlineBudget::new(now + MS, Duration::MAX, u32::MAX);
         assert_eq!((term.room(), term.extensions()), (MAX_TIME_LEFT, MAX_EXTENSIONS));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn long_reply_header_is_refused_when_the_caller_does_not_take_it() {
+    fn long_reply_header_is_rejected_when_the_caller_does_not_support_it() {
         let token = "t".repeat(MAX_HEADER_VALUE_BYTES + 1);
         let (mut old, mut new) =
             (ReplyHeaderCollector::new(false), ReplyHeaderCollector::new(true));

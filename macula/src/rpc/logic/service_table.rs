@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn service_table_refuses_duplicate_names_colliding_methods_and_empty_names() {
+    fn service_table_rejects_duplicate_names_colliding_methods_and_empty_names() {
         let twice = refused([service("a", &[1]), service("a", &[2])]);
         assert_eq!(twice, ServeError::DuplicateService("a".into()));
         let clash = refused([service("a", &[1]), service("b", &[2, 1])]);

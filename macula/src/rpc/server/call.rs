@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
-use super::error_reply::{status_of, status_of_passed_on};
+use super::error_reply::{status_of, status_of_forwarded};
 use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
 use crate::limits::UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
@@ -103,7 +103,7 @@ impl IncomingCall {
         self.register()?;
         let deadline = self.control.deadline();
         let left = deadline.saturating_duration_since(Instant::now());
-        let last_turn = deadline - time_to_refuse(left, self.channel.link.last_round_trip());
+        let last_turn = deadline - rejection_margin(left, self.channel.link.last_round_trip());
         let owned = Arc::clone(service);
         self.spawn(service, incoming.method, false, |call| async move {
             let (control, drains) = (call.control.clone(), call.channel.server.drains.clone());
@@ -220,11 +220,11 @@ impl IncomingCall {
                     Some(StopReason::Closing) => (ReplyStatus::Aborted, Bytes::new()),
                     Some(StopReason::Input(text)) => (ReplyStatus::InputUnreadable, text.into()),
                     Some(StopReason::Idle) => (ReplyStatus::Idle, Bytes::new()),
-                    Some(StopReason::PassedOn(error)) => status_of_passed_on(error),
+                    Some(StopReason::PassedOn(error)) => status_of_forwarded(error),
                     None => status_of(fault),
                 };
                 let link = &self.channel.link;
-                if status == ReplyStatus::OutcomeUnknown && !link.takes_unknown_outcome() {
+                if status == ReplyStatus::OutcomeUnknown && !link.supports_unknown_outcome() {
                     return self.end_unknown_for_old_release();
                 }
                 self.channel.server.rejections.note(status);
@@ -269,7 +269,7 @@ impl IncomingCall {
         if unsent > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
             return self.channel.close_unread();
         }
-        let message = answer.reply(self.id, self.load_left(), status);
+        let message = answer.reply(self.id, self.load_without_self(), status);
         // The call stays counted until the peer has its reply, so that a draining node waits for
         // delivery.
         let channel = self.channel.clone();
@@ -312,7 +312,7 @@ impl IncomingCall {
     }
 
     /// The load of the node without this call: a node with no other call is idle.
-    fn load_left(&self) -> u16 {
+    fn load_without_self(&self) -> u16 {
         self.channel.server.load().saturating_sub(1)
     }
 
@@ -323,7 +323,7 @@ impl IncomingCall {
 
     fn answer(&mut self, status: ReplyStatus, answer: Answer) {
         self.answered = true;
-        let message = answer.reply(self.id, self.load_left(), status);
+        let message = answer.reply(self.id, self.load_without_self(), status);
         // If the link has closed, the caller sees the disconnect instead.
         let _ = self.channel.link.lane.push(&message);
     }
@@ -334,7 +334,7 @@ impl IncomingCall {
 /// The margin lets the caller learn in time that the call has not run. The local deadline is half
 /// an RTT later than the caller's, the rejection takes the other half, and both machines may be
 /// busy.
-fn time_to_refuse(left: Duration, round_trip: Duration) -> Duration {
+fn rejection_margin(left: Duration, round_trip: Duration) -> Duration {
     let slack = (left / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
     (round_trip * 3 / 2 + slack).min(left / 2)
 }

@@ -29,7 +29,7 @@ pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
 
 /// The reply status and body for a failed forwarded call. They preserve what `error` says about
 /// whether the method ran.
-pub(super) fn status_of_passed_on(error: RpcError) -> (ReplyStatus, Bytes) {
+pub(super) fn status_of_forwarded(error: RpcError) -> (ReplyStatus, Bytes) {
     let status = match error {
         RpcError::Denied(why) => return status_of(HandlerError::Denied(why)),
         RpcError::Malformed(why) => return (ReplyStatus::Malformed, why.into()),
@@ -64,7 +64,7 @@ mod tests {
     use crate::rpc::client::result_of;
 
     #[test]
-    fn caller_learns_the_same_about_the_method_when_an_error_is_passed_on() {
+    fn forwarded_error_preserves_whether_the_method_ran() {
         let text = || "why".to_owned();
         let deadlines = [Phase::Dial, Phase::Queue, Phase::Run, Phase::Reply]
             .map(|phase| RpcError::Deadline { phase });
@@ -90,7 +90,7 @@ mod tests {
             RpcError::OutcomeUnknown(text()),
         ];
         for error in deadlines.into_iter().chain(others) {
-            let (status, body) = status_of_passed_on(error.clone());
+            let (status, body) = status_of_forwarded(error.clone());
             assert_eq!(
                 result_of(status, body).unwrap_err().executed(),
                 error.executed(),

@@ -99,7 +99,7 @@ pub(super) async fn time_polls(
             !has_items && (std::mem::take(&mut blocks_first) || method.polls.may_block())
         };
         let may_block = method.is_some_and(|method| method.spawn || blocks(method));
-        let gives_way = may_block && has_several_threads();
+        let gives_way = may_block && is_multi_threaded();
         let mut took = Duration::ZERO;
         // The time to get another thread does not count.
         let mut timed = poll_fn(|cx| {
@@ -109,7 +109,7 @@ pub(super) async fn time_polls(
             polled
         });
         let polled = match gives_way {
-            true => poll_beside_others(Pin::new(&mut timed), &mut permits, cx),
+            true => poll_blocking(Pin::new(&mut timed), &mut permits, cx),
             false => Pin::new(&mut timed).poll(cx),
         };
         if !has_items || took >= LOG_THRESHOLD {
@@ -126,8 +126,8 @@ pub(super) async fn time_polls(
 /// concurrently per process, and the rest wait. Must be called from a runtime task.
 pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
     let (mut work, mut permits) = (pin!(work), permits());
-    poll_fn(|cx| match has_several_threads() {
-        true => poll_beside_others(work.as_mut(), &mut permits, cx),
+    poll_fn(|cx| match is_multi_threaded() {
+        true => poll_blocking(work.as_mut(), &mut permits, cx),
         false => work.as_mut().poll(cx),
     })
     .await
@@ -135,7 +135,7 @@ pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
 
 /// Acquires a permit, then polls a future that may block while another thread takes over this
 /// thread's tasks.
-fn poll_beside_others<T>(
+fn poll_blocking<T>(
     work: Pin<&mut impl Future<Output = T>>,
     permits: &mut PollSemaphore,
     cx: &mut Context<'_>,
@@ -159,7 +159,7 @@ fn permits() -> PollSemaphore {
 }
 
 /// Whether the runtime can move this thread's other tasks to another thread.
-fn has_several_threads() -> bool {
+fn is_multi_threaded() -> bool {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     matches!(flavor, Ok(RuntimeFlavor::MultiThread))
 }

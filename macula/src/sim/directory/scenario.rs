@@ -3,7 +3,7 @@ use super::*;
 /// The time after the end of all faults within which all replicas must be correct. It includes the
 /// delay of membership updates, the time for which absent nodes are kept, the same time again on a
 /// node that has just started, and some rounds.
-const HEALED: Time = NEWS.1 + 75 * SECOND;
+const CONVERGENCE_TIMEOUT: Time = MEMBERSHIP_DELAY.1 + 75 * SECOND;
 /// The number of rounds until all replicas have the latest record of each running node, once they
 /// know which nodes run.
 const ROUNDS: Time = 10;
@@ -24,12 +24,12 @@ fn run_with_faults(seed: u64, trace: Trace) -> Result<Directory, String> {
             3 => {
                 all.network.cut(one, other);
                 all.network.cut(other, one);
-                all.schedule_news(one, other);
-                all.schedule_news(other, one);
+                all.schedule_membership_update(one, other);
+                all.schedule_membership_update(other, one);
             }
             4 => {
                 all.network.repair();
-                tell_all(&mut all);
+                notify_all(&mut all);
             }
             5 => all.network.conditions = Conditions::bad(),
             6 => all.network.conditions = Conditions::lossy(250),
@@ -50,10 +50,10 @@ fn restart(all: &mut Directory, index: usize) {
     all.start(index, 1000 * life - back);
 }
 
-fn tell_all(all: &mut Directory) {
+fn notify_all(all: &mut Directory) {
     let count = all.nodes.len();
     for (one, other) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
-        all.schedule_news(one, other);
+        all.schedule_membership_update(one, other);
     }
 }
 
@@ -66,8 +66,8 @@ fn repair(all: &mut Directory) -> Result<(), String> {
         let index = all.nodes.iter().position(|node| !node.up).unwrap();
         restart(all, index);
     }
-    tell_all(all);
-    all.run(NEWS.1)
+    notify_all(all);
+    all.run(MEMBERSHIP_DELAY.1)
 }
 
 /// Returns whether each replica has the latest record of each running node.
@@ -98,8 +98,8 @@ fn heal(all: &mut Directory) -> Result<(Time, Time), String> {
     }
     let rounds = (all.world.now() - knows).div_ceil(SECOND);
     while !equal(all) {
-        if all.world.now() > start + HEALED {
-            return Err(format!("records of dead nodes remain after {} s", HEALED / SECOND));
+        if all.world.now() > start + CONVERGENCE_TIMEOUT {
+            return Err(format!("records of dead nodes remain after {} s", CONVERGENCE_TIMEOUT / SECOND));
         }
         all.run(SECOND)?;
     }

@@ -10,7 +10,7 @@ use super::world::Time;
 pub(super) use converged::views_are;
 pub(super) use directory::{SignedRecords, Stamps};
 pub(super) use packets::fits;
-pub(super) use rises::{Highest, is_over, rises};
+pub(super) use rises::{Highest, mark_dead, rises};
 pub(super) use views::views_agree;
 
 /// A change of one node's view: another node is up or down.

@@ -30,7 +30,7 @@ pub(in super::super) fn rises(
 }
 
 /// Records that a generation is dead in a node's view.
-pub(in super::super) fn is_over(seen: &mut BTreeMap<NodeId, Highest>, down: &Member) {
+pub(in super::super) fn mark_dead(seen: &mut BTreeMap<NodeId, Highest>, down: &Member) {
     let generation = down.generation;
     seen.insert(down.id, Highest { generation, over: true });
 }

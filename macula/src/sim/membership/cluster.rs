@@ -146,7 +146,7 @@ impl Cluster {
     pub(super) fn run(&mut self, time: Time) -> Result<(), String> {
         let end = self.world.now() + time;
         while let Some(event) = self.world.next(end) {
-            self.happen(event);
+            self.handle_event(event);
             if let Some(reason) = self.broken.take() {
                 return Err(format!("at {} ms: {reason}", self.world.now() / MS));
             }
@@ -200,7 +200,7 @@ impl Cluster {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         let to = match &event {
             Event::Packet { to, .. }
             | Event::PingReceived { to, .. }

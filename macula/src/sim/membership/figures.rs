@@ -2,9 +2,9 @@ use crate::sim::world::{SECOND, Time};
 
 /// Measured times, which are reported in probe periods.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Figures(Vec<Time>);
+pub(super) struct TimingStats(Vec<Time>);
 
-impl Figures {
+impl TimingStats {
     pub(super) fn add(&mut self, time: Time) {
         self.0.push(time);
     }

@@ -59,7 +59,7 @@ impl Cluster {
                     return;
                 }
                 node.alive.remove(&member.id);
-                invariants::is_over(&mut node.highest, &member);
+                invariants::mark_dead(&mut node.highest, &member);
                 self.world
                     .trace
                     .line(now, format_args!("{index} down {subject}.{}", member.generation));
@@ -84,10 +84,10 @@ impl Cluster {
                 self.update_record(index);
             }
             MembershipOutput::Verify { claimed, known, dead, from } => {
-                self.find_out(index, PendingClaim { claimed, dead, from }, known);
+                self.verify_claim(index, PendingClaim { claimed, dead, from }, known);
             }
             MembershipOutput::Introduced => self.nodes[index].introduced = true,
-            MembershipOutput::Hint { hint, from } => self.hinted(index, &hint, from),
+            MembershipOutput::Hint { hint, from } => self.on_hint(index, &hint, from),
             MembershipOutput::Idle => {}
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::RngExt;
 
 use super::cluster::Cluster;
-use super::figures::Figures;
+use super::figures::TimingStats;
 use super::heal::heals;
 use crate::sim::link::Conditions;
 use crate::sim::trace::Trace;
@@ -18,11 +18,11 @@ const WARM_UP: Time = 20 * SECOND;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Detection {
     /// Until the first node suspected it.
-    pub(super) suspected: Figures,
+    pub(super) suspected: TimingStats,
     /// Until the first node declared it dead.
-    pub(super) declared: Figures,
+    pub(super) declared: TimingStats,
     /// Until all nodes considered it dead.
-    pub(super) everywhere: Figures,
+    pub(super) everywhere: TimingStats,
     /// The number of live nodes that were declared dead.
     pub(super) false_deaths: usize,
 }
@@ -38,7 +38,7 @@ impl Detection {
 
 /// How a node stops.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum End {
+pub(super) enum StopKind {
     Crash,
     Leave,
 }
@@ -59,7 +59,7 @@ pub(super) fn ends(
     count: usize,
     seed: u64,
     conditions: &Conditions,
-    end: End,
+    end: StopKind,
     times: usize,
 ) -> Result<Detection, String> {
     let mut cluster = settled(count, seed, conditions)?;
@@ -73,8 +73,8 @@ pub(super) fn ends(
         cluster.view_changes.clear();
         cluster.accused.clear();
         match end {
-            End::Crash => cluster.crash(victim),
-            End::Leave => cluster.leave(victim),
+            StopKind::Crash => cluster.crash(victim),
+            StopKind::Leave => cluster.leave(victim),
         }
         let all_know = |cluster: &Cluster| {
             let id = super::node::id_of(victim);
@@ -89,7 +89,7 @@ pub(super) fn ends(
                 ));
             }
         }
-        if let Some(at) = cluster.accused.get(&victim).filter(|_| end == End::Crash) {
+        if let Some(at) = cluster.accused.get(&victim).filter(|_| end == StopKind::Crash) {
             found.suspected.add(at.saturating_sub(start));
         }
         let deaths =
@@ -122,7 +122,7 @@ fn false_deaths(cluster: &Cluster, beside: &BTreeSet<usize>) -> usize {
 
 /// Statistics of a cluster in which no node stops.
 #[derive(Clone, Debug, Default)]
-pub(super) struct IdleFigures {
+pub(super) struct IdleStats {
     pub(super) node_periods: u64,
     /// Live nodes that were declared dead, without and with pauses.
     pub(super) false_deaths: usize,
@@ -136,7 +136,7 @@ pub(super) struct IdleFigures {
     pub(super) purposes: BTreeMap<&'static str, (u64, u64)>,
 }
 
-impl IdleFigures {
+impl IdleStats {
     pub(super) fn add(&mut self, other: &Self) {
         self.node_periods += other.node_periods;
         self.false_deaths += other.false_deaths;
@@ -165,7 +165,7 @@ pub(super) fn run_idle(
     conditions: &Conditions,
     periods: u64,
     pauses: Option<(Time, Time)>,
-) -> Result<IdleFigures, String> {
+) -> Result<IdleStats, String> {
     let mut cluster = settled(count, seed, conditions)?;
     let sent = |cluster: &Cluster| {
         let sums = cluster.nodes.iter().map(|node| node.sent);
@@ -205,7 +205,7 @@ pub(super) fn run_idle(
     }
     let dialled = cluster.nodes.iter().map(|node| node.dialled).sum();
     purposes.insert("dials (persistent connections)", (dialled, 0));
-    Ok(IdleFigures {
+    Ok(IdleStats {
         node_periods: periods * count as u64,
         false_deaths,
         slow_deaths,

@@ -25,7 +25,7 @@ pub(super) struct PendingClaim {
 
 impl Cluster {
     /// Corresponds to `MeshInner::verify`.
-    pub(super) fn find_out(&mut self, index: usize, doubt: PendingClaim, known: u64) {
+    pub(super) fn verify_claim(&mut self, index: usize, doubt: PendingClaim, known: u64) {
         let PendingClaim { claimed, from, .. } = doubt;
         let subject = index_of(&claimed.id);
         if claimed.generation <= known || self.has_record(index, &claimed) {
@@ -121,7 +121,7 @@ impl Cluster {
     }
 
     /// Corresponds to `MeshInner::on_hint`.
-    pub(super) fn hinted(&mut self, index: usize, hint: &RecordVersionHint, from: Option<Member>) {
+    pub(super) fn on_hint(&mut self, index: usize, hint: &RecordVersionHint, from: Option<Member>) {
         let (subject, node) = (index_of(&hint.node), &self.nodes[index]);
         if subject == index || node.records.get(&subject).is_some_and(|at| *at >= hint.incarnation)
         {

@@ -4,8 +4,8 @@
 //! metrics in `docs/reliability.md`, and fail if a metric misses its target by more than a known
 //! gap.
 
-use super::figures::Figures;
-use super::measure::{Detection, End, IdleFigures, ends, partition, restart, run_idle};
+use super::figures::TimingStats;
+use super::measure::{Detection, StopKind, IdleStats, ends, partition, restart, run_idle};
 use super::verdicts::Verdicts;
 use crate::sim::link::{Bursts, Conditions};
 use crate::sim::seeds;
@@ -16,7 +16,7 @@ fn bursts(of_nodes: bool) -> Conditions {
     Conditions { bursts, ..Conditions::good() }
 }
 
-fn detection(count: usize, loss: u32, end: End, seeds: u64, times: usize) -> Detection {
+fn detection(count: usize, loss: u32, end: StopKind, seeds: u64, times: usize) -> Detection {
     let mut all = Detection::default();
     for seed in 0..seeds {
         match ends(count, seed, &Conditions::lossy(loss), end, times) {
@@ -28,7 +28,7 @@ fn detection(count: usize, loss: u32, end: End, seeds: u64, times: usize) -> Det
 }
 
 fn print_detection(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64, times: usize) {
-    let found = detection(count, loss, End::Crash, seeds, times);
+    let found = detection(count, loss, StopKind::Crash, seeds, times);
     println!(
         "| {count} | {} % | {} | {:.1} | {} | {} | {} |",
         loss / 10,
@@ -59,7 +59,7 @@ fn print_quiet(
     periods: u64,
     seeds: u64,
 ) -> f64 {
-    let mut all = IdleFigures::default();
+    let mut all = IdleStats::default();
     for seed in 0..seeds {
         all.add(&run_idle(count, seed, conditions, periods, None).unwrap());
     }
@@ -86,7 +86,7 @@ fn print_slow(
     periods: u64,
     seeds: u64,
 ) {
-    let mut all = IdleFigures::default();
+    let mut all = IdleStats::default();
     for seed in 0..seeds {
         let pauses = Some((pauses.0 * MS, pauses.1 * MS));
         all.add(&run_idle(count, seed, &Conditions::lossy(loss), periods, pauses).unwrap());
@@ -132,7 +132,7 @@ fn print_times(
     count: usize,
     runs: impl Iterator<Item = Result<u64, String>>,
 ) {
-    let mut times = Figures::default();
+    let mut times = TimingStats::default();
     runs.for_each(|time| times.add(time.unwrap()));
     println!("| {what} | {count} | {} | {} |", times.count(), times.row());
     verdicts.check(
@@ -145,7 +145,7 @@ fn print_times(
 }
 
 fn print_leaves(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64) {
-    let found = detection(count, loss, End::Leave, seeds, 10);
+    let found = detection(count, loss, StopKind::Leave, seeds, 10);
     let what = format!("goodbye, {} % loss, known everywhere", loss / 10);
     println!("| {what} | {count} | {} | {} |", found.declared.count(), found.everywhere.row());
     let leaves = found.declared.count() as u64;
@@ -161,7 +161,7 @@ fn crashes_are_detected_in_time_without_false_deaths() {
     for (count, loss, bound, times) in
         [(10, 0, 15.0, 10), (10, 100, 15.0, 10), (100, 0, 24.0, 1), (100, 100, 24.0, 1)]
     {
-        let found = detection(count, loss, End::Crash, 1, times);
+        let found = detection(count, loss, StopKind::Crash, 1, times);
         assert!(found.everywhere.max() <= bound, "N {count}, loss {loss}: {found:?}");
         assert!(found.suspected.mean() <= 4.0, "N {count}, loss {loss}: {found:?}");
         assert_eq!(found.false_deaths, 0, "N {count}, loss {loss}: {found:?}");
@@ -172,7 +172,7 @@ fn crashes_are_detected_in_time_without_false_deaths() {
 /// declared dead or changes its identity, and traffic stays low.
 #[test]
 #[ignore = "slow"]
-fn live_nodes_are_not_declared_dead_under_loss_or_beside_paused_nodes() {
+fn live_nodes_are_not_declared_dead_under_loss_or_with_paused_peers() {
     for conditions in [Conditions::good(), Conditions::lossy(100), bursts(false)] {
         let quiet = run_idle(10, 1, &conditions, 200, None).unwrap();
         assert_eq!((quiet.false_deaths, quiet.renewals), (0, 0), "{conditions:?}: {quiet:?}");
@@ -192,7 +192,7 @@ fn live_nodes_are_not_declared_dead_under_loss_or_beside_paused_nodes() {
 fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {
     for loss in [0, 100] {
         let few = Conditions { kept_links: 40, ..Conditions::lossy(loss) };
-        let found = ends(100, 3, &few, End::Crash, 1).unwrap();
+        let found = ends(100, 3, &few, StopKind::Crash, 1).unwrap();
         assert!(found.everywhere.max() <= 24.0, "loss {loss}: {found:?}");
         assert_eq!(found.false_deaths, 0, "loss {loss}: {found:?}");
     }
@@ -206,7 +206,7 @@ fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {
 #[test]
 fn all_nodes_know_of_a_goodbye_within_two_probe_periods() {
     for loss in [0, 100] {
-        let found = detection(10, loss, End::Leave, 1, 10);
+        let found = detection(10, loss, StopKind::Leave, 1, 10);
         assert!(found.everywhere.max() <= 2.0, "loss {loss}: {found:?}");
     }
 }
@@ -250,7 +250,7 @@ fn nightly_packets_per_node_and_period_by_purpose() {
 
 #[test]
 #[ignore = "nightly: takes minutes"]
-fn nightly_membership_figures_of_10_and_100_nodes() {
+fn nightly_membership_metrics_of_10_and_100_nodes() {
     let verdicts = &mut Verdicts::default();
     let scale = test_support::env_number("SIM_SEEDS").unwrap_or(10);
     println!("\n| N | loss | crashes | first suspicion, mean | declared | everywhere | false |");
@@ -294,7 +294,7 @@ fn nightly_membership_figures_of_10_and_100_nodes() {
 
 #[test]
 #[ignore = "nightly: takes minutes"]
-fn nightly_membership_figures_of_1000_nodes() {
+fn nightly_membership_metrics_of_1000_nodes() {
     let verdicts = &mut Verdicts::default();
     let scale = test_support::env_number("SIM_SEEDS").unwrap_or(1);
     print_detection(verdicts, 1000, 0, scale, 10);

@@ -51,19 +51,19 @@ fn misses(case: &str, figure: f64, samples: u64) -> bool {
 }
 
 #[test]
-fn figure_within_its_target_or_a_known_gap_passes() {
+fn metric_within_its_target_or_a_known_gap_passes() {
     assert!(!misses("N = 10, no loss", 4.0, 1));
     assert!(!misses("N = 10, 10 % loss", 6.0, 1));
 }
 
 #[test]
-fn figure_beyond_its_target_and_any_known_gap_is_a_miss() {
+fn metric_beyond_its_target_and_any_known_gap_is_a_miss() {
     assert!(misses("N = 10, no loss", 4.1, 1));
     assert!(misses("N = 10, 10 % loss", 6.1, 1));
 }
 
 #[test]
-fn invalid_figure_meets_no_target() {
+fn invalid_metric_meets_no_target() {
     for figure in [f64::NAN, f64::INFINITY, -1.0] {
         assert!(misses("N = 10, no loss", figure, 1), "{figure}");
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::wire::FrameDecoder;
 
 /// The size in bytes at which a buffer must be flushed before more is appended.
-const FULL: usize = 64 << 10;
+const FLUSH_THRESHOLD: usize = 64 << 10;
 
 /// Write buffer for the items of a stream.
 ///
@@ -51,7 +51,7 @@ impl ItemBuffer {
 
     /// Whether the buffer must be flushed before more is appended.
     pub fn is_full(&self) -> bool {
-        self.len >= FULL
+        self.len >= FLUSH_THRESHOLD
     }
 
     /// Whether everything is written.
@@ -121,7 +121,7 @@ impl ItemBuffer {
     fn close_last(&mut self) {
         if !self.last.is_empty() {
             // The next chunk probably needs the same capacity.
-            let room = Vec::with_capacity(self.last.len().min(FULL));
+            let room = Vec::with_capacity(self.last.len().min(FLUSH_THRESHOLD));
             self.chunks.push_back(std::mem::replace(&mut self.last, room).into());
         }
     }
@@ -136,7 +136,7 @@ mod tests {
     proptest! {
         /// However the bytes are split, the frames of all items keep their order.
         #[test]
-        fn item_buffer_gives_all_items_in_order_for_any_split(
+        fn item_buffer_preserves_all_items_and_their_order_for_any_split(
             items in prop::collection::vec((prop::collection::vec(any::<u8>(), 1..50), any::<bool>()), 0..30),
             cuts in prop::collection::vec(1..200_usize, 1..20),
         ) {

@@ -34,7 +34,7 @@ pub struct ItemReader {
 
 impl ItemReader {
     /// Creates the reader for an outgoing call's response, starting with the items in `first`.
-    pub(crate) fn of_reply(
+    pub(crate) fn for_reply(
         link: Arc<PeerLink>,
         call: u64,
         first: FirstItems,
@@ -47,7 +47,7 @@ impl ItemReader {
     }
 
     /// Creates the reader for an incoming call's input.
-    pub(crate) fn of_input(link: Arc<PeerLink>, call: u64) -> Self {
+    pub(crate) fn for_input(link: Arc<PeerLink>, call: u64) -> Self {
         let id = ItemStreamId { call, is_input: true };
         link.expect_items(id);
         Self::new(link, id, 0)

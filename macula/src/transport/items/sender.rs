@@ -45,14 +45,14 @@ enum ItemWriterState {
 
 impl ItemWriter {
     /// Creates the writer for a call's response, which starts with these headers.
-    pub(crate) fn of_reply(link: Arc<PeerLink>, call: u64, headers: Headers) -> Self {
+    pub(crate) fn for_reply(link: Arc<PeerLink>, call: u64, headers: Headers) -> Self {
         let id = ItemStreamId { call, is_input: false };
         // By expecting the items, the caller implicitly grants the initial credit.
         Self::new(link, id, ITEM_WINDOW, ItemWriterState::Unannounced(headers))
     }
 
     /// Creates the writer for a call's input. Nothing is sent until the peer starts reading.
-    pub(crate) fn of_input(link: Arc<PeerLink>, call: u64) -> Self {
+    pub(crate) fn for_input(link: Arc<PeerLink>, call: u64) -> Self {
         let id = ItemStreamId { call, is_input: true };
         Self::new(link, id, 0, ItemWriterState::Unopened)
     }

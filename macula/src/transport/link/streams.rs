@@ -19,7 +19,7 @@ use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, ItemStreamId, Message};
 
 /// The size in bytes of a large message's head: its length, kind and id.
-const HEAD: usize = 15;
+const HEAD_BYTES: usize = 15;
 
 impl PeerLink {
     /// Decides whether a request or reply with a body of this length is sent on the lane. If so, it
@@ -103,7 +103,7 @@ impl PeerLink {
             };
             self.heard.store(true, Ordering::Relaxed);
             frames.push(chunk.bytes);
-            if frames.len() < HEAD {
+            if frames.len() < HEAD_BYTES {
                 continue;
             }
             if receiver.rejects(&mut frames)? {
@@ -134,7 +134,7 @@ impl Drop for ResetOnDrop {
 /// Timeout for a stream's first message, which identifies the call.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the first message, in bytes.
-const FIRST_MESSAGE: usize = 16;
+const MAX_FIRST_MESSAGE_BYTES: usize = 16;
 
 impl PeerLink {
     /// Registers an item stream that the peer is expected to open.
@@ -180,7 +180,7 @@ impl PeerLink {
     /// Reads the first message of a stream, and hands the stream to the call that expects it.
     /// Returns false if there is none.
     async fn accept(&self, mut stream: RecvStream) -> bool {
-        let mut frames = FrameDecoder::new(FIRST_MESSAGE);
+        let mut frames = FrameDecoder::new(MAX_FIRST_MESSAGE_BYTES);
         let first = loop {
             match frames.next_frame() {
                 Ok(Some(first)) => break first,

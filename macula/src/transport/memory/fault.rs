@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 /// Maximum queueing delay on a bandwidth-limited path.
-const LONGEST_WAIT: Duration = Duration::from_millis(500);
+const MAX_QUEUE_DELAY: Duration = Duration::from_millis(500);
 
 /// After this many outages without a datagram, outages are no longer simulated individually.
 const MAX_SIMULATED_OUTAGES: u32 = 10_000;
@@ -195,7 +195,7 @@ impl SimulatedPath {
         if begins <= 0.0 {
             self.in_burst = false;
         }
-        if self.is_out(&faults.outages, now) || self.in_burst || loss < faults.loss {
+        if self.is_in_outage(&faults.outages, now) || self.in_burst || loss < faults.loss {
             return [None, None];
         }
         let Some(queued) = self.queue(faults.bandwidth, bytes, now) else { return [None, None] };
@@ -208,7 +208,7 @@ impl SimulatedPath {
     }
 
     /// Whether there is an outage now.
-    fn is_out(&mut self, outages: &MeanOutageTimes, now: Instant) -> bool {
+    fn is_in_outage(&mut self, outages: &MeanOutageTimes, now: Instant) -> bool {
         let MeanOutageTimes { bad, good: Some(good) } = *outages else {
             self.outage = None;
             return !outages.bad.is_zero();
@@ -242,7 +242,7 @@ impl SimulatedPath {
             return Some(Duration::ZERO);
         }
         let begin = self.free.map_or(now, |free| free.max(now));
-        if begin - now > LONGEST_WAIT {
+        if begin - now > MAX_QUEUE_DELAY {
             return None;
         }
         let passed = begin + Duration::from_secs_f64(bytes as f64 / bandwidth as f64);

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn nat_lets_answers_in_and_nothing_else() {
+    fn nat_admits_only_return_traffic() {
         let mut nats = nats(NatMapping::EndpointIndependent);
         let (inner, public) = (addr("10.0.0.1:7"), addr("9.9.9.9:1"));
         assert_eq!(translate(&mut nats, public, inner), None);

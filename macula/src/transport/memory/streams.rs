@@ -19,7 +19,7 @@ use super::{LinkDirection, MemoryNetwork};
 const BUFFER: usize = 32 << 10;
 /// Maximum segment size in bytes, and the number of segments in flight per direction.
 const SEGMENT: usize = 4 << 10;
-const SEGMENTS_ON_THE_WAY: usize = 256;
+const MAX_SEGMENTS_IN_FLIGHT: usize = 256;
 /// Interval at which a stalled connection checks whether its path has recovered.
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
@@ -86,14 +86,14 @@ impl MemoryNetwork {
         let ((near_reader, near_writer), (far_reader, far_writer)) =
             (split(near_end), split(far_end));
         let (network, reset) = (self.clone(), self.state.lock().tcp_reset.clone());
-        let pass_on = async move {
+        let forward_bytes = async move {
             tokio::select! {
-                () = network.pass_on((from, to), near_reader, far_writer) => {}
-                () = network.pass_on((to, from), far_reader, near_writer) => {}
+                () = network.forward_bytes((from, to), near_reader, far_writer) => {}
+                () = network.forward_bytes((to, from), far_reader, near_writer) => {}
                 () = reset.cancelled() => {}
             }
         };
-        tokio::spawn(pass_on.boxed());
+        tokio::spawn(forward_bytes.boxed());
         Ok(near)
     }
 
@@ -115,13 +115,13 @@ impl MemoryNetwork {
     }
 
     /// Forwards the bytes of one direction until EOF.
-    async fn pass_on(
+    async fn forward_bytes(
         &self,
         direction: LinkDirection,
         mut reader: ReadHalf<DuplexStream>,
         mut writer: WriteHalf<DuplexStream>,
     ) {
-        let (sender, mut on_the_way) = mpsc::channel(SEGMENTS_ON_THE_WAY);
+        let (sender, mut on_the_way) = mpsc::channel(MAX_SEGMENTS_IN_FLIGHT);
         let send = async move {
             let mut room = vec![0; SEGMENT];
             while let Ok(len @ 1..) = reader.read(&mut room).await {

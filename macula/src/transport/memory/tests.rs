@@ -64,7 +64,7 @@ async fn drain(socket: &dyn AsyncUdpSocket) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn datagrams_arrive_at_once_in_order_with_sender_and_ecn_mark() {
+async fn datagrams_arrive_immediately_and_ordered_with_sender_and_ecn_mark() {
     let network = MemoryNetwork::new(1);
     let [a, b] = pair(&network);
     let start = Instant::now();
@@ -283,7 +283,7 @@ async fn quinn_echoes_through_loss_and_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quinn_stalls_in_a_partition_and_goes_on_after_it() {
+async fn quinn_stalls_in_a_partition_and_resumes_after_it() {
     let network = MemoryNetwork::new(42);
     let [dialler, listener] = endpoints(&network);
     let _serving = tokio::spawn(echo_one(listener.clone()));
@@ -306,7 +306,7 @@ async fn quinn_stalls_in_a_partition_and_goes_on_after_it() {
 
 /// A paused clock does not move while a connection waits for less than its precision.
 #[tokio::test(start_paused = true)]
-async fn long_transfers_end_after_a_delay_is_over() {
+async fn long_transfers_finish_after_the_delay_is_removed() {
     let network = MemoryNetwork::new(7);
     let [dialler, listener] = endpoints(&network);
     network.delay(Duration::from_millis(1));

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_of_several_nodes_in_one_buffer_are_told_apart() {
+    fn packets_of_several_nodes_in_one_buffer_are_separated() {
         let node = |number| NodeIdPrefix([number; NodeIdPrefix::BYTES]);
         let from =
             |number, packet| RelayFrame::FromRelay { link: LINK, from: node(number), packet };
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_of_quic_are_no_frames() {
+    fn quic_packets_are_not_relay_frames() {
         let (buf, info) = received(&[vec![0x40; 30], vec![0xc3; 30], vec![0x7f; 9]]);
         assert!(!has_frames(&buf, &info));
         let runs = packet_batches(&buf, &info);

@@ -136,7 +136,7 @@ mod tests {
     const NODE: NodeIdPrefix = NodeIdPrefix([9; NodeIdPrefix::BYTES]);
 
     #[test]
-    fn frames_are_read_back_and_are_no_packets() {
+    fn frames_round_trip_and_are_not_quic_packets() {
         let addr = |text: &str| text.parse().unwrap();
         let reply = |text| RelayFrame::AddrReply { token: LINK, addr: addr(text) };
         let frames = [
@@ -161,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frame_is_decoded_or_refused_whatever_arrives(
+        fn arbitrary_bytes_are_decoded_or_rejected(
             bytes in proptest::collection::vec(any::<u8>(), 0..64),
         ) {
             if let Some(frame) = RelayFrame::decode(&bytes) {

@@ -176,7 +176,7 @@ impl RelaySocket {
                 }
                 PacketKind::Quic => self.received.push(*info, info.stride, packets),
                 PacketKind::FromRelay(relay, from) => {
-                    if !self.table.lock().has_come_through(relay, info.addr, from) {
+                    if !self.table.lock().learn_return_route(relay, info.addr, from) {
                         continue;
                     }
                     let length = remove_headers(packets, info.stride);
@@ -237,7 +237,7 @@ impl RelaySocket {
     fn handle_control(&self, datagram: &[u8], from_addr: PeerAddr) {
         let addr = from_addr.remote;
         match RelayFrame::decode(datagram) {
-            Some(RelayFrame::NoRoute { link, to }) => self.table.lock().has_no_route(link, to),
+            Some(RelayFrame::NoRoute { link, to }) => self.table.lock().on_no_route(link, to),
             Some(RelayFrame::AddrRequest { token }) if self.bytes_per_second.is_some() => {
                 self.send_frame(from_addr, &RelayFrame::AddrReply { token, addr });
             }

@@ -160,7 +160,7 @@ impl RelayTable {
 
     /// Learns the return route from a relayed packet, unless this node is dialling the sender
     /// through another relay. Returns `false` if there is no connection `link` at `addr`.
-    pub(super) fn has_come_through(
+    pub(super) fn learn_return_route(
         &mut self,
         link: LinkToken,
         addr: SocketAddr,
@@ -181,7 +181,7 @@ impl RelayTable {
     }
 
     /// Records that the relay at the other end of `link` has no connection to `node`.
-    pub(super) fn has_no_route(&mut self, link: LinkToken, node: NodeIdPrefix) {
+    pub(super) fn on_no_route(&mut self, link: LinkToken, node: NodeIdPrefix) {
         let relay = self.links.get(&link).map(|link| link.node);
         if let Some(route) = self.routes.get_mut(&node).filter(|route| Some(route.relay) == relay)
             && let Some(refused) = route.refused.take()
@@ -400,16 +400,16 @@ mod tests {
     }
 
     #[test]
-    fn answers_take_the_relay_through_which_a_packet_came() {
+    fn replies_use_the_relay_that_delivered_the_packet() {
         let mut table = RelayTable::default();
-        assert!(!table.has_come_through([1; 8], addr(1), node(7)), "from an unknown relay");
+        assert!(!table.learn_return_route([1; 8], addr(1), node(7)), "from an unknown relay");
         assert_eq!(table.relay_for(node(7)), None);
         table.add_link([1; 8], node(1), addr(1).into());
         table.add_link([2; 8], node(2), addr(2).into());
-        assert!(table.has_come_through([1; 8], addr(1), node(7)));
-        assert!(!table.has_come_through([2; 8], addr(3), node(7)), "from another address");
+        assert!(table.learn_return_route([1; 8], addr(1), node(7)));
+        assert!(!table.learn_return_route([2; 8], addr(3), node(7)), "from another address");
         assert_eq!(table.relay_for(node(7)), Some((addr(1).into(), [1; 8])));
-        assert!(table.has_come_through([2; 8], addr(2), node(7)));
+        assert!(table.learn_return_route([2; 8], addr(2), node(7)));
         assert_eq!(table.relay_for(node(7)), Some((addr(2).into(), [2; 8])));
         // The relay has another connection now.
         table.add_link([3; 8], node(2), addr(3).into());
@@ -418,16 +418,16 @@ mod tests {
     }
 
     #[test]
-    fn dial_keeps_its_relay_until_that_refuses() {
+    fn dial_keeps_its_relay_until_the_relay_reports_no_route() {
         let mut table = RelayTable::default();
         table.add_link([1; 8], node(1), addr(1).into());
         table.add_link([2; 8], node(2), addr(2).into());
         let mut refused = table.set_route(node(7), node(1));
-        assert!(table.has_come_through([2; 8], addr(2), node(7)), "a late packet");
+        assert!(table.learn_return_route([2; 8], addr(2), node(7)), "a late packet");
         assert_eq!(table.relay_for(node(7)), Some((addr(1).into(), [1; 8])));
-        table.has_no_route([2; 8], node(7));
+        table.on_no_route([2; 8], node(7));
         assert!(refused.try_recv().is_err(), "another relay has no route");
-        table.has_no_route([1; 8], node(7));
+        table.on_no_route([1; 8], node(7));
         assert!(refused.try_recv().is_ok());
     }
 
@@ -435,9 +435,9 @@ mod tests {
     fn routes_in_use_stay_when_a_relay_names_very_many_nodes() {
         let mut table = RelayTable::default();
         table.add_link([1; 8], node(1), addr(1).into());
-        assert!(table.has_come_through([1; 8], addr(1), node(7)));
+        assert!(table.learn_return_route([1; 8], addr(1), node(7)));
         for number in 100..60_000 {
-            assert!(table.has_come_through([1; 8], addr(1), node(number)));
+            assert!(table.learn_return_route([1; 8], addr(1), node(number)));
             assert!(table.relay_for(node(7)).is_some());
         }
         assert!(table.routes.len() <= MAX_ROUTES);
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn direct_way_is_found_only_when_the_other_node_answers() {
+    fn direct_path_is_found_only_when_the_other_node_responds() {
         let (link, me, other) = ([1; 8], NodeIdPrefix([1; 14]), NodeIdPrefix([2; 14]));
         let addr: SocketAddr = "192.168.1.2:7".parse().unwrap();
         let mut probes = PendingProbes::default();

@@ -25,7 +25,7 @@ use crate::transport::memory::MemoryListener;
 /// Size of the accept backlog.
 const BACKLOG: i32 = 1024;
 /// Backoff after an accept error, such as file descriptor exhaustion.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts the tunnels of other nodes.
 pub(crate) struct TunnelListener {
@@ -68,7 +68,7 @@ impl TunnelListener {
     pub(crate) async fn accept(&mut self) -> io::Result<BoxFuture<'static, ()>> {
         let accepted = self.listener.accept().await;
         if accepted.is_err() {
-            sleep(ERROR_PAUSE).await;
+            sleep(ACCEPT_BACKOFF).await;
         }
         let (stream, peer) = accepted?;
         let permit = Arc::clone(&self.permits).try_acquire_owned();

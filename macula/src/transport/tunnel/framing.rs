@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stream_is_refused_when_a_length_is_zero_or_too_great() {
+    fn stream_is_rejected_when_a_length_is_zero_or_too_large() {
         assert_eq!(complete_len(&[1, 0, 9, 2, 0, 9]), Some(3));
         assert_eq!(complete_len(&[1, 0, 9, 2]), Some(3));
         assert_eq!(complete_len(&[1, 0, 9, 0, 0]), None);

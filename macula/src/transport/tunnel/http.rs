@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn head_is_read_to_its_end_and_refused_when_it_has_none() {
+    async fn head_is_read_to_its_end_and_rejected_when_unterminated() {
         let mut stream = io::Cursor::new(format!("{SWITCHING}rest").into_bytes());
         assert_eq!(read_head(&mut stream).await.unwrap(), SWITCHING);
         assert_eq!(stream.position(), SWITCHING.len() as u64);

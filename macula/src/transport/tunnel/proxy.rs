@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 
 /// In order of precedence.
 const PROXY_VARIABLES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
-const EXCEPTION_VARIABLES: [&str; 2] = ["no_proxy", "NO_PROXY"];
+const NO_PROXY_VARIABLES: [&str; 2] = ["no_proxy", "NO_PROXY"];
 /// The default proxy port of `curl`.
 const DEFAULT_PORT: u16 = 1080;
 
@@ -43,7 +43,7 @@ impl Proxy {
             names.iter().find_map(|name| Some((*name, value(name)?)))
         };
         let Some((name, url)) = first(&PROXY_VARIABLES) else { return Ok(None) };
-        let exceptions = first(&EXCEPTION_VARIABLES).map(|(_, list)| list).unwrap_or_default();
+        let exceptions = first(&NO_PROXY_VARIABLES).map(|(_, list)| list).unwrap_or_default();
         if exceptions.split([',', ' ']).any(|exception| covers(exception, host)) {
             return Ok(None);
         }

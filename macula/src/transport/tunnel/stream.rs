@@ -25,7 +25,7 @@ const READ_BYTES: usize = 16 << 10;
 const CONGESTION_TIME: Duration = Duration::from_millis(50);
 /// Limit on unsent bytes in the kernel, for the same reason.
 #[cfg(target_os = "linux")]
-const UNSENT_IN_SYSTEM: u32 = 32 << 10;
+const MAX_UNSENT_IN_KERNEL: u32 = 32 << 10;
 
 /// A TCP connection, real or in-memory.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -40,7 +40,7 @@ pub(crate) type TlsStream = Box<tokio_rustls::TlsStream<Box<dyn ByteStream>>>;
 pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
     let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_IN_SYSTEM);
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL);
     Box::new(stream)
 }
 

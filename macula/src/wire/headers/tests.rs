@@ -73,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_header_block_is_refused_or_read_as_other_valid_headers(
+    fn corrupt_header_block_is_rejected_or_read_as_other_valid_headers(
         headers in headers(), at: prop::sample::Index, byte: u8,
     ) {
         prop_assume!(!headers.is_empty());
@@ -159,7 +159,7 @@ fn longest_value_of_version_2_has_the_bytes_of_its_sample() {
 }
 
 #[test]
-fn header_block_with_repeated_or_unsorted_keys_or_a_cut_entry_is_refused() {
+fn header_block_with_duplicate_or_unsorted_keys_or_a_truncated_entry_is_rejected() {
     let block = |pairs: &[(&str, &str)]| {
         let mut block = String::new();
         pairs.iter().for_each(|(key, value)| put(&mut block, key, value));

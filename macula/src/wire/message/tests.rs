@@ -94,7 +94,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_message_is_an_error_or_another_message_but_never_panics(
+    fn truncated_message_is_an_error_or_another_message_but_never_panics(
         message in message(), keep in 0.0..1.0,
     ) {
         let mut out = Vec::new();
@@ -112,7 +112,7 @@ proptest! {
 }
 
 #[test]
-fn message_has_no_header_bytes_when_there_are_none_and_invalid_headers_are_refused() {
+fn empty_headers_take_no_bytes_and_invalid_headers_are_rejected() {
     let reply = |headers, body: &'static [u8]| Message::Reply {
         id: 5,
         load: 2,

@@ -11,14 +11,14 @@ use crate::raw_client::RawPeer;
 use crate::resource_limits::{in_use, many};
 
 /// The heap that may remain in use afterwards, at both ends of the connection.
-const REMAINS: isize = 32 << 10;
+const MAX_RETAINED_BYTES: isize = 32 << 10;
 /// Maximum latency of other callers during the flood. Their calls take no time on the paused clock.
-const OTHERS: Duration = Duration::from_millis(5);
+const MAX_LATENCY_OF_OTHERS: Duration = Duration::from_millis(5);
 
 async fn others_are_served(victim: &Victim) {
     let asked = Instant::now();
     victim.expect_healthy(0).await;
-    assert!(asked.elapsed() < OTHERS, "{:?}", asked.elapsed());
+    assert!(asked.elapsed() < MAX_LATENCY_OF_OTHERS, "{:?}", asked.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,7 +50,7 @@ async fn endless_streams_leave_no_memory_and_delay_no_other_caller() {
     expect_open(&mut lane).await;
     let left = in_use() - before;
     println!("{streams} streams retain {left} bytes");
-    assert!(left < REMAINS, "{left} bytes");
+    assert!(left < MAX_RETAINED_BYTES, "{left} bytes");
     others_are_served(&victim).await;
     assert!(rude.connection.close_reason().is_none(), "a slow peer violates no protocol rule");
 }
@@ -85,10 +85,10 @@ async fn endless_cancellations_leave_no_memory_and_delay_no_other_caller() {
     victim.idle().await;
     let left = in_use() - before;
     println!("{cancels} cancellations retain {left} bytes");
-    assert!(left < REMAINS, "{left} bytes");
+    assert!(left < MAX_RETAINED_BYTES, "{left} bytes");
     let asked = Instant::now();
     let began = victim.began();
     victim.expect_healthy(began).await;
-    assert!(asked.elapsed() < OTHERS, "{:?}", asked.elapsed());
+    assert!(asked.elapsed() < MAX_LATENCY_OF_OTHERS, "{:?}", asked.elapsed());
     assert!(began > 0 && rude.connection.close_reason().is_none());
 }

@@ -10,22 +10,22 @@ use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, TransportConf
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{ADMISSION, PATIENCE, REALM, Victim, address};
+use crate::fixture::{ADMISSION_TIMEOUT, PATIENCE, REALM, Victim, address};
 use crate::raw_client;
 use crate::resource_limits::{in_use, peers};
 
 /// The memory that one unauthenticated peer may cost. It includes the peer's own end of the
 /// connection, which is on the same heap and has the same structure.
-const MEMORY: isize = 2 * (64 << 10);
+const MAX_BYTES_PER_PEER: isize = 2 * (64 << 10);
 const MS: Duration = Duration::from_millis(1);
 
 /// Connections from one address, each with its own key.
-struct Crowd {
+struct SlowPeers {
     endpoint: Endpoint,
     victim: std::net::SocketAddr,
 }
 
-impl Crowd {
+impl SlowPeers {
     fn new(network: &MemoryNetwork, victim: &Victim) -> Self {
         let socket = network.bind(address(200)).unwrap();
         let runtime = Arc::new(quinn::TokioRuntime);
@@ -57,7 +57,7 @@ async fn send_slowly(number: usize, connection: Connection) -> (Duration, Connec
             0 => {}
             1 => {
                 for byte in said {
-                    sleep(ADMISSION / 20).await;
+                    sleep(ADMISSION_TIMEOUT / 20).await;
                     let _ = send.write_all(&[byte]).await;
                 }
             }
@@ -82,7 +82,7 @@ async fn slow_unauthenticated_peers_are_disconnected_in_time_and_delay_no_member
     test_support::isolate!();
     let crowd = peers(1000);
     let victim = Victim::with(|limits| limits.max_admissions = crowd + 1).await;
-    let door = Arc::new(Crowd::new(&victim.network, &victim));
+    let door = Arc::new(SlowPeers::new(&victim.network, &victim));
     let memory = in_use();
     let mut dawdlers = JoinSet::new();
     for number in 0..crowd {
@@ -90,12 +90,12 @@ async fn slow_unauthenticated_peers_are_disconnected_in_time_and_delay_no_member
         dawdlers.spawn(send_slowly(number, connection));
     }
     let began = Instant::now();
-    sleep(ADMISSION / 2).await;
+    sleep(ADMISSION_TIMEOUT / 2).await;
     let each = (in_use() - memory) / crowd as isize;
     println!("{crowd} peers, {each} bytes each, both ends");
-    assert!(each < MEMORY, "{each} bytes each");
+    assert!(each < MAX_BYTES_PER_PEER, "{each} bytes each");
     // Existing members are not affected.
-    while began.elapsed() < ADMISSION {
+    while began.elapsed() < ADMISSION_TIMEOUT {
         let asked = Instant::now();
         victim.expect_healthy(0).await;
         assert!(asked.elapsed() < 10 * MS, "{:?}", asked.elapsed());
@@ -109,7 +109,7 @@ async fn slow_unauthenticated_peers_are_disconnected_in_time_and_delay_no_member
             if close.error_code == 1_u32.into() && close.reason.is_empty()),
             "{end:?}"
         );
-        assert!(took < 2 * ADMISSION, "{took:?}");
+        assert!(took < 2 * ADMISSION_TIMEOUT, "{took:?}");
         ends += 1;
     }
     assert_eq!(ends, crowd);

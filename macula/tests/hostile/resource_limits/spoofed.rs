@@ -31,11 +31,11 @@ struct CountingSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     /// The maximum number of packets to send.
     most: usize,
-    tally: Arc<Mutex<Tally>>,
+    tally: Arc<Mutex<TrafficStats>>,
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct TrafficStats {
     packets: Vec<Vec<u8>>,
     sent: usize,
     got: usize,
@@ -84,7 +84,7 @@ impl AsyncUdpSocket for CountingSocket {
 
 /// A client that connects with `addr` as its source address and sends a limited number of packets.
 struct Spoofer {
-    tally: Arc<Mutex<Tally>>,
+    tally: Arc<Mutex<TrafficStats>>,
     _endpoint: Endpoint,
     _connecting: quinn::Connecting,
 }
@@ -136,7 +136,7 @@ async fn unvalidated_address_receives_no_packet_after_three_times_what_it_sent()
 }
 
 #[tokio::test(start_paused = true)]
-async fn address_must_be_validated_when_half_of_the_places_are_taken() {
+async fn address_must_be_validated_when_half_of_the_slots_are_taken() {
     test_support::isolate!();
     let victim = Victim::with(|limits| {
         limits.max_admissions = 8;

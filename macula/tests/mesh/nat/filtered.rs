@@ -3,7 +3,7 @@
 use super::*;
 
 /// The documented latency bound for the first call.
-const PROMISED: Duration = Duration::from_millis(500);
+const MAX_FIRST_CALL_LATENCY: Duration = Duration::from_millis(500);
 
 /// The directions in which packets between caller and server are dropped.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,7 @@ enum DroppedDirections {
 
 /// The order in which the two nodes start.
 #[derive(Clone, Copy, Debug)]
-enum First {
+enum StartOrder {
     Caller,
     Server,
     Neither,
@@ -33,14 +33,14 @@ async fn world(seed: u64, relays: u8, filter: DroppedDirections) -> World {
 }
 
 /// Returns the caller and the server.
-async fn start(world: &World, first: First) -> (Mesh, Mesh) {
+async fn start(world: &World, first: StartOrder) -> (Mesh, Mesh) {
     match first {
-        First::Caller => (world.start_home(0).await, world.start_home(1).await),
-        First::Server => {
+        StartOrder::Caller => (world.start_home(0).await, world.start_home(1).await),
+        StartOrder::Server => {
             let server = world.start_home(1).await;
             (world.start_home(0).await, server)
         }
-        First::Neither => tokio::join!(world.start_home(0), world.start_home(1)),
+        StartOrder::Neither => tokio::join!(world.start_home(0), world.start_home(1)),
     }
 }
 
@@ -62,20 +62,20 @@ fn stop(world: &World, nodes: [&Mesh; 2]) {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn first_call_takes_half_a_second_at_most_when_the_direct_way_is_filtered() {
+async fn first_call_takes_half_a_second_at_most_when_the_direct_path_is_filtered() {
     let (mut seed, mut slow) = (0, Vec::new());
     for relays in [1, 2] {
         for filter in
             [DroppedDirections::Both, DroppedDirections::Requests, DroppedDirections::Answers]
         {
-            for first in [First::Caller, First::Server, First::Neither] {
+            for first in [StartOrder::Caller, StartOrder::Server, StartOrder::Neither] {
                 for pause in [Duration::ZERO, 8 * DELAY, SECOND / 3, 4 * SECOND] {
                     seed += 1;
                     let world = world(seed, relays, filter).await;
                     let (caller, server) = start(&world, first).await;
                     sleep(pause).await;
                     let took = first_call(&caller, &server).await;
-                    if !took.as_ref().is_ok_and(|took| *took <= PROMISED) {
+                    if !took.as_ref().is_ok_and(|took| *took <= MAX_FIRST_CALL_LATENCY) {
                         slow.push(format!("{relays} {filter:?} {first:?} {pause:?}: {took:?}"));
                     }
                     stop(&world, [&caller, &server]);
@@ -87,11 +87,11 @@ async fn first_call_takes_half_a_second_at_most_when_the_direct_way_is_filtered(
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_call_takes_the_other_relay_when_the_way_to_one_is_filtered_too() {
+async fn first_call_uses_the_other_relay_when_the_path_to_one_is_filtered_too() {
     let (mut seed, mut slow) = (100, Vec::new());
     for node in [0, 1] {
         for relay in [0, 1] {
-            for first in [First::Caller, First::Server, First::Neither] {
+            for first in [StartOrder::Caller, StartOrder::Server, StartOrder::Neither] {
                 seed += 1;
                 let world = world(seed, 2, DroppedDirections::Both).await;
                 until(&world.relays[0], PATIENCE, "the other relay", |relay| {
@@ -101,7 +101,7 @@ async fn first_call_takes_the_other_relay_when_the_way_to_one_is_filtered_too() 
                 world.network.partition(home(node), relay_addr(relay));
                 let (caller, server) = start(&world, first).await;
                 let took = first_call(&caller, &server).await;
-                if !took.as_ref().is_ok_and(|took| *took <= PROMISED) {
+                if !took.as_ref().is_ok_and(|took| *took <= MAX_FIRST_CALL_LATENCY) {
                     slow.push(format!("{node} {relay} {first:?}: {took:?}"));
                 }
                 stop(&world, [&caller, &server]);
@@ -117,7 +117,7 @@ async fn distant_nodes_end_with_a_direct_connection_when_a_relay_was_faster() {
     for (from, to) in [(0, 1), (1, 0)] {
         world.network.link_delay(home(from), home(to), SECOND / 6);
     }
-    let (caller, server) = start(&world, First::Server).await;
+    let (caller, server) = start(&world, StartOrder::Server).await;
     first_call(&caller, &server).await.unwrap();
     assert!(call_for(10 * SECOND, &caller, &server).await < SECOND);
     assert!(is_direct(&caller, &server) && is_direct(&server, &caller));

@@ -199,7 +199,7 @@ async fn node_is_reached_through_a_relay_that_has_joined_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_stay_relayed_when_their_nats_let_no_direct_way_through() {
+async fn nodes_stay_relayed_when_their_nats_allow_no_direct_path() {
     let world = World::new(1, [NatMapping::AddressAndPortDependent; 2]).await;
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     until(&a, PATIENCE, "the other node", |a| a.view().nodes().len() == 3).await;
@@ -209,7 +209,7 @@ async fn nodes_stay_relayed_when_their_nats_let_no_direct_way_through() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_nodes_seek_a_direct_way_rarely_and_soon_when_they_make_calls() {
+async fn hole_punching_is_rare_while_idle_and_prompt_after_calls() {
     for makes_calls in [false, true] {
         let world = World::new(1, [NatMapping::EndpointIndependent; 2]).await;
         world.network.partition(home(0), home(1));
@@ -228,7 +228,7 @@ async fn idle_nodes_seek_a_direct_way_rarely_and_soon_when_they_make_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_take_the_relay_again_while_the_direct_way_is_cut() {
+async fn calls_fall_back_to_the_relay_while_the_direct_path_is_cut() {
     let world = World::new(1, [NatMapping::EndpointIndependent; 2]).await;
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     until(&a, PATIENCE, "the other node", |a| a.view().nodes().len() == 3).await;
@@ -258,7 +258,7 @@ async fn calls_take_another_relay_when_theirs_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_go_on_when_a_nat_restarts() {
+async fn calls_continue_when_a_nat_restarts() {
     let world = World::new(1, [NatMapping::EndpointIndependent; 2]).await;
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     until(&a, PATIENCE, "the other node", |a| a.view().nodes().len() == 3).await;
@@ -273,7 +273,7 @@ async fn calls_go_on_when_a_nat_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_passes_on_only_the_share_of_a_node_and_others_do_not_notice() {
+async fn relay_rate_limits_a_node_without_affecting_others() {
     const RATE: u64 = 1 << 20;
     let mut limits = RelayLimits::default();
     limits.bytes_per_second = RATE;

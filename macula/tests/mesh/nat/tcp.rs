@@ -150,7 +150,7 @@ async fn public_node_stays_a_member_and_gets_its_address_back_when_it_is_idle_wi
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_takes_udp_when_its_first_packets_are_lost_or_the_way_is_long() {
+async fn node_uses_udp_despite_initial_packet_loss_or_high_latency() {
     for (lost_for, delay) in [(SECOND / 4, DELAY), (Duration::ZERO, SECOND / 5)] {
         let world = world(4, &[Some(443)]).await;
         world.network.delay(delay);
@@ -168,7 +168,7 @@ async fn node_takes_udp_when_its_first_packets_are_lost_or_the_way_is_long() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_only_pause_when_tcp_connections_are_ended_again_and_again() {
+async fn calls_only_pause_when_tcp_connections_are_reset_periodically() {
     let world = world(5, &[Some(443)]).await;
     (0..2).for_each(|node| world.network.block_udp(home(node)));
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
@@ -186,7 +186,7 @@ async fn calls_only_pause_when_tcp_connections_are_ended_again_and_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_go_on_over_tcp_when_each_relay_crashes_and_starts_again() {
+async fn calls_continue_over_tcp_when_each_relay_crashes_and_restarts() {
     let mut world = world(6, &[Some(443), Some(443)]).await;
     (0..2).for_each(|node| world.network.block_udp(home(node)));
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
@@ -205,7 +205,7 @@ async fn calls_go_on_over_tcp_when_each_relay_crashes_and_starts_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tool_without_udp_calls_a_relay_without_tcp_and_a_node_that_no_relay_is_connected_to() {
+async fn hidden_node_without_udp_calls_a_relay_without_tcp_and_a_node_that_no_relay_is_connected_to() {
     let mut world = world(7, &[Some(443), None]).await;
     let public = addr("198.51.100.9:7000");
     world.seeds.remove(0);
@@ -284,7 +284,7 @@ async fn node_reaches_a_relay_when_another_one_has_port_443_of_its_host_or_its_p
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_says_why_neither_way_works_when_the_relay_has_no_tcp_port() {
+async fn node_reports_udp_and_tcp_errors_when_the_relay_has_no_tcp_port() {
     let world = world(9, &[None]).await;
     world.network.block_udp(home(0));
     let node = world.builder("till", home(0)).reach(Reach::Auto).join_timeout(5 * SECOND);
@@ -295,7 +295,7 @@ async fn node_says_why_neither_way_works_when_the_relay_has_no_tcp_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_of_another_realm_is_refused_with_its_own_address_when_it_comes_over_tcp() {
+async fn node_of_another_realm_is_rejected_with_its_own_address_over_tcp() {
     let world = world(10, &[Some(443)]).await;
     world.network.block_udp(home(0));
     let node = world.builder("stranger", home(0)).reach(Reach::Auto).cookie(Cookie::generate());

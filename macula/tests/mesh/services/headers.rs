@@ -84,13 +84,13 @@ fn most() -> Headers {
     headers
 }
 
-async fn ask_with(from: &Mesh, to: &Mesh, headers: &Headers, body: &Bytes) -> Response {
+async fn call_with_headers(from: &Mesh, to: &Mesh, headers: &Headers, body: &Bytes) -> Response {
     let request = Request { headers: headers.clone(), ..request(ECHO, body.clone()) };
     from.call_to(to.id(), request).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn headers_travel_both_ways_beside_bodies_of_any_size() {
+async fn headers_round_trip_with_bodies_of_any_size() {
     let network = MemoryNetwork::new(8);
     let recorder = Arc::new(Recorder::default());
     let (server, client) =
@@ -98,7 +98,7 @@ async fn headers_travel_both_ways_beside_bodies_of_any_size() {
     for size in [0, 1, 32 << 10, (32 << 10) + 1, 1 << 20] {
         let body = Bytes::from(vec![7; size]);
         for headers in [Headers::new(), some(), token(), most()] {
-            let response = ask_with(&client, &server, &headers, &body).await;
+            let response = call_with_headers(&client, &server, &headers, &body).await;
             assert_eq!(response.result.unwrap(), body, "{size} bytes");
             assert_eq!(response.headers, returned(&headers), "{size} bytes");
             assert_eq!(recorder.received.lock().unwrap().pop(), Some(headers));
@@ -113,7 +113,7 @@ async fn headers_travel_both_ways_beside_bodies_of_any_size() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn longest_headers_fit_beside_the_longest_body() {
+async fn longest_headers_fit_with_the_longest_body() {
     let network = MemoryNetwork::new(9);
     let mut limits = Limits::default();
     limits.max_body = 100_000;
@@ -125,7 +125,7 @@ async fn longest_headers_fit_beside_the_longest_body() {
     let most = most();
     let body = Bytes::from(vec![7; 100_000]);
     until(&client, PATIENCE, "the service is known", |mesh| !mesh.view().providers(ECHO).is_empty()).await;
-    let response = ask_with(&client, &server, &most, &body).await;
+    let response = call_with_headers(&client, &server, &most, &body).await;
     assert_eq!(response.result.map(|body| body.len()), Ok(body.len()));
     assert_eq!(response.headers, returned(&most));
 }
@@ -138,7 +138,7 @@ async fn queued_call_keeps_its_headers() {
     let calls = [some(), most()].map(|headers| {
         let (client, server) = (client.clone(), server.clone());
         tokio::spawn(
-            async move { ask_with(&client, &server, &headers, &Bytes::new()).await.headers },
+            async move { call_with_headers(&client, &server, &headers, &Bytes::new()).await.headers },
         )
     });
     let both = async {

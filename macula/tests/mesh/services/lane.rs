@@ -29,7 +29,7 @@ async fn echoing(network: &MemoryNetwork, echo: Arc<Echo>) -> (Mesh, Mesh) {
 
 /// Returns the mean latency of a short call while `callers` other callers send bodies of this
 /// length.
-async fn short_call_beside(callers: usize, length: usize, path: Faults) -> Duration {
+async fn short_call_latency(callers: usize, length: usize, path: Faults) -> Duration {
     const CALLS: u32 = 20;
     let network = MemoryNetwork::new(1);
     let (server, client) = echoing(&network, Echo::new()).await;
@@ -54,11 +54,11 @@ async fn short_call_beside(callers: usize, length: usize, path: Faults) -> Durat
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_call_is_as_quick_beside_medium_bodies_as_beside_long_ones_when_the_path_is_slow() {
+async fn medium_bodies_delay_a_short_call_no_more_than_long_ones_on_a_slow_path() {
     for (megabits, delay, callers) in [(100, 0, 1), (100, 0, 24), (10, 10, 1)] {
         let path = Faults::none().bandwidth(megabits * 125_000).delay(delay * MS);
-        let long = short_call_beside(callers, LONG, path).await;
-        let medium = short_call_beside(callers, MEDIUM, path).await;
+        let long = short_call_latency(callers, LONG, path).await;
+        let medium = short_call_latency(callers, MEDIUM, path).await;
         println!(
             "{megabits} Mbit/s, {callers} callers: {medium:?} with medium bodies, {long:?} with long ones"
         );

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use crate::fixture::{KEY, PATIENCE, request, until};
 
 /// The time within which a change reaches connected nodes: a round trip and its packets.
-const AT_ONCE: Duration = Duration::from_millis(100);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns its arguments, once a permit is available.
 struct Echo {
@@ -101,7 +101,7 @@ fn version(mesh: &Mesh) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn service_change_reaches_other_nodes_at_once() {
+async fn service_change_reaches_other_nodes_immediately() {
     let network = MemoryNetwork::new(1);
     let (server, client) = two(&network, Some(service("a", &[10], &Echo::new()))).await;
     assert_eq!(ask(&client, &server, 20).await, Err(RpcError::UnknownMethod));
@@ -110,12 +110,12 @@ async fn service_change_reaches_other_nodes_at_once() {
     for round in 0..3 {
         let before = version(&server);
         server.serve(service("b", &[20, 21], &echo)).unwrap();
-        until(&client, AT_ONCE, "the service is listed", |mesh| mesh.view().providers(21).len() == 1).await;
+        until(&client, PROPAGATION_TIMEOUT, "the service is listed", |mesh| mesh.view().providers(21).len() == 1).await;
         assert_eq!(ask(&client, &server, 20).await.unwrap(), "hello", "round {round}");
 
         assert!(server.remove_service("b"));
         assert_eq!(version(&server), before + 2);
-        until(&client, AT_ONCE, "the service is removed", |mesh| mesh.view().providers(21).is_empty()).await;
+        until(&client, PROPAGATION_TIMEOUT, "the service is removed", |mesh| mesh.view().providers(21).is_empty()).await;
         assert_eq!(client.view().providers(10).len(), 1, "the other service stays listed");
         let refused = ask(&client, &server, 20).await.unwrap_err();
         assert_eq!((refused.executed(), refused), (Executed::No, RpcError::UnknownMethod));
@@ -132,7 +132,7 @@ async fn service_metadata_reaches_other_nodes() {
     let said = service("b", &[20], &Echo::new()).version("1.4.0").class("storage").started(77);
     server.serve(said.metadata("zone", "eu-1").metadata("owner", "night")).unwrap();
     let known = |mesh: &Mesh| mesh.record(&server.id()).filter(|record| record.services.len() == 2);
-    until(&client, AT_ONCE, "the service is known", |mesh| known(mesh).is_some()).await;
+    until(&client, PROPAGATION_TIMEOUT, "the service is known", |mesh| known(mesh).is_some()).await;
     let record = known(&client).unwrap();
     let [first, second] = &record.services[..] else { panic!("{record:?}") };
     assert_eq!((&*second.version, &*second.class, second.started), ("1.4.0", "storage", 77));
@@ -149,7 +149,7 @@ async fn service_metadata_reaches_other_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_service_is_refused_and_changes_nothing() {
+async fn invalid_service_is_rejected_and_changes_nothing() {
     let network = MemoryNetwork::new(2);
     let (server, client) = two(&network, Some(service("a", &[10], &Echo::new()))).await;
     let (before, echo) = (server.record(&server.id()).unwrap(), Echo::new());
@@ -194,13 +194,13 @@ async fn service_that_is_not_advertised_is_not_found_but_answers_calls() {
     assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
     for round in 1..3 {
         server.set_advertised("a", true).unwrap();
-        until(&client, AT_ONCE, "the service is listed", found).await;
+        until(&client, PROPAGATION_TIMEOUT, "the service is listed", found).await;
         // Setting the same value again is a no-op.
         let told = version(&server);
         server.set_advertised("a", true).unwrap();
         assert_eq!((version(&server), told), (2 * round, 2 * round));
         server.set_advertised("a", false).unwrap();
-        until(&client, AT_ONCE, "the service is unlisted", |mesh| !found(mesh)).await;
+        until(&client, PROPAGATION_TIMEOUT, "the service is unlisted", |mesh| !found(mesh)).await;
         assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
     }
     server.serve(service("b", &[20], &Echo::new()).advertised(false)).unwrap();
@@ -209,7 +209,7 @@ async fn service_that_is_not_advertised_is_not_found_but_answers_calls() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn paused_service_refuses_before_anything_runs() {
+async fn paused_service_rejects_calls_before_anything_runs() {
     let network = MemoryNetwork::new(4);
     let echo = Echo::new();
     let (server, client) = two(&network, Some(service("a", &[10, 11], &echo))).await;
@@ -247,9 +247,9 @@ async fn running_calls_continue_when_their_service_is_removed() {
 }
 
 /// A handler whose `Drop` is slow and uses its node.
-struct Clinging(Mesh);
+struct SlowDropHandler(Mesh);
 
-impl Handler for Clinging {
+impl Handler for SlowDropHandler {
     fn handle(
         &self,
         call: Incoming,
@@ -258,7 +258,7 @@ impl Handler for Clinging {
     }
 }
 
-impl Drop for Clinging {
+impl Drop for SlowDropHandler {
     fn drop(&mut self) {
         assert!(!self.0.remove_service("another"));
         assert!(self.0.record(&self.0.id()).is_some());
@@ -271,7 +271,7 @@ async fn handler_may_use_its_node_while_it_is_dropped() {
     let (server, client) = two(&network, None).await;
     let clinging = |name| {
         let method = Method::new("m", 10, KEY, Gate::new(1, 0));
-        Service::new(name, [method], Arc::new(Clinging(server.clone())))
+        Service::new(name, [method], Arc::new(SlowDropHandler(server.clone())))
     };
     server.serve(clinging("a")).unwrap();
     server.serve(clinging("a")).unwrap_err();

@@ -12,9 +12,9 @@ struct Strict {
     at_the_door: AtomicBool,
 }
 
-struct Refuses(Arc<Strict>);
+struct RejectingHandler(Arc<Strict>);
 
-impl Handler for Refuses {
+impl Handler for RejectingHandler {
     fn handle(
         &self,
         _: Incoming,
@@ -29,14 +29,14 @@ impl Handler for Refuses {
 }
 
 #[tokio::test(start_paused = true)]
-async fn caller_learns_why_a_handler_refused_its_call_and_that_nothing_ran() {
+async fn caller_learns_why_a_handler_rejected_its_call_and_that_nothing_ran() {
     let network = MemoryNetwork::new(11);
     let strict = Arc::new(Strict {
         fault: Mutex::new(HandlerError::Draining),
         at_the_door: AtomicBool::new(false),
     });
     let method = Method::new("m", 10, KEY, Gate::new(1, 0));
-    let service = Service::new("Strict", [method], Arc::new(Refuses(strict.clone())));
+    let service = Service::new("Strict", [method], Arc::new(RejectingHandler(strict.clone())));
     let (server, client) = two(&network, Some(service)).await;
     let retry_after = Duration::from_millis(1500);
     let most = Bytes::from(vec![7; MAX_DENIED_BYTES]);

@@ -193,7 +193,7 @@ async fn input_is_read_by_the_handler_before_it_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn items_flow_in_both_directions_at_once() {
+async fn items_flow_in_both_directions_concurrently() {
     let network = MemoryNetwork::new(5);
     let (server, client) = two(&network, Some(streaming_service())).await;
     let mut reply = open(&client, &server, ECHO, Bytes::new(), input(200, 50_000)).await.unwrap();
@@ -204,7 +204,7 @@ async fn items_flow_in_both_directions_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_with_input_is_refused_and_its_input_kept_when_the_method_is_unknown() {
+async fn call_with_input_is_rejected_and_its_input_kept_when_the_method_is_unknown() {
     let network = MemoryNetwork::new(6);
     let (server, client) = two(&network, Some(streaming_service())).await;
     let (sent, wanted) = tokio::sync::oneshot::channel();
@@ -231,13 +231,13 @@ async fn call_ends_with_the_reason_when_its_input_fails() {
     });
     let call = client.open_to(server.id(), request(RECEIVE, ""), Some(start));
     assert_eq!(call.await.result, Err(RpcError::Input("no such file".into())));
-    tokio::time::sleep(AT_ONCE).await;
+    tokio::time::sleep(PROPAGATION_TIMEOUT).await;
     assert_eq!(server.serving(), 0, "the handler was cancelled");
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
-async fn readers_that_stand_still_do_not_stop_calls_or_other_streams() {
+async fn stalled_readers_do_not_block_calls_or_other_streams() {
     let network = MemoryNetwork::new(8);
     let (server, client) = two(&network, Some(streaming_service())).await;
     let mut still = Vec::new();
@@ -259,7 +259,7 @@ async fn readers_that_stand_still_do_not_stop_calls_or_other_streams() {
     assert!(call.await.result.is_ok());
     assert_eq!(server.serving(), 300);
     drop((still, reply));
-    tokio::time::sleep(AT_ONCE).await;
+    tokio::time::sleep(PROPAGATION_TIMEOUT).await;
     assert_eq!(server.serving(), 0);
 }
 
@@ -284,7 +284,7 @@ async fn dropped_streams_leave_nothing_behind() {
             }
         }
     }
-    tokio::time::sleep(AT_ONCE).await;
+    tokio::time::sleep(PROPAGATION_TIMEOUT).await;
     assert_eq!(server.serving(), 0);
     assert_eq!(tasks(), tasks_before);
     let held: Vec<_> = futures_util::future::join_all(

@@ -18,7 +18,7 @@ use crate::{post, read_all};
 
 /// Only a failing test waits this long. Shorter than the methods' timeout, which would also end the
 /// calls.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 enum End {
@@ -55,7 +55,7 @@ async fn check(end: End, phase: Phase, version: &str, is_local: bool) {
         true => server.clone(),
         false => realm.node("gateway").start().await.unwrap(),
     };
-    gateway.wait_for_services(["Stage"], PATIENCE).await.unwrap();
+    gateway.wait_for_services(["Stage"], WAIT_TIMEOUT).await.unwrap();
     let (at, stop, http) = start(&gateway).await;
     let mut client = send(at, version, phase, Act::Hang).await;
     let reached = async {
@@ -65,7 +65,7 @@ async fn check(end: End, phase: Phase, version: &str, is_local: bool) {
             text.push(client.read_u8().await.unwrap().into());
         }
     };
-    timeout(PATIENCE, reached).await.expect(&case);
+    timeout(WAIT_TIMEOUT, reached).await.expect(&case);
     let stays = match end {
         End::ClientCloses => {
             drop(client);
@@ -85,7 +85,7 @@ async fn check(end: End, phase: Phase, version: &str, is_local: bool) {
             Some(client)
         }
     };
-    timeout(PATIENCE, actor.until(|record| !record.is_running)).await.expect(&case);
+    timeout(WAIT_TIMEOUT, actor.until(|record| !record.is_running)).await.expect(&case);
     if let Some(mut client) = stays {
         // The response is missing or truncated, and never looks complete.
         let (rest, is_closed) = read_all(&mut client).await;
@@ -99,7 +99,7 @@ async fn check(end: End, phase: Phase, version: &str, is_local: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn handler_ends_and_no_response_looks_complete_when_the_client_or_the_http_server_ends() {
+async fn handler_is_cancelled_and_the_response_truncated_when_either_side_closes() {
     for end in [End::ClientCloses, End::ClientResets, End::ServerStops, End::ServerIsDropped] {
         for phase in PHASES {
             let cases = [("1.1", true), ("1.1", false), ("1.0", true), ("1.0", false)];
@@ -110,7 +110,7 @@ async fn handler_ends_and_no_response_looks_complete_when_the_client_or_the_http
 }
 
 #[tokio::test(start_paused = true)]
-async fn handler_ends_when_the_client_reads_nothing_for_a_minute() {
+async fn handler_is_cancelled_when_the_client_reads_nothing_for_a_minute() {
     for is_local in [true, false] {
         let (mut cluster, actor) = (Cluster::new(7), Actor::default());
         let server = cluster.node("server").serve(actor.clone()).start().await;

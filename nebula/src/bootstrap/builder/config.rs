@@ -206,10 +206,10 @@ impl NodeSettings {
     ///
     /// Returns an error for an invalid setting, with its key, its origin and the expected value.
     pub(super) fn configured(self) -> Result<Self> {
-        self.configured_by(std::env::vars_os())
+        self.with_overrides_from(std::env::vars_os())
     }
 
-    fn configured_by(
+    fn with_overrides_from(
         mut self,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self> {
@@ -291,7 +291,7 @@ mod tests {
         let builder = NodeBuilder::new("n".into()).tag("code").seed("code:1").realm("code");
         let settings = builder.config_file(path).config_env("NODE").settings;
         let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        settings.configured_by(variables).map_err(|error| error.to_string())
+        settings.with_overrides_from(variables).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_setting_is_refused_with_its_key_and_place() {
+    fn invalid_setting_is_rejected_with_its_key_and_origin() {
         let refused =
             |file: &str, variables: &[(&str, &str)]| configured(file, variables).unwrap_err();
         for (error, parts) in [

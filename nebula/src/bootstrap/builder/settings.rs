@@ -21,7 +21,7 @@ use crate::contract::policy::Policy;
 use crate::error::{Error, Result};
 
 /// The default grace period of a shutdown.
-const GRACE: Duration = Duration::from_secs(10);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long startup waits for another node by default.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -75,7 +75,7 @@ impl NodeSettings {
             seeds_from_env: true,
             local_discovery: true,
             join_timeout: JOIN_TIMEOUT,
-            grace: GRACE,
+            grace: DEFAULT_GRACE_PERIOD,
             encode_local_calls: cfg!(debug_assertions),
             ..Self::default()
         }

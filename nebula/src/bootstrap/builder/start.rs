@@ -97,7 +97,7 @@ impl NodeBuilder {
             if let Some(topology) = &settings.topology {
                 topology_cell::check(&settings.name, &own_tags, infos(), topology)?;
                 let serves = !generic && infos().any(ServiceInfo::is_global);
-                warning = UncountedVotesWarning::of(&settings.name, serves, topology);
+                warning = UncountedVotesWarning::for_node(&settings.name, serves, topology);
             }
             if generic {
                 services.clear();
@@ -114,7 +114,7 @@ impl NodeBuilder {
                         &slot,
                         served,
                         &callers,
-                        ExportOptions::of(served.info()),
+                        ExportOptions::from_contract(served.info()),
                     ));
                 }
             }
@@ -124,7 +124,7 @@ impl NodeBuilder {
                 let (served, slot) = (ServedService::new(service), Arc::<ServiceSlot>::default());
                 slot.put(Arc::clone(&served));
                 let options =
-                    ExportOptions { advertised: false, ..ExportOptions::of(served.info()) };
+                    ExportOptions { advertised: false, ..ExportOptions::from_contract(served.info()) };
                 mesh = mesh.service(export(&slot, &served, &callers, options));
             }
             let mesh = mesh.start().await.map_err(|error| Error::msg(error.to_string()))?;
@@ -194,7 +194,7 @@ impl NodeBuilder {
             });
             let weak = Arc::downgrade(&server);
             server.callers.set_lookup(move |id| weak.upgrade()?.mesh.record(id));
-            let node = Node::of(SharedNodeState {
+            let node = Node::from_shared(SharedNodeState {
                 calls,
                 server,
                 generic,

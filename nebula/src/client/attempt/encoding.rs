@@ -21,7 +21,7 @@ use super::encoded_args::EncodedArgs;
 use crate::payload::args::leave_out;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::reply_samples::{self, SAMPLES};
-use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TYPES_HEADER, TypesKey, key_text};
 use crate::payload::values::CallPayload;
 
 /// The encoding and wire key with which a node accepts calls of a method.
@@ -156,14 +156,14 @@ impl NegotiatedEncoding {
             (Self::SameTypes(_), RpcError::Incompatible { theirs }) => {
                 Some(Self::Samples(Some(*theirs)))
             }
-            (Self::OldRelease(_), RpcError::Malformed(why)) if why == OTHER_TYPES => {
+            (Self::OldRelease(_), RpcError::Malformed(why)) if why == TYPES_MISMATCH => {
                 Some(Self::Samples(None))
             }
             // The node runs a release without samples.
             (Self::Samples(theirs), RpcError::Malformed(_)) => Some(Self::Names(theirs)),
             // Without a types key, nothing indicates that the node would misread positional values.
             (Self::Names(None), RpcError::Malformed(why))
-                if types == TypesKey::Unknown && why.starts_with(UNREAD) =>
+                if types == TypesKey::Unknown && why.starts_with(UNKNOWN_ENCODING_PREFIX) =>
             {
                 Some(Self::OldRelease(NO_KEY))
             }
@@ -173,7 +173,7 @@ impl NegotiatedEncoding {
 }
 
 /// Prefix of the error message with which a 0.1.0-alpha node rejects an unknown encoding.
-const UNREAD: &str = "they are in the form `cbor`";
+const UNKNOWN_ENCODING_PREFIX: &str = "they are in the form `cbor`";
 
 /// Checks, before the method runs, that this node can decode a remote node's replies, by decoding
 /// samples into the caller's types.
@@ -206,7 +206,7 @@ mod tests {
     const OWN: [u8; 8] = [2; 8];
 
     #[test]
-    fn encoding_changes_when_a_node_refuses_the_current_one() {
+    fn encoding_changes_when_a_node_rejects_the_current_one() {
         let incompatible = |theirs| RpcError::Incompatible { theirs };
         let first = NegotiatedEncoding::first(TypesKey::Known(OWN));
         assert_eq!((first.key(METHOD), first.codec()), (OWN, CallCodec::Postcard));
@@ -220,14 +220,14 @@ mod tests {
         let old = first.after(&incompatible(METHOD), METHOD, known).unwrap();
         assert_eq!((old.key(METHOD), old.codec()), (METHOD, CallCodec::Postcard));
         assert_eq!(
-            old.after(&RpcError::Malformed(OTHER_TYPES.into()), METHOD, known).unwrap(),
+            old.after(&RpcError::Malformed(TYPES_MISMATCH.into()), METHOD, known).unwrap(),
             NegotiatedEncoding::Samples(None)
         );
     }
 
     #[test]
     fn encoding_is_positional_for_an_old_release_when_types_are_unknown() {
-        let unread = RpcError::Malformed(format!("{UNREAD}, which this node does not know"));
+        let unread = RpcError::Malformed(format!("{UNKNOWN_ENCODING_PREFIX}, which this node does not know"));
         let after = |types| NegotiatedEncoding::first(types).after(&unread, METHOD, types);
         assert_eq!(after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
         assert_eq!(after(TypesKey::NeedNames), None, "the node would misdecode the value");

@@ -265,7 +265,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn call_may_be_repeated_when_the_node_held_the_caller_for_dead() {
+    fn call_is_retryable_when_the_node_had_declared_the_caller_dead() {
         let failure = RpcError::Parted { held_for_dead: true };
         let error = error(failure.clone(), AttemptLog::default());
         assert_eq!(error.executed(), Executed::No);

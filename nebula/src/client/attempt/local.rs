@@ -1,6 +1,6 @@
 //! An attempt on an in-process service. It passes the same admission gates as remote calls, and
 //! spawns no task unless the method requires one. Most attempts complete in their first poll: see
-//! [`run_in_place`].
+//! [`run_inline`].
 //!
 //! Any other attempt takes ownership of the call's values, and returns them with the reply or with
 //! a rejection that allows failover. At the deadline the handler is dropped immediately, unless it
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::AttemptResult;
 use super::failed::{FailedAttempt, FailureContext};
-use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalEnd, LocalStreams};
+use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, LocalStreams};
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::method::CalledMethod;
@@ -58,7 +58,7 @@ pub(crate) struct LocalAttempt {
     pub(super) began: Instant,
     /// The deadline and the cancellation of the call.
     pub(crate) control: CallControl,
-    run: BoxFuture<'static, LocalEnd>,
+    run: BoxFuture<'static, LocalOutcome>,
 }
 
 impl LocalAttempt {
@@ -96,7 +96,7 @@ impl LocalAttempt {
                 call.take_values(args, payload).map(|values| call.run(values, deadline).boxed())
             }
         };
-        let run = run.unwrap_or_else(|failure| ready(LocalEnd::Failed(None, failure)).boxed());
+        let run = run.unwrap_or_else(|failure| ready(LocalOutcome::Failed(None, failure)).boxed());
         Self { own_node, served, began, control, run }
     }
 
@@ -113,10 +113,10 @@ impl LocalAttempt {
     ) -> Poll<AttemptResult> {
         let _entered = enter(self.own_node.as_deref());
         let ended = match ready!(self.run.poll_unpin(task)) {
-            LocalEnd::Replied(values, headers) => {
+            LocalOutcome::Replied(values, headers) => {
                 self.store_reply(values, plan, payload).map(|()| headers)
             }
-            LocalEnd::Opened(items, headers) => {
+            LocalOutcome::Opened(items, headers) => {
                 let (own_node, method) = (self.own_node.clone(), plan.method.clone());
                 let (node, path, began) = (self.node(), Path::Local, self.began);
                 let origin = StreamOrigin { own_node, method, node, path, began };
@@ -124,7 +124,7 @@ impl LocalAttempt {
                 payload.open(&mut Some(OpenedStream { items: *items, origin, idle }));
                 Ok(headers)
             }
-            LocalEnd::Failed(values, failure) => {
+            LocalOutcome::Failed(values, failure) => {
                 if let Some((lent, mut values)) = payload.values().zip(values) {
                     lent.swap(&mut *values);
                 }
@@ -258,10 +258,10 @@ impl UnadmittedCall {
         decode(&self.served, self.position, codec, &args)
     }
 
-    async fn run(mut self, values: Box<dyn TypedPayload>, deadline: DeadlineWatch) -> LocalEnd {
+    async fn run(mut self, values: Box<dyn TypedPayload>, deadline: DeadlineWatch) -> LocalOutcome {
         let _permit = match self.admit(&deadline).await {
             Ok(permit) => permit,
-            Err(failure) => return LocalEnd::Failed(Some(values), failure),
+            Err(failure) => return LocalOutcome::Failed(Some(values), failure),
         };
         let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
         record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
@@ -269,7 +269,7 @@ impl UnadmittedCall {
             (own_node.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
         let mut cx = Context::new(caller, term, Some(control.clone()), headers);
         let streams = streams.map(|options| {
-            let errors = ItemErrors::of(codec, &*values);
+            let errors = ItemErrors::new(codec, &*values);
             LocalStreams::new(options, (&served, position), &mut cx, values.input(), errors)
         });
         let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
@@ -336,7 +336,7 @@ impl UnadmittedCall {
 ///
 /// Returns the state from which the call resumes, or its error.
 #[inline(always)]
-pub(crate) fn run_in_place(
+pub(crate) fn run_inline(
     (served, position): (&Arc<ServedService>, u16),
     own_node: Option<&Arc<CallingNode>>,
     start: &CallStart,

@@ -37,7 +37,7 @@ use crate::service::stream_stop::{IdleTimer, StopRule};
 const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a local attempt.
-pub(super) enum LocalEnd {
+pub(super) enum LocalOutcome {
     Replied(Box<dyn TypedPayload>, Headers),
     /// The handler has started streaming, and keeps running while the items are read.
     Opened(Box<OpenedItems>, Headers),
@@ -81,9 +81,9 @@ impl DeadlineWatch {
     /// Runs a handler until the call expires or is aborted. A simultaneous reply wins.
     pub(super) async fn watch(
         self,
-        handler: impl Future<Output = LocalEnd>,
+        handler: impl Future<Output = LocalOutcome>,
         executed: impl Fn() -> Executed + Send,
-    ) -> LocalEnd {
+    ) -> LocalOutcome {
         // A handler that exhausts the task's coop budget on every poll must not starve the
         // deadline. Unlike in `select!`, the handler is polled regardless of the remaining budget:
         // a handler that was polled inline skips its next poll, which must be this one.
@@ -91,7 +91,7 @@ impl DeadlineWatch {
         poll_fn(move |task| match handler.as_mut().poll(task) {
             Poll::Pending => {
                 let failure = ready!(over.as_mut().poll(task));
-                Poll::Ready(LocalEnd::Failed(None, Box::new(failure(Phase::Run, executed()))))
+                Poll::Ready(LocalOutcome::Failed(None, Box::new(failure(Phase::Run, executed()))))
             }
             ended => ended,
         })
@@ -107,16 +107,16 @@ pub(super) struct AdmittedHandler {
 }
 
 impl AdmittedHandler {
-    pub(super) async fn run(mut self) -> LocalEnd {
+    pub(super) async fn run(mut self) -> LocalOutcome {
         match poll_fn(|task| self.call.poll(&mut *self.values, task)).await {
-            Ok(headers) => LocalEnd::Replied(self.values, headers),
-            Err(failure) => LocalEnd::Failed(Some(self.values), failure),
+            Ok(headers) => LocalOutcome::Replied(self.values, headers),
+            Err(failure) => LocalOutcome::Failed(Some(self.values), failure),
         }
     }
 
     /// Runs the handler in its own task, because it may block its thread and the caller must not
     /// wait past the deadline. The permit is held until the handler exits.
-    pub(super) async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalEnd {
+    pub(super) async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalOutcome {
         let run = async move {
             is_waiting.store(false, Relaxed);
             self.run().await
@@ -125,13 +125,13 @@ impl AdmittedHandler {
             HandlerTaskGuard { task: tokio::spawn(run_blocking(run).boxed()), control };
         let ended = (&mut spawned.task).await;
         // Joining fails only if the runtime shuts down.
-        ended.unwrap_or_else(|_| LocalEnd::Failed(None, RpcError::Aborted.into()))
+        ended.unwrap_or_else(|_| LocalOutcome::Failed(None, RpcError::Aborted.into()))
     }
 }
 
 /// Aborts a handler's task on drop.
 struct HandlerTaskGuard {
-    task: JoinHandle<LocalEnd>,
+    task: JoinHandle<LocalOutcome>,
     control: CallControl,
 }
 
@@ -196,9 +196,9 @@ impl LocalStreams {
     /// Runs the handler until it returns or starts streaming.
     pub(super) async fn run(
         self,
-        mut handler: BoxFuture<'static, LocalEnd>,
+        mut handler: BoxFuture<'static, LocalOutcome>,
         control: CallControl,
-    ) -> LocalEnd {
+    ) -> LocalOutcome {
         let Self { opened, sent, mut stop, mut upload } = self;
         // The handler may send its items and return with the last of the task's coop budget.
         let mut opened = unconstrained(opened).fuse();
@@ -213,7 +213,7 @@ impl LocalStreams {
                 (.., Some(upload)) => ready!(upload.poll(task)),
                 (.., None) => return Poll::Pending,
             };
-            Poll::Ready(Err(LocalEnd::Failed(None, failure)))
+            Poll::Ready(Err(LocalOutcome::Failed(None, failure)))
         });
         let (items, ended) = match begun.await {
             Ok(opened) => opened,
@@ -223,25 +223,25 @@ impl LocalStreams {
             handler = future::ready(ended).boxed();
         }
         let call = poll_fn(move |task| match poll_handler(&mut handler, &stop, task) {
-            Poll::Ready(LocalEnd::Failed(_, failure)) => Poll::Ready(Err(failure)),
+            Poll::Ready(LocalOutcome::Failed(_, failure)) => Poll::Ready(Err(failure)),
             Poll::Ready(_) => Poll::Ready(Ok(())),
             Poll::Pending => {
                 stop.poll(Some(sent.load(Relaxed)), task).map(|reason| Err(reason.into()))
             }
         });
-        let items = OpenedItems::Here { items, call: call.boxed() };
-        LocalEnd::Opened(Box::new(items), control.reply_headers())
+        let items = OpenedItems::Local { items, call: call.boxed() };
+        LocalOutcome::Opened(Box::new(items), control.reply_headers())
     }
 }
 
 fn poll_handler(
-    handler: &mut BoxFuture<'static, LocalEnd>,
+    handler: &mut BoxFuture<'static, LocalOutcome>,
     stop: &StopRule,
     task: &mut Context<'_>,
-) -> Poll<LocalEnd> {
+) -> Poll<LocalOutcome> {
     let polled = handler.poll_unpin(task);
     match stop.poll_input(task) {
-        Poll::Ready(reason) => Poll::Ready(LocalEnd::Failed(None, reason.into())),
+        Poll::Ready(reason) => Poll::Ready(LocalOutcome::Failed(None, reason.into())),
         Poll::Pending => polled,
     }
 }

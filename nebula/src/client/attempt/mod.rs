@@ -82,7 +82,7 @@ impl RunningAttempt {
     }
 
     /// Returns the log entry of this attempt if it is cancelled now.
-    pub(crate) fn given_up(&self) -> Attempt {
+    pub(crate) fn cancelled_entry(&self) -> Attempt {
         let (path, began) = match self {
             Self::Local(attempt) => (Path::Local, attempt.began),
             Self::Remote(attempt) => (attempt.path(), attempt.began),

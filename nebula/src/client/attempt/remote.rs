@@ -51,7 +51,7 @@ pub(crate) struct RemoteAttempt {
 }
 
 /// The maximum number of resends. A node that follows the protocol needs fewer.
-const MAX_REPEATS: u8 = 4;
+const MAX_RESENDS: u8 = 4;
 
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
@@ -146,7 +146,7 @@ impl RemoteAttempt {
     }
 
     /// Whether the node is unresponsive. Usually a single atomic load.
-    pub(crate) fn is_node_silent(&self) -> bool {
+    pub(crate) fn is_node_unresponsive(&self) -> bool {
         !self.calling.is_node_answering() && {
             let peer = self.request.own_node.mesh.peer(&self.request.target.id);
             peer.connected && peer.suspect
@@ -155,7 +155,7 @@ impl RemoteAttempt {
 
     /// Abandons the attempt on an unresponsive node, unless no time would be left for a retry.
     #[cold]
-    pub(crate) fn leave(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
+    pub(crate) fn abandon(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
         let mut term = self.request.term;
         if let Some(deadline) = self.calling.deadline() {
             // This fails if the handler has not extended the call.
@@ -195,7 +195,7 @@ impl RemoteAttempt {
                     }
                 }
             }
-            (Err(failure), encoding) if self.repeats < MAX_REPEATS => {
+            (Err(failure), encoding) if self.repeats < MAX_RESENDS => {
                 Ok(encoding.after(failure, self.request.key, plan.types))
             }
             _ => Ok(None),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
 
 use super::Candidates;
-use super::query::{ProviderQuery, wrong_shape};
+use super::query::{ProviderQuery, signature_mismatch};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
@@ -61,19 +61,19 @@ impl Candidates {
     /// Returns bridges instead of these nodes if all the nodes are unresponsive and a bridge is
     /// responsive.
     #[inline]
-    pub(super) fn or_far_if_silent(
+    pub(super) fn or_bridges_if_unresponsive(
         self,
         own_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
     ) -> Self {
-        if !has_bridges(view) || !self.are_silent(own_node) {
+        if !has_bridges(view) || !self.are_unresponsive(own_node) {
             return self;
         }
-        Self::far(own_node, plan, view).filter(|far| !far.are_silent(own_node)).unwrap_or(self)
+        Self::far(own_node, plan, view).filter(|far| !far.are_unresponsive(own_node)).unwrap_or(self)
     }
 
-    fn are_silent(&self, own_node: &CallingNode) -> bool {
+    fn are_unresponsive(&self, own_node: &CallingNode) -> bool {
         self.nodes.iter().all(|node| own_node.mesh.peer(&node.id).suspect)
     }
 }
@@ -93,7 +93,7 @@ impl ProviderQuery<'_> {
     }
 
     /// The name of a bridge that offers the method, and why it is not tried first, if applicable.
-    pub(super) fn bridge_with_obstacle(
+    pub(super) fn bridge_with_exclusion_reason(
         &self,
         view: &View,
         record: &NodeRecord,
@@ -102,7 +102,7 @@ impl ProviderQuery<'_> {
         let near = || {
             let near = Candidates::from_nodes(self.own_node, self.find(view).nodes);
             let reason = "is a bridge to a remote cluster, used only if no node in this cluster is left";
-            (!near.are_silent(self.own_node)).then(|| reason.to_owned())
+            (!near.are_unresponsive(self.own_node)).then(|| reason.to_owned())
         };
         Some((name, obstacle.or_else(near)))
     }
@@ -126,7 +126,7 @@ impl ProviderQuery<'_> {
             Some("is shutting down".to_owned())
         } else {
             let shapes = service.methods.iter().filter(|it| it.id == id).map(|it| it.key);
-            let shape = || wrong_shape(|key| plan.takes(key), shapes);
+            let shape = || signature_mismatch(|key| plan.takes(key), shapes);
             let version = || plan.version.as_ref()?.refusal(&service.version);
             plan.targets.rejects(record).or_else(shape).or_else(version)
         };

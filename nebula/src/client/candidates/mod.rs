@@ -141,7 +141,7 @@ impl Candidates {
         own_node.mesh.with_view(|view| {
             match view.is_complete().then(|| Self::search(own_node, plan, view))? {
                 Ok(found) => Some(Ok(Self { complete: true, ..found })),
-                Err(none) => (!Self::may_come(own_node, plan, view, &none)).then_some(Err(none)),
+                Err(none) => (!Self::provider_may_appear(own_node, plan, view, &none)).then_some(Err(none)),
             }
         })
     }
@@ -164,7 +164,7 @@ impl Candidates {
         let key = plan.key.filter(|_| is_plain).map(|shape| (plan.method.wire_id(), shape));
         if let Some(nodes) = key.and_then(|key| own_node.routes.get(view, &key)) {
             let near = Self { nodes, itself: None, complete: false, bridged_id: None };
-            return Ok(near.or_far_if_silent(own_node, plan, view));
+            return Ok(near.or_bridges_if_unresponsive(own_node, plan, view));
         }
         let query = ProviderQuery { own_node, plan };
         let FoundProviders { nodes, other_shape } = query.find(view);
@@ -187,7 +187,7 @@ impl Candidates {
         if let Some(key) = key {
             own_node.routes.put(view, key, &found.nodes);
         }
-        Ok(found.or_far_if_silent(own_node, plan, view))
+        Ok(found.or_bridges_if_unresponsive(own_node, plan, view))
     }
 
     /// Creates candidates from these nodes, which are sorted by name.
@@ -282,8 +282,8 @@ impl Candidates {
         let method = plan.method.wire_id();
         let turns = match &plan.targets {
             _ if plan.policy != Policy::RoundRobin || self.nodes.len() < 2 => None,
-            TargetFilter::AnyNode => Some(RoundRobinKey::of_method(method)),
-            TargetFilter::Selector(selector) => Some(RoundRobinKey::of_selector(method, selector)),
+            TargetFilter::AnyNode => Some(RoundRobinKey::for_method(method)),
+            TargetFilter::Selector(selector) => Some(RoundRobinKey::for_selector(method, selector)),
             TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
         };
         own_node.choices.draw(turns)

@@ -82,7 +82,7 @@ impl ProviderQuery<'_> {
         let mut named = Vec::new();
         let matching = |id: &NodeId| {
             let record = view.node(id)?.record.as_ref()?;
-            let is_match = targets.matches(record) && self.takes_version(record);
+            let is_match = targets.matches(record) && self.accepts_version(record);
             is_match.then(|| (record.name.clone(), *id))
         };
         if plan.open_local().is_some() {
@@ -117,7 +117,7 @@ impl ProviderQuery<'_> {
             SameContractServices::new(self.plan.method.client(), service, view, self.own_node);
         let reason = |known: &NodeView| match &known.record {
             None => (known.id.short(), Some("has not announced its services yet".to_owned())),
-            Some(record) => self.bridge_with_obstacle(view, record).unwrap_or_else(|| {
+            Some(record) => self.bridge_with_exclusion_reason(view, record).unwrap_or_else(|| {
                 (record.name.clone(), self.obstacle(view, &others, known, record))
             }),
         };
@@ -133,7 +133,7 @@ impl ProviderQuery<'_> {
         gone.fold(why, |why, id| why.node(&id.short(), "is not a live member of this cluster"))
     }
 
-    fn obstacle(
+    fn exclusion_reason(
         &self,
         view: &View,
         others: &SameContractServices<'_>,
@@ -171,11 +171,11 @@ impl ProviderQuery<'_> {
         if shapes.peek().is_none() {
             return Some(others.on_node(record, plan.method.wire_id()));
         }
-        wrong_shape(|key| plan.takes(key), shapes).or_else(|| self.other_version(record))
+        signature_mismatch(|key| plan.takes(key), shapes).or_else(|| self.other_version(record))
     }
 
     /// Whether the node serves the method in a version that the call accepts.
-    fn takes_version(&self, record: &NodeRecord) -> bool {
+    fn accepts_version(&self, record: &NodeRecord) -> bool {
         let takes = |wanted: &VersionRequirement| wanted.takes(self.version_of(record));
         self.plan.version.as_ref().is_none_or(takes)
     }
@@ -198,7 +198,7 @@ impl ProviderQuery<'_> {
 }
 
 /// Returns why a node that serves a method with these signatures is ineligible.
-pub(super) fn wrong_shape(
+pub(super) fn signature_mismatch(
     takes: impl Fn([u8; 8]) -> bool,
     served: impl Iterator<Item = [u8; 8]>,
 ) -> Option<String> {
@@ -213,7 +213,7 @@ pub(super) fn wrong_shape(
 }
 
 /// The maximum number of services that a description names.
-const NAMED: usize = 4;
+const MAX_NAMED: usize = 4;
 
 /// Services that implement the caller's contract under a name other than the requested name.
 pub(crate) struct SameContractServices<'a> {
@@ -274,7 +274,7 @@ impl<'a> SameContractServices<'a> {
 }
 
 fn describe<'n>(mut others: impl Iterator<Item = &'n str>) -> String {
-    let named: Vec<_> = others.by_ref().take(NAMED).map(|other| format!("`{other}`")).collect();
+    let named: Vec<_> = others.by_ref().take(MAX_NAMED).map(|other| format!("`{other}`")).collect();
     let more = match others.count() {
         0 => String::new(),
         more => format!(" and {more} more"),
@@ -290,9 +290,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_can_be_asked_when_one_of_its_shapes_matches() {
+    fn node_is_eligible_when_one_of_its_signatures_matches() {
         let fault =
-            |served: &[u8]| wrong_shape(|key| key == [1; 8], served.iter().map(|one| [*one; 8]));
+            |served: &[u8]| signature_mismatch(|key| key == [1; 8], served.iter().map(|one| [*one; 8]));
         assert_eq!(fault(&[]), None);
         assert!(fault(&[2]).unwrap().contains("serves shape 0202"));
         for served in [&[1, 2], &[2, 1]] {

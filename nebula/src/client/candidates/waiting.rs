@@ -17,15 +17,15 @@ use crate::contract::ProviderWaitLimit;
 /// How long a call waits for the records of live nodes once this node has joined the cluster, since
 /// such a node may turn out to be dead. Also how long it waits for a provider after a cluster
 /// change: a record arrives within milliseconds, and a service restarts within about a second.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after startup a node's calls wait for a provider while nodes are missing. Nodes that
 /// are started together are usually up by then.
-const STARTUP: Duration = Duration::from_secs(10);
+const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 /// The number of missing nodes that an error names.
 const MAX_NAMED: usize = 3;
 
 /// Returns when a call that has searched since `began` stops waiting, if all live nodes are known.
-fn gives_up_at(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
+fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
     match plan.wait {
         ProviderWaitLimit::No => began,
         ProviderWaitLimit::ToDeadline => plan.term.deadline(),
@@ -38,8 +38,8 @@ fn gives_up_at(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Inst
             began
         }
         ProviderWaitLimit::Briefly => {
-            let changed = own_node.mesh.view_changed_at().min(began) + SETTLE;
-            let started = own_node.started + STARTUP;
+            let changed = own_node.mesh.view_changed_at().min(began) + SETTLE_TIMEOUT;
+            let started = own_node.started + STARTUP_WINDOW;
             match started > began && lacks_nodes(own_node, plan, view) {
                 true => started.max(changed),
                 false => changed,
@@ -106,14 +106,14 @@ impl NoCandidates {
 
 impl Candidates {
     /// Whether a call without a candidate waits for one even though all live nodes are known.
-    pub(crate) fn may_come(
+    pub(crate) fn provider_may_appear(
         own_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
         none: &NoCandidates,
     ) -> bool {
         let now = Instant::now();
-        none.may_change(plan.wait) && gives_up_at(own_node, plan, view, now) > now
+        none.may_change(plan.wait) && wait_deadline(own_node, plan, view, now) > now
     }
 
     pub(crate) async fn wait_for(
@@ -125,7 +125,7 @@ impl Candidates {
         let mut here = own_node.services_here.clone();
         let mut joining = own_node.mesh.joining();
         let began = Instant::now();
-        let accepts_partial_view_at = began + SETTLE;
+        let accepts_partial_view_at = began + SETTLE_TIMEOUT;
         // The records of the other nodes start to arrive when this node has joined.
         let mut settled = None;
         let token = plan.cancellation.clone();
@@ -155,14 +155,14 @@ impl Candidates {
                     Err(none) => return Err(none),
                 };
             }
-            let gives_up_at = || gives_up_at(own_node, plan, &view, began);
+            let wait_deadline = || wait_deadline(own_node, plan, &view, began);
             let until = match (&none, joined) {
                 (None, _) => accepts_partial_view_at,
                 (Some(_), false) => plan.term.deadline(),
-                (Some(_), true) if complete => gives_up_at(),
+                (Some(_), true) if complete => wait_deadline(),
                 (Some(_), true) => {
-                    let settled = settled.get_or_insert_with(|| Instant::now() + SETTLE);
-                    gives_up_at().max(*settled)
+                    let settled = settled.get_or_insert_with(|| Instant::now() + SETTLE_TIMEOUT);
+                    wait_deadline().max(*settled)
                 }
             };
             tokio::select! {

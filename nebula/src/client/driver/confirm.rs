@@ -11,7 +11,7 @@ use crate::client::error::CallError;
 
 /// How many candidates are pinged first after a node was lost, and how many are pinged concurrently
 /// if none of those responds.
-const PINGED: (usize, usize) = (3, 32);
+const PING_BATCH_SIZES: (usize, usize) = (3, 32);
 /// The timeout of these pings.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -26,10 +26,10 @@ impl CallDriver {
             if let (Some(own_node), Some(order)) = (&self.own_node, &mut self.order) {
                 let nodes = &self.candidates.nodes;
                 let token = self.plan.cancellation.as_ref();
-                let (mut silent, mut most) = (Vec::new(), PINGED.0);
+                let (mut silent, mut most) = (Vec::new(), PING_BATCH_SIZES.0);
                 while order.len() > 0 {
                     let mut next: Vec<_> = order.by_ref().take(most).collect();
-                    most = PINGED.1;
+                    most = PING_BATCH_SIZES.1;
                     let id = |at: &usize| nodes.get(*at).map(|node| node.id);
                     let ids: Vec<_> = next.iter().filter_map(id).collect();
                     let patience = PING_TIMEOUT.min(self.plan.remaining());
@@ -51,7 +51,7 @@ impl CallDriver {
                 // These nodes may just be slow, so they are tried if no other candidate is left.
                 order.append(silent);
             }
-            if are_all_silent && let Some(bridges) = self.go_far() {
+            if are_all_silent && let Some(bridges) = self.switch_to_bridges() {
                 self.failover.recount(bridges);
             }
             self.starts_next = true;

@@ -10,10 +10,10 @@ impl CallDriver {
     /// the other nodes are unresponsive or were tried. A denial is the service's answer, so a
     /// denied call stays in the cluster. The retry rule then decides whether the call continues at
     /// all.
-    pub(super) fn go_far_after(&mut self, failed: RetryFacts) {
+    pub(super) fn fail_over_to_bridges_after(&mut self, failed: RetryFacts) {
         if (failed.again || failed.refused || failed.busy.is_some())
-            && self.is_no_near_node_left()
-            && let Some(bridges) = self.go_far()
+            && self.is_local_cluster_exhausted()
+            && let Some(bridges) = self.switch_to_bridges()
         {
             // The attempt that has failed is the first of this round.
             self.failover.recount(bridges + 1);
@@ -22,7 +22,7 @@ impl CallDriver {
 
     /// Whether the cluster has bridges and every untried node is unresponsive. If only some are
     /// unresponsive, moves those to the back.
-    fn is_no_near_node_left(&mut self) -> bool {
+    fn is_local_cluster_exhausted(&mut self) -> bool {
         let Self { own_node: Some(own_node), order: Some(order), candidates, .. } = self else {
             return false;
         };
@@ -39,7 +39,7 @@ impl CallDriver {
     }
 
     /// Replaces the candidates of this cluster by bridges, if there are any, and returns their number.
-    pub(super) fn go_far(&mut self) -> Option<usize> {
+    pub(super) fn switch_to_bridges(&mut self) -> Option<usize> {
         let Self { own_node, plan, draw, .. } = self;
         let own_node = own_node.as_ref().filter(|_| plan.bridged_id.is_none())?;
         let far = Candidates::far(own_node, plan, &own_node.mesh.view())?;

@@ -8,10 +8,10 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::error::Error;
 
 /// The label of an eligible node.
-const CAN_BE_ASKED: &str = "can be asked";
+const ELIGIBLE_LABEL: &str = "can be asked";
 
 /// The message for a node that has never found a peer.
-const ALONE: &str = "this node has found no other node in its realm";
+const NO_PEERS: &str = "this node has found no other node in its realm";
 
 /// The number of nodes or addresses that a [`CandidateReport`] lists; the rest are counted.
 const MAX_LISTED: usize = 256;
@@ -80,7 +80,7 @@ impl CandidateReport {
     /// Adds an eligible node.
     pub(crate) fn available(mut self, name: &str) -> Self {
         self.0.available += 1;
-        self.node(name, CAN_BE_ASKED)
+        self.node(name, ELIGIBLE_LABEL)
     }
 
     /// Sets the one reason that prevents the call: no configured node has the tag.
@@ -133,7 +133,7 @@ impl CandidateReport {
 
     /// Adds an address whose node did not become a member of this cluster, and the reason, such as
     /// a different cluster secret.
-    pub(crate) fn unmet(mut self, address: &str, reason: &str) -> Self {
+    pub(crate) fn failed_address(mut self, address: &str, reason: &str) -> Self {
         self.0.joined = true;
         self.joining(address, reason)
     }
@@ -246,8 +246,8 @@ impl CandidateReport {
         }
         f.write_str(if f.alternate() { "\n  " } else { "; " })?;
         match (alone, joining.total()) {
-            (true, 0) => return f.write_str(ALONE),
-            (true, _) => write!(f, "{ALONE}, tried: ")?,
+            (true, 0) => return f.write_str(NO_PEERS),
+            (true, _) => write!(f, "{NO_PEERS}, tried: ")?,
             (false, _) => f.write_str("tried without success: ")?,
         }
         joining.write(f)
@@ -266,9 +266,9 @@ impl ExcludedNodes {
     /// Inserts a node in name order, so that the first names are the ones listed. Eligible nodes
     /// come before all others.
     fn add_by_name(&mut self, name: &str, reason: &str) {
-        let place = (reason != CAN_BE_ASKED, name);
+        let place = (reason != ELIGIBLE_LABEL, name);
         let before =
-            |(name, reason): &(Box<str>, Box<str>)| (**reason != *CAN_BE_ASKED, &**name) <= place;
+            |(name, reason): &(Box<str>, Box<str>)| (**reason != *ELIGIBLE_LABEL, &**name) <= place;
         let at = self.pairs.partition_point(before);
         self.pairs.insert(at, (name.into(), reason.into()));
         if self.pairs.len() > MAX_LISTED {

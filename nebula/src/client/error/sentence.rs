@@ -44,13 +44,13 @@ impl<E> CallError<E> {
             Self::Deadline(log) if log.ends_with(&Outcome::Overran) => write!(
                 f,
                 "the method exceeded the service's time limit on {node} and was aborted{}",
-                advice(ran)
+                retry_advice(ran)
             )?,
             Self::Deadline(log) if log.ends_with(&Outcome::Idle) => write!(
                 f,
                 "the stream to or from {node} timed out: it made no progress within its `idle` \
                  timeout (or the default){}",
-                advice(ran)
+                retry_advice(ran)
             )?,
             Self::Deadline(log) if log.attempts().last().is_some_and(Attempt::was_queued) => {
                 write!(
@@ -58,7 +58,7 @@ impl<E> CallError<E> {
                     "the call timed out while queued on {node}, and the method {ran}; if all \
                      concurrency slots there are in use, possibly by calls that wait for this \
                      call, raise `max_concurrent` or add nodes{}",
-                    advice(ran)
+                    retry_advice(ran)
                 )?
             }
             Self::Deadline(_) => match log.and_then(AttemptLog::last_name) {
@@ -66,7 +66,7 @@ impl<E> CallError<E> {
                     f,
                     "timed out waiting for a reply from {node}, and the method {ran}; allow \
                      more time with `.timeout(..)`{}",
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
                 None => f.write_str(
                     "the call timed out before it was sent, so the method did not run; \
@@ -76,37 +76,37 @@ impl<E> CallError<E> {
             Self::Cancelled(_) => write!(
                 f,
                 "the call was cancelled before a reply arrived, and the method {ran}{}",
-                advice(ran)
+                retry_advice(ran)
             )?,
             Self::Disconnected(log) if log.ends_with(&Outcome::Stopped) => write!(
                 f,
                 "the method was aborted on {node} before it returned, because its service \
                  stopped or moved to another node{}",
-                advice(ran)
+                retry_advice(ran)
             )?,
             Self::Disconnected(log) => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::LostBeyond(why), .. }) => write!(
                     f,
                     "{node} forwarded the call but got no reply ({}), and the method {ran}{}",
                     Safe(why),
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
                 _ => write!(
                     f,
                     "the connection to {node} failed, and the method {ran}{}",
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
             },
             Self::Overloaded { log, .. } if log.ends_with(&Outcome::TooManyStreams) => write!(
                 f,
                 "this node has reached the limit of {STREAMING_CALLS} streaming calls to {node}, \
                  and the method {ran}; close some streams, or add providers{}",
-                advice(ran)
+                retry_advice(ran)
             )?,
             Self::Overloaded { retry_after, .. } => write!(
                 f,
                 "{node} is overloaded, and the method {ran}; retry after {retry_after:?}{}",
-                advice(ran)
+                retry_advice(ran)
             )?,
             Self::Incompatible { ours, theirs, log } => match log.attempts().last() {
                 Some(Attempt { outcome: Outcome::Unreadable(why), .. }) => write!(
@@ -167,7 +167,7 @@ impl<E> CallError<E> {
                     "{node} cannot decode the arguments, and the method {ran}: {}; run the \
                      same release on both sides{}",
                     Safe(why),
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
                 Some(Outcome::Untaken(why)) => write!(
                     f,
@@ -179,19 +179,19 @@ impl<E> CallError<E> {
                     "{node} cannot encode the reply, and the method {ran}: {}; fix the \
                      reply's `Serialize` impl or its headers{}",
                     Safe(why),
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
                 Some(Outcome::Malformed(why)) => write!(
                     f,
                     "cannot decode the reply from {node}, and the method {ran}: {}{}{}",
                     Safe(why),
                     type_advice(why),
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
                 _ => write!(
                     f,
                     "invalid reply from {node}, and the method {ran}{}",
-                    advice(ran)
+                    retry_advice(ran)
                 )?,
             },
         }
@@ -219,11 +219,11 @@ fn type_advice(why: &str) -> &'static str {
         ("does not know the argument", "; pass `None` until all nodes are upgraded"),
     ];
     let known = table.iter().find(|(reason, _)| why.contains(reason));
-    known.map_or("", |(_, advice)| advice)
+    known.map_or("", |(_, retry_advice)| retry_advice)
 }
 
 /// Returns advice on retrying the call.
-fn advice(ran: Executed) -> &'static str {
+fn retry_advice(ran: Executed) -> &'static str {
     match ran {
         Executed::No => "; retrying is safe",
         Executed::Yes => "; check its side effects before retrying",

@@ -25,15 +25,15 @@ impl<E: IntoStatus> IntoStatus for CallError<E> {
         match self {
             Self::App(error) => error.status(),
             // The status of the plugin that rejected the call is more precise.
-            other if other.denial().is_some() => of_call(other),
-            other => of_call(other).saying(other.sentence()),
+            other if other.denial().is_some() => call_status(other),
+            other => call_status(other).with_internal_message(other.sentence()),
         }
     }
 
     fn shown(&self) -> Option<Status> {
         match self {
             Self::App(error) => error.shown(),
-            other => Some(of_call(other)).filter(Status::is_public),
+            other => Some(call_status(other)).filter(Status::is_public),
         }
     }
 }
@@ -41,7 +41,7 @@ impl<E: IntoStatus> IntoStatus for CallError<E> {
 /// `service_not_available`.
 impl IntoStatus for NoTarget {
     fn status(&self) -> Status {
-        unavailable(Executed::No).saying(self)
+        unavailable(Executed::No).with_internal_message(self)
     }
 
     fn shown(&self) -> Option<Status> {
@@ -55,14 +55,14 @@ impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_first(self) {
             Some(error) => error.status(),
-            None => of_first(self).saying(self),
+            None => first_status(self).with_internal_message(self),
         }
     }
 
     fn shown(&self) -> Option<Status> {
         match unanimous_of_first(self) {
             Some(error) => error.shown(),
-            None => Some(of_first(self)),
+            None => Some(first_status(self)),
         }
     }
 }
@@ -73,14 +73,14 @@ impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_quorum(self) {
             Some(error) => error.status(),
-            None => of_quorum(self).saying(self),
+            None => quorum_status(self).with_internal_message(self),
         }
     }
 
     fn shown(&self) -> Option<Status> {
         match unanimous_of_quorum(self) {
             Some(error) => error.shown(),
-            None => Some(of_quorum(self)).filter(Status::is_public),
+            None => Some(quorum_status(self)).filter(Status::is_public),
         }
     }
 }
@@ -111,7 +111,7 @@ impl From<NoTarget> for Status {
 }
 
 /// Returns the status of an error with the default message.
-fn of_call<E>(error: &CallError<E>) -> Status {
+fn call_status<E>(error: &CallError<E>) -> Status {
     let internal = |code: &'static str| Status::new(code, 500, "").internal();
     let status = match error {
         CallError::App(_) => Status::internal_error(""),
@@ -133,14 +133,14 @@ fn of_call<E>(error: &CallError<E>) -> Status {
     with_executed(status, error.executed())
 }
 
-fn of_first<T, E>(error: &FirstError<T, E>) -> Status {
+fn first_status<T, E>(error: &FirstError<T, E>) -> Status {
     unavailable(match error {
         FirstError::NoTarget(_) => Executed::No,
         FirstError::NoSuccess(replies) => executed(replies),
     })
 }
 
-fn of_quorum<T, E>(error: &QuorumError<T, E>) -> Status {
+fn quorum_status<T, E>(error: &QuorumError<T, E>) -> Status {
     match error {
         QuorumError::Unreachable { required: 0, .. } => {
             with_executed(Status::internal_error(""), Executed::No)

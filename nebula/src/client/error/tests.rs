@@ -3,7 +3,7 @@ use crate::client::error::attempt::tests::attempt;
 
 const ZERO: SignatureKey = SignatureKey::from_bytes([0; 8]);
 
-fn every(log: &AttemptLog) -> Vec<CallError<String>> {
+fn all_variants(log: &AttemptLog) -> Vec<CallError<String>> {
     let log = || log.clone();
     vec![
         CallError::App("read only".to_owned()),
@@ -45,7 +45,7 @@ fn call_error_derives_executed_from_its_kind_and_attempts() {
         (&[Yes, No], Yes),
     ];
     for (attempts, from_log) in table {
-        for error in every(&log(attempts)) {
+        for error in all_variants(&log(attempts)) {
             let expected = match error {
                 CallError::App(_) | CallError::Panicked { .. } => Yes,
                 CallError::NoProvider(_) => No,
@@ -57,8 +57,8 @@ fn call_error_derives_executed_from_its_kind_and_attempts() {
 }
 
 #[test]
-fn refusals_alone_prove_that_nothing_ran() {
-    for error in every(&log(&[Executed::No])) {
+fn rejections_alone_prove_that_nothing_ran() {
+    for error in all_variants(&log(&[Executed::No])) {
         if matches!(
             error,
             CallError::Overloaded { .. } | CallError::Incompatible { .. } | CallError::Denied(_)
@@ -70,7 +70,7 @@ fn refusals_alone_prove_that_nothing_ran() {
 
 #[test]
 fn call_error_returns_the_attempts_of_its_log() {
-    for error in every(&log(&[Executed::No, Executed::Unknown])) {
+    for error in all_variants(&log(&[Executed::No, Executed::Unknown])) {
         let bare = matches!(error, CallError::App(_) | CallError::NoProvider(_));
         assert_eq!(error.attempts().len(), if bare { 0 } else { 2 }, "{error}");
         assert_eq!(error.log().map(AttemptLog::attempts).unwrap_or_default(), error.attempts());
@@ -79,7 +79,7 @@ fn call_error_returns_the_attempts_of_its_log() {
 
 #[test]
 fn call_error_conversions_keep_the_text() {
-    for error in every(&log(&[Executed::No])) {
+    for error in all_variants(&log(&[Executed::No])) {
         let text = format!("{error:#}");
         assert_eq!(format!("{:#}", error.clone().map_app(|app| app)), text);
         match error.split() {
@@ -110,7 +110,7 @@ fn into_app_keeps_the_method_error_and_converts_call_failures() {
 
 #[test]
 fn call_error_shows_one_sentence_then_the_attempts() {
-    for error in every(&log(&[Executed::Unknown])) {
+    for error in all_variants(&log(&[Executed::Unknown])) {
         let (short, long) = (error.to_string(), format!("{error:#}"));
         assert!(!short.contains('\n') && !short.is_empty(), "{short}");
         assert!(long.starts_with(&short), "{long}");
@@ -186,7 +186,7 @@ fn call_error_text_contains_no_control_characters_from_other_nodes() {
         AttemptLog::from(attempt)
     };
     let log = || failed(Outcome::Reset(evil.into()));
-    let mut all = every(&log());
+    let mut all = all_variants(&log());
     all.extend([
         CallError::Panicked { message: evil.into(), log: log() },
         CallError::NoProvider(
@@ -217,7 +217,7 @@ fn serialized_call_error_keeps_variant_message_and_executed() {
     let denied = Outcome::Denied(Some(Status::forbidden("no")));
     let denied = AttemptLog::from(Attempt::unsent(None, Duration::ZERO, denied));
     let logs = [Executed::No, Executed::Unknown, Executed::Yes].map(|executed| log(&[executed]));
-    let errors = logs.iter().chain([&denied]).flat_map(every);
+    let errors = logs.iter().chain([&denied]).flat_map(all_variants);
     for error in errors.filter_map(|error| error.split().err()) {
         for format in [Format::Postcard, Format::Cbor] {
             let mut bytes = Vec::new();

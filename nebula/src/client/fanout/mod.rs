@@ -45,7 +45,7 @@ use crate::payload::values::{CallValues, TypedPayload};
 pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;
 
 /// The index of a target, and the result of the attempt on it: its reply and the reply headers.
-type FanoutAttemptEnd = (usize, Result<(Box<dyn TypedPayload>, Headers), CallError>);
+type FanoutAttemptResult = (usize, Result<(Box<dyn TypedPayload>, Headers), CallError>);
 
 /// The state machine of a call of the method `M`.
 type MachineOf<M> = FanoutMachine<Value<M>, Error<M>>;
@@ -73,7 +73,7 @@ pub(crate) struct FanoutCall {
     own_node: Option<Arc<CallingNode>>,
     /// The results of the attempts. Nothing is sent before the first poll; dropping it cancels the
     /// open attempts.
-    results: BoxStream<'static, FanoutAttemptEnd>,
+    results: BoxStream<'static, FanoutAttemptResult>,
 }
 
 /// Makes a call of this `kind` inside its span: finds the targets, and lets `run` call them.
@@ -177,7 +177,7 @@ impl FanoutCall {
 
     fn accept(
         &mut self,
-        (index, result): FanoutAttemptEnd,
+        (index, result): FanoutAttemptResult,
         arrived: &mut Vec<TargetResult<Box<dyn TypedPayload>>>,
     ) {
         self.deadlines.close(index);
@@ -190,7 +190,7 @@ impl FanoutCall {
     }
 
     /// Returns the log of the attempt on a target that had not replied before this outcome.
-    fn silent(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
+    fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
         let is_local = target
             .node()
             .is_none_or(|id| self.own_node.as_ref().is_some_and(|own_node| own_node.id() == id));

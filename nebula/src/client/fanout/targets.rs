@@ -9,7 +9,7 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use macula::rpc::{CallControl, DeadlineExtension};
 use tokio::time::Instant;
 
-use super::{FanoutAttemptEnd, FanoutCall};
+use super::{FanoutAttemptResult, FanoutCall};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::encoded_args::EncodedArgs;
 use crate::client::attempt::remote::AttemptOptions;
@@ -133,16 +133,16 @@ impl FanoutCall {
     }
 
     /// Returns this error for every target, and sends nothing.
-    fn refuse(self, error: &CallError) -> Self {
+    fn reject(self, error: &CallError) -> Self {
         let targets = 0..self.targets.len();
-        let all: Vec<FanoutAttemptEnd> = targets.map(|index| (index, Err(error.clone()))).collect();
+        let all: Vec<FanoutAttemptResult> = targets.map(|index| (index, Err(error.clone()))).collect();
         Self { results: stream::iter(all).boxed(), ..self }
     }
 
     /// Starts one attempt on each target.
     fn start(self, plan: &Arc<CallPlan>, mut payload: Box<dyn TypedPayload>) -> Self {
         let (mut args, mut deadlines) = (EncodedArgs::default(), Vec::new());
-        let results: FuturesUnordered<BoxFuture<'static, FanoutAttemptEnd>> =
+        let results: FuturesUnordered<BoxFuture<'static, FanoutAttemptResult>> =
             FuturesUnordered::new();
         for (index, node) in self.targets.iter().enumerate() {
             let moved = DeadlineExtension::default();
@@ -162,7 +162,7 @@ impl FanoutCall {
                     if let RunningAttempt::Local(attempt) = &attempt {
                         deadline = AttemptDeadline::Local(attempt.control.clone());
                     }
-                    ask(index, attempt, payload.empty(), Arc::clone(plan)).boxed()
+                    run_attempt(index, attempt, payload.empty(), Arc::clone(plan)).boxed()
                 }
                 Err(reason) => {
                     let unsent = plan.unsent(self.own_node.as_deref(), reason);
@@ -176,12 +176,12 @@ impl FanoutCall {
 }
 
 /// Runs the attempt on the target with this index. Its reply is stored in `values`.
-async fn ask(
+async fn run_attempt(
     index: usize,
     mut attempt: RunningAttempt,
     mut values: Box<dyn TypedPayload>,
     plan: Arc<CallPlan>,
-) -> FanoutAttemptEnd {
+) -> FanoutAttemptResult {
     let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {
         Ok(headers) => Ok((values, headers)),
         Err(failed) => Err(failed.into_call_error(&plan.method, AttemptLog::default())),

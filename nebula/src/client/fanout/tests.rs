@@ -33,7 +33,7 @@ impl Method for Next {
 /// Creates a call to two nodes with these deadlines and results.
 fn call(
     deadlines: [Instant; 2],
-    results: impl Stream<Item = FanoutAttemptEnd> + Send + 'static,
+    results: impl Stream<Item = FanoutAttemptResult> + Send + 'static,
 ) -> FanoutCall {
     let latest = deadlines[1];
     let deadlines =
@@ -54,7 +54,7 @@ fn call(
 }
 
 /// Returns the result of an attempt that replied with its index.
-fn replied(index: usize) -> FanoutAttemptEnd {
+fn replied(index: usize) -> FanoutAttemptResult {
     let mut values = CallValues::<Next>::new((), ());
     values.read_reply(CallCodec::Postcard, &[index as u8]).unwrap();
     (index, Ok((Box::new(values), Headers::new())))
@@ -62,7 +62,7 @@ fn replied(index: usize) -> FanoutAttemptEnd {
 
 /// Runs one attempt that replies immediately and one that replies after `slow`. Returns whether the
 /// slow attempt had finished ten seconds after the first reply decided the call.
-async fn straggler_ends(stragglers: Stragglers, slow: Duration) -> bool {
+async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     let ended = Arc::new(AtomicBool::new(false));
     let straggler = {
         let ended = Arc::clone(&ended);
@@ -86,9 +86,9 @@ async fn straggler_ends(stragglers: Stragglers, slow: Duration) -> bool {
 #[tokio::test(start_paused = true)]
 async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
     let second = Duration::from_secs(1);
-    assert!(!straggler_ends(Stragglers::Cancel, second).await);
-    assert!(straggler_ends(Stragglers::Finish, second).await);
-    assert!(!straggler_ends(Stragglers::Finish, 6 * second).await);
+    assert!(!straggler_finishes(Stragglers::Cancel, second).await);
+    assert!(straggler_finishes(Stragglers::Finish, second).await);
+    assert!(!straggler_finishes(Stragglers::Finish, 6 * second).await);
 }
 
 /// Returns the indices of the attempts that timed out.
@@ -98,7 +98,7 @@ fn late(came: &[TargetResult<Box<dyn TypedPayload>>]) -> Vec<usize> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deadline_ends_only_its_own_attempts() {
+async fn deadline_expires_only_its_own_attempts() {
     let (start, second) = (Instant::now(), Duration::from_secs(1));
     let mut call = call([start + 3 * second, start + 2 * second], stream::pending());
     assert_eq!(late(&call.next().await.unwrap()), [1]);
@@ -110,7 +110,7 @@ async fn deadline_ends_only_its_own_attempts() {
 /// Attempts that expire at the same deadline are returned together, whether the attempt's timer or
 /// the call's timer fires first.
 #[tokio::test(start_paused = true)]
-async fn attempts_with_one_deadline_end_together() {
+async fn attempts_with_one_deadline_expire_together() {
     let deadline = Instant::now() + Duration::from_secs(2);
     for own_timer in [false, true] {
         let late_attempt = async move {

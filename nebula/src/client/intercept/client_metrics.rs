@@ -7,7 +7,7 @@ use crate::client::intercept::{FinishedCall, Interceptor};
 
 const NAME: &str = "nebula_client_call_duration_seconds";
 /// The maximum number of methods that have their own series.
-const METHODS: usize = 1024;
+const MAX_METHODS: usize = 1024;
 
 /// Records the client-side latency of a node's calls through the `metrics` facade, including waits,
 /// attempts on other nodes and network time. Requires the `metrics` feature.
@@ -104,7 +104,7 @@ impl SeriesByMethod {
     /// Whether a call may create series for its method, which has none.
     fn may_name(&self, call: &FinishedCall<'_>) -> bool {
         let is_known = call.kind() != "raw" || matches!(call.outcome(), "ok" | "error");
-        is_known && self.count < METHODS
+        is_known && self.count < MAX_METHODS
     }
 
     /// Adds the method of a call, if it is missing. Returns false if it may not be added.
@@ -209,14 +209,14 @@ mod tests {
         let metrics = ClientMetrics::new();
         // Calls without names do not count towards the limit.
         made(&metrics, "unknown", "raw", "no_provider");
-        for method in 0..METHODS + 9 {
+        for method in 0..MAX_METHODS + 9 {
             made(&metrics, &method.to_string(), "raw", "ok");
         }
         made(&metrics, "0", "raw", "error");
         let all = labelled(&metrics);
-        assert_eq!(all.len(), METHODS + 1);
+        assert_eq!(all.len(), MAX_METHODS + 1);
         assert_eq!(all[..2], rows(&[("", 2), ("0", 2)]));
-        assert!(all.iter().any(|(method, _)| *method == (METHODS - 1).to_string()));
+        assert!(all.iter().any(|(method, _)| *method == (MAX_METHODS - 1).to_string()));
     }
 
     /// Calls without their own series do not block each other.
@@ -224,7 +224,7 @@ mod tests {
     fn registered_series_need_no_write_lock() {
         let metrics = &ClientMetrics::new();
         made(metrics, "nobody", "raw", "no_provider");
-        for method in 0..=METHODS {
+        for method in 0..=MAX_METHODS {
             made(metrics, &method.to_string(), "one", "ok");
         }
         let (sender, receiver) = std::sync::mpsc::channel();

@@ -118,7 +118,7 @@ impl InterceptorChain {
             call.options.refuse(refused);
         }
         let (names, kind) = ((call.names.0.into(), call.names.1.into()), call.kind);
-        let (interceptors, metadata) = (self.clone(), call.options.ask_metadata());
+        let (interceptors, metadata) = (self.clone(), call.options.request_metadata());
         Some(Box::new(InterceptedCall { interceptors, passed, names, kind, began, metadata }))
     }
 
@@ -160,7 +160,7 @@ pub(crate) struct InterceptedCall {
 
 impl InterceptedCall {
     /// Runs the `after` hooks of the interceptors that allowed the call, in reverse order.
-    pub(crate) fn ends(&self, outcome: &str) {
+    pub(crate) fn run_after_hooks(&self, outcome: &str) {
         let Self { names, kind, metadata, .. } = self;
         let (names, elapsed) = ((&*names.0, &*names.1), self.began.elapsed());
         let made = FinishedCall { names, kind, outcome, elapsed, metadata: Some(metadata) };

@@ -204,7 +204,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         }
         let known = self.method.contract().map(|(_, method)| method);
         let reads_stream = request == RawRequest::Stream;
-        match known.and_then(|known| known.refuses_call_by_name(reads_stream)) {
+        match known.and_then(|known| known.call_by_name_rejection(reads_stream)) {
             Some(reason) => Err(self.unsent(reason).widen()),
             None => Ok(()),
         }
@@ -230,7 +230,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         if wants_stream {
             options = options.header(STREAM_HEADER, "items");
         }
-        let metadata = options.ask_metadata();
+        let metadata = options.request_metadata();
         let shared = ClientState::by_name(own_node, &method);
         let target = to.map_or(CallTarget::Unsaid, CallTarget::Node);
         let spec =

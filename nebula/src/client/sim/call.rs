@@ -62,7 +62,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Four servers that run two calls each, at 70 % utilization by two callers.
-    pub(super) fn usual(mode: CallMode) -> Self {
+    pub(super) fn baseline(mode: CallMode) -> Self {
         Self {
             servers: 4,
             concurrency: 2,

@@ -12,7 +12,7 @@ use crate::cluster::outlier_detector::OutlierDetector;
 use crate::contract::sticky_key::StickyKey;
 
 /// The time for which a reported load is used, as in links.
-const LOAD_HOLDS: Time = 2 * SECOND;
+const LOAD_TTL: Time = 2 * SECOND;
 
 /// The state of a server as a caller knows it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,7 +66,7 @@ impl Caller {
         instant: Instant,
     ) -> (Vec<Candidate>, Vec<Candidate>) {
         let one = |(server, known): (usize, &KnownServer)| {
-            let foreign = known.foreign.filter(|(_, at)| now - at < LOAD_HOLDS);
+            let foreign = known.foreign.filter(|(_, at)| now - at < LOAD_TTL);
             let foreign = foreign.map_or(0, |(load, _)| load);
             let here = itself.filter(|(place, _)| *place == server).map(|(_, load)| load);
             Candidate {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::call::{Attempt, CallMode, CallState, Outcome, Progress, Response};
 use super::caller::{Caller, id};
-use super::cluster::{Cluster, Event, PING_EVERY};
+use super::cluster::{Cluster, Event, PING_INTERVAL};
 use super::invariants;
 use super::server::Health;
 use super::world::{MS, Time};
@@ -18,7 +18,7 @@ use crate::cluster::outlier_detector::{AttemptVerdict, EndedAttempt};
 use crate::contract::policy::Policy;
 
 /// The time without messages after which a server counts as unresponsive.
-const SILENT_AFTER: Time = 500 * MS;
+const UNRESPONSIVE_AFTER: Time = 500 * MS;
 
 impl Cluster {
     /// Starts an attempt of a call on a server.
@@ -51,7 +51,7 @@ impl Cluster {
         self.call_states[call].open.push(attempt);
         self.world.plan(self.trip(attempt), Event::Arrives(attempt));
         if away {
-            self.world.plan(SILENT_AFTER, Event::Quiet(attempt));
+            self.world.plan(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
         }
     }
 
@@ -100,7 +100,7 @@ impl Cluster {
             let Caller { trouble, choices, .. } = &self.callers[call.caller];
             match verdict {
                 Some(verdict) => {
-                    let deadline = moment(now, self.world.now(), deadline);
+                    let deadline = to_instant(now, self.world.now(), deadline);
                     trouble.ended(choices, "server", EndedAttempt { deadline, ..noted }, verdict);
                 }
                 None => trouble.dropped(choices, "server", noted),
@@ -149,7 +149,7 @@ impl Cluster {
     }
 
     /// Checks whether the server of an attempt is unresponsive.
-    pub(super) fn check_silence(&mut self, attempt: usize) -> Result<(), String> {
+    pub(super) fn check_responsiveness(&mut self, attempt: usize) -> Result<(), String> {
         let Attempt { call, server, began, open, .. } = self.attempts[attempt];
         let (caller, now) = (self.call_states[call].caller, self.world.now());
         let known = &mut self.callers[caller].known[server];
@@ -160,16 +160,16 @@ impl Cluster {
         if !dead {
             // The server responds to pings.
             known.last_received = now;
-            self.world.plan(SILENT_AFTER, Event::Quiet(attempt));
+            self.world.plan(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
             return Ok(());
         }
-        if now - known.last_received.max(began) < SILENT_AFTER {
-            self.world.plan(SILENT_AFTER, Event::Quiet(attempt));
+        if now - known.last_received.max(began) < UNRESPONSIVE_AFTER {
+            self.world.plan(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
             return Ok(());
         }
         if !known.silent {
             known.silent = true;
-            self.world.plan(PING_EVERY, Event::Ping(caller, server));
+            self.world.plan(PING_INTERVAL, Event::Ping(caller, server));
         }
         if !self.call_states[call].idempotent || self.plan.servers == 1 {
             return Ok(());
@@ -250,7 +250,7 @@ fn verdict(response: &Response) -> AttemptVerdict {
 }
 
 /// Converts a simulated time into an `Instant`, given the present in both forms.
-fn moment(instant: Instant, now: Time, time: Time) -> Instant {
+fn to_instant(instant: Instant, now: Time, time: Time) -> Instant {
     match time.checked_sub(now) {
         Some(left) => instant + Duration::from_micros(left),
         None => instant - Duration::from_micros(now - time),

@@ -10,7 +10,7 @@ use super::server::{Health, Server};
 use super::world::{SECOND, Time, World};
 
 /// The interval at which an unresponsive server is pinged.
-pub(super) const PING_EVERY: Time = SECOND;
+pub(super) const PING_INTERVAL: Time = SECOND;
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -167,11 +167,11 @@ impl Cluster {
             Event::Deadline(call) => return self.deadline(call),
             Event::Second(call) => return self.second(call),
             Event::Again(call) => return self.again(call),
-            Event::Quiet(attempt) => return self.check_silence(attempt),
+            Event::Quiet(attempt) => return self.check_responsiveness(attempt),
             Event::Ping(caller, server) => {
                 let known = &mut self.callers[caller].known[server];
                 if self.servers[server].health == Health::Silent {
-                    self.world.plan(PING_EVERY, Event::Ping(caller, server));
+                    self.world.plan(PING_INTERVAL, Event::Ping(caller, server));
                 } else {
                     (known.silent, known.last_received) = (false, self.world.now());
                 }

@@ -165,7 +165,7 @@ impl Cluster {
         let listed = |entries: &[Entry<u64, ()>], all: bool| {
             let mut known = std::collections::BTreeSet::new();
             let fine = entries.iter().all(|entry| {
-                let server = place(&entry.node, servers);
+                let server = server_index(&entry.node, servers);
                 let response = match &entry.result {
                     Ok(given) if *given == value(key, server) => Some(FirstResponse::Value(*given)),
                     Ok(_) => return false,
@@ -196,7 +196,7 @@ impl Cluster {
             }
             CallMode::First => match machine.rule.into_first(elapsed, open) {
                 Ok(reply) => {
-                    let server = place(&reply.node, servers);
+                    let server = server_index(&reply.node, servers);
                     let its = reply.value == value(key, server);
                     if !its
                         || first_responses.get(&server) != Some(&FirstResponse::Value(reply.value))
@@ -244,6 +244,6 @@ fn node(server: usize) -> NodeRef {
     NodeRef { id: id(server), name: format!("server-{server}").into() }
 }
 
-fn place(node: &NodeRef, servers: usize) -> usize {
+fn server_index(node: &NodeRef, servers: usize) -> usize {
     (0..servers).find(|server| id(*server) == node.id).expect("the node must be a target")
 }

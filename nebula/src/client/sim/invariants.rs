@@ -79,7 +79,7 @@ fn leases(all: &Cluster, server: &Server) -> Result<(), String> {
 /// then differ only by the latency of the request.
 pub(super) fn extensions_arrive(all: &Cluster, attempt: usize) -> Result<(), String> {
     let one = &all.attempts[attempt];
-    let sees = |leased: &&ServerLease| !leased.late && all.stays_awake(attempt);
+    let sees = |leased: &&ServerLease| !leased.late && all.stayed_responsive(attempt);
     let Some(leased) = one.lease.as_ref().filter(sees) else { return Ok(()) };
     let same = all.world.instant() + Duration::from_micros(all.trip(attempt));
     if leased.lease.deadline() > same {

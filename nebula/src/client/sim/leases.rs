@@ -109,14 +109,14 @@ impl Cluster {
         let Some(leased) = &self.attempts[attempt].lease else { return };
         leased.lease.end();
         let waited = self.attempts[attempt].open;
-        if waited && !leased.refused && self.stays_awake(attempt) {
+        if waited && !leased.refused && self.stayed_responsive(attempt) {
             self.expected_successes.push(attempt);
         }
     }
 
     /// Whether the server of an attempt is up and has been responsive since the attempt began.
     /// Responses of other servers may arrive too late.
-    pub(super) fn stays_awake(&self, attempt: usize) -> bool {
+    pub(super) fn stayed_responsive(&self, attempt: usize) -> bool {
         let (one, server) = (&self.attempts[attempt], self.server_of(attempt));
         let there = !matches!(server.health, Health::Silent | Health::Down);
         there && server.life == one.life && server.awake_since <= one.began

@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     /// Starts the handler of an attempt.
-    fn body(&mut self, attempt: usize) -> Result<(), String> {
+    fn start_handler(&mut self, attempt: usize) -> Result<(), String> {
         let Attempt { call, server, life, .. } = self.attempts[attempt];
         let at = self.world.now();
         self.runs.push(Run { call, server, at });

@@ -21,7 +21,7 @@ impl Cluster {
         let hedges = matches!(self.plan.mode, CallMode::Hedged(_));
         match self.plan.mode {
             CallMode::Unicast(_) | CallMode::Keys(_) | CallMode::Hedged(_) => {
-                let turns = (policy == Policy::RoundRobin).then(|| RoundRobinKey::of_method(7));
+                let turns = (policy == Policy::RoundRobin).then(|| RoundRobinKey::for_method(7));
                 let draw = self.callers[caller].choices.draw(turns);
                 let failover = FailoverMachine::new(self.plan.servers, self.plan.idempotent);
                 Progress::Unicast(Box::new(Unicast {
@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     /// Sends a hedged attempt once the first attempt has exceeded the latency estimate.
-    pub(super) fn second(&mut self, call: usize) -> Result<(), String> {
+    pub(super) fn send_hedge(&mut self, call: usize) -> Result<(), String> {
         if self.call_states[call].outcome.is_some() {
             return Ok(());
         }
@@ -106,7 +106,7 @@ impl Cluster {
     }
 
     /// Starts the next round of a call after its backoff.
-    pub(super) fn again(&mut self, call: usize) -> Result<(), String> {
+    pub(super) fn start_next_round(&mut self, call: usize) -> Result<(), String> {
         if self.call_states[call].outcome.is_some() {
             return Ok(());
         }
@@ -129,7 +129,7 @@ impl Cluster {
         let at = self.world.now();
         let (server, began) = (self.attempts[attempt].server, self.attempts[attempt].began);
         if matches!(response, Response::Value(_) | Response::Error) {
-            self.observes(call, began);
+            self.record_latency(call, began);
         }
         let failure = match response {
             Response::Value(value) => {
@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     /// Feeds the duration of a hedged call into the latency estimate, as `CallDriver` does.
-    fn observes(&mut self, call: usize, began: Time) {
+    fn record_latency(&mut self, call: usize, began: Time) {
         if !matches!(self.plan.mode, CallMode::Hedged(_)) {
             return;
         }

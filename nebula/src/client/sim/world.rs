@@ -53,7 +53,7 @@ impl<E> World<E> {
     }
 
     /// Schedules an event and returns its number.
-    pub(super) fn plan(&mut self, after: Time, event: E) -> u64 {
+    pub(super) fn schedule(&mut self, after: Time, event: E) -> u64 {
         let number = self.planned;
         self.planned += 1;
         self.order.push(Reverse((self.now + after, number)));

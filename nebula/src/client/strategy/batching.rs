@@ -14,11 +14,11 @@ use macula::sync::Mutex;
 use tokio::time::Instant;
 
 /// The time after the first call of a batch in which others may join it.
-const BATCH_TIME: Duration = Duration::from_millis(1);
+const BATCH_WINDOW: Duration = Duration::from_millis(1);
 /// The maximum number of calls in a batch. With more callers, several nodes work concurrently.
 const MAX_CALLS: u32 = 64;
 /// The longest run time of a method whose calls are batched, in microseconds.
-const QUICK_MICROS: u32 = 20;
+const MAX_BATCHED_RUN_MICROS: u32 = 20;
 /// One in this many calls requests the run time.
 const RUN_TIME_INTERVAL: u32 = 64;
 
@@ -67,7 +67,7 @@ impl CallBatcher {
 
     /// Whether the method is quick enough for batches.
     pub(crate) fn is_quick(&self) -> bool {
-        self.run_time.load(Relaxed) <= QUICK_MICROS
+        self.run_time.load(Relaxed) <= MAX_BATCHED_RUN_MICROS
     }
 
     /// Adds a call that began at this time to the current batch. Returns the node of the batch and its
@@ -78,7 +78,7 @@ impl CallBatcher {
         // A call that began earlier may have waited until candidates were known.
         let apart = began.saturating_duration_since(open.since)
             + open.since.saturating_duration_since(began);
-        let is_open = open.calls < MAX_CALLS && apart <= BATCH_TIME;
+        let is_open = open.calls < MAX_CALLS && apart <= BATCH_WINDOW;
         open.calls += u32::from(is_open);
         is_open.then_some((open.node, open.index))
     }
@@ -100,18 +100,18 @@ mod tests {
     }
 
     #[test]
-    fn group_takes_calls_until_it_is_full_or_its_time_is_over() {
+    fn batch_accepts_calls_until_it_is_full_or_its_window_closes() {
         let (batcher, now, node) = (CallBatcher::default(), start(), NodeId::from_bytes([1; 32]));
         assert_eq!(batcher.join(now), None);
         batcher.start(node, 3, now);
-        let joined = (0..100).filter(|_| batcher.join(now + BATCH_TIME).is_some()).count();
+        let joined = (0..100).filter(|_| batcher.join(now + BATCH_WINDOW).is_some()).count();
         assert_eq!(joined, 63);
-        let later = now + 2 * BATCH_TIME;
+        let later = now + 2 * BATCH_WINDOW;
         batcher.start(node, 3, later);
-        assert_eq!(batcher.join(later + BATCH_TIME), Some((node, 3)));
-        assert_eq!(batcher.join(later + 2 * BATCH_TIME), None);
+        assert_eq!(batcher.join(later + BATCH_WINDOW), Some((node, 3)));
+        assert_eq!(batcher.join(later + 2 * BATCH_WINDOW), None);
         assert_eq!(
-            batcher.join(later - BATCH_TIME),
+            batcher.join(later - BATCH_WINDOW),
             Some((node, 3)),
             "threads may read the clock out of order"
         );

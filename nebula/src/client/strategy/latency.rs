@@ -7,10 +7,10 @@ use std::time::Duration;
 /// The share of calls, in percent, that take no longer than the estimate.
 const PERCENTILE: u64 = 95;
 /// The estimate before the first observation.
-const UNKNOWN: Duration = Duration::from_millis(50);
+const INITIAL_ESTIMATE: Duration = Duration::from_millis(50);
 /// The bounds of the estimate.
-const LEAST: Duration = Duration::from_millis(1);
-const MOST: Duration = Duration::from_secs(10);
+const MIN_ESTIMATE: Duration = Duration::from_millis(1);
+const MAX_ESTIMATE: Duration = Duration::from_secs(10);
 
 /// A running estimate of the 95th percentile, in constant space. Each observation moves the
 /// estimate by a proportional step, up by 95 parts if the call took longer and down by 5 if not, so
@@ -36,13 +36,13 @@ impl LatencyEstimate {
         } else {
             estimate.saturating_sub(step * (100 - PERCENTILE))
         };
-        self.estimate.store(moved.clamp(nanos(LEAST), nanos(MOST)), Relaxed);
+        self.estimate.store(moved.clamp(nanos(MIN_ESTIMATE), nanos(MAX_ESTIMATE)), Relaxed);
     }
 }
 
 impl Default for LatencyEstimate {
     fn default() -> Self {
-        Self { estimate: AtomicU64::new(nanos(UNKNOWN)) }
+        Self { estimate: AtomicU64::new(nanos(INITIAL_ESTIMATE)) }
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     fn latency_estimate_settles_near_the_95th_percentile() {
         let mut rng = SmallRng::seed_from_u64(1);
         let usual = LatencyEstimate::default();
-        assert_eq!(usual.get(), UNKNOWN);
+        assert_eq!(usual.get(), INITIAL_ESTIMATE);
         let mut longer = 0;
         for call in 0..20_000 {
             let took = Duration::from_millis(rng.random_range(100..200));
@@ -75,8 +75,8 @@ mod tests {
     fn latency_estimate_stays_within_its_bounds() {
         let usual = LatencyEstimate::default();
         (0..10_000).for_each(|_| usual.observe(Duration::ZERO));
-        assert!(usual.get() >= LEAST && usual.get() < 2 * LEAST, "{:?}", usual.get());
+        assert!(usual.get() >= MIN_ESTIMATE && usual.get() < 2 * MIN_ESTIMATE, "{:?}", usual.get());
         (0..10_000).for_each(|_| usual.observe(Duration::from_secs(3600)));
-        assert_eq!(usual.get(), MOST);
+        assert_eq!(usual.get(), MAX_ESTIMATE);
     }
 }

@@ -122,7 +122,7 @@ impl<F: ItemFormat> ReplyStream<F> {
         let OpenedStream { items, origin, idle } = opened;
         let source = match items {
             OpenedItems::Remote { items, codec } => ItemSource::Remote { items, codec },
-            OpenedItems::Here { items, call } => match F::here(items) {
+            OpenedItems::Local { items, call } => match F::here(items) {
                 Some(items) => ItemSource::Here { items, handler: MaybeDone::Future(call) },
                 None => ItemSource::Over,
             },

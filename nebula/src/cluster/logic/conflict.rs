@@ -12,7 +12,7 @@ use super::topology::TopologyHash;
 use crate::cluster::logic::snapshot::NodeRef;
 
 /// The maximum number of nodes whose reported conflicts are remembered.
-const REMEMBERED: usize = 16_384;
+const MAX_REMEMBERED_NODES: usize = 16_384;
 
 /// A live node whose topology differs from this node's, so the two compute majorities differently.
 /// `Display` is one sentence.
@@ -70,7 +70,7 @@ impl ConflictLog {
     ) -> Vec<&'a TopologyConflict> {
         let now: BTreeMap<_, _> =
             conflicts.iter().map(|found| (found.node.id, (found.theirs, found.ours))).collect();
-        let is_full = self.0.len() + now.len() > REMEMBERED;
+        let is_full = self.0.len() + now.len() > MAX_REMEMBERED_NODES;
         self.0.retain(|node, _| now.contains_key(node) || !is_full && !known(node));
         let take_new = conflicts
             .iter()

@@ -13,7 +13,7 @@ use super::two_choices::two_choices;
 use crate::contract::policy::Policy;
 
 /// One in this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
-const EXPLORE: u32 = 16;
+const EXPLORE_ONE_IN: u32 = 16;
 
 impl Policy {
     /// The order of attempts, as indexes of `candidates`, each exactly once. `turn` is the
@@ -88,7 +88,7 @@ fn closest<R: Rng>(candidates: &[Candidate], part: Vec<usize>, rng: &mut R) -> V
     let mut unmeasured = two_choices(unmeasured, load, rng).into_iter();
     // If this node serves the method, no call is used to measure others.
     let explores = order.is_empty() && !measured.is_empty() && unmeasured.len() > 0;
-    if explores && rng.random_ratio(1, EXPLORE) {
+    if explores && rng.random_ratio(1, EXPLORE_ONE_IN) {
         order.extend(unmeasured.next());
     }
     while let Some(&(nearest, _)) = measured.first() {

@@ -124,7 +124,7 @@ impl OutlierTable {
 
     /// Marks the ejected nodes among the candidates of a call as suspect. This node itself is never
     /// marked, and candidates that are suspect already do not count against the limit of one half.
-    pub(crate) fn pass_over(&self, candidates: &mut [Candidate], now: Instant) {
+    pub(crate) fn mark_ejected(&self, candidates: &mut [Candidate], now: Instant) {
         let most = candidates.len() / 2;
         let judged = candidates.iter().enumerate().filter(|(_, one)| !one.itself && !one.suspect);
         let mut worst: Vec<_> = judged

@@ -74,7 +74,7 @@ pub struct Runtime {
 type UsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
 /// Fields that older versions do not send: the calls and failed calls per second, and two durations
 /// in microseconds. At most 20 bytes.
-type CallFiguresWire = (u32, u32, u32, u32);
+type CallMetricsWire = (u32, u32, u32, u32);
 
 impl Runtime {
     /// The memory in use, in thousandths of the machine's memory (0 to 1000), or `None` if the
@@ -102,7 +102,7 @@ impl Runtime {
         // Older versions end before these: at most 3 and 33 bytes.
         let tail = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-        let calls: CallFiguresWire = (
+        let calls: CallMetricsWire = (
             self.calls_per_second,
             self.failed_per_second,
             micros(self.latency_p50),
@@ -129,7 +129,7 @@ impl Runtime {
         let (wire, rest) = postcard::take_from_bytes::<UsageWire>(bytes).ok()?;
         let tail = postcard::take_from_bytes::<(u16, &str)>(rest);
         let ((parallelism, version), rest) = tail.unwrap_or_default();
-        let calls = postcard::take_from_bytes::<CallFiguresWire>(rest);
+        let calls = postcard::take_from_bytes::<CallMetricsWire>(rest);
         let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
         let last = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
         let (((is_drained, departures), machine), _) = last.unwrap_or_default();
@@ -173,7 +173,7 @@ pub(crate) mod tests {
         let shares = (0..=1000u16, 0..=1000u16);
         let sizes = any::<(u64, u64, u64, u32, u16, u32, u32, u64, u16)>();
         let versions = "[!-~]{0,32}";
-        let calls = any::<CallFiguresWire>();
+        let calls = any::<CallMetricsWire>();
         let micros = |micros: u32| Duration::from_micros(micros.into());
         let all = (shares, sizes, versions, calls);
         all.prop_map(move |((cpu_permille, busy_permille), s, version, calls)| Runtime {

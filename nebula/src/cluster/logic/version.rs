@@ -12,7 +12,7 @@ use semver::{Version, VersionReq};
 use crate::error::Error;
 
 /// The maximum length of the invalid text in the error, in bytes.
-const REPEATED: usize = 64;
+const MAX_QUOTED_BYTES: usize = 64;
 
 /// The versions of a service that a client accepts: `>=1.2`, `^1.4`, `>=1.2, <2`.
 ///
@@ -29,7 +29,7 @@ impl VersionRequirement {
     }
 
     /// Returns why the requirement rejects a node's version, or `None` if it accepts the version.
-    pub(crate) fn refusal(&self, version: &str) -> Option<String> {
+    pub(crate) fn rejection_reason(&self, version: &str) -> Option<String> {
         match Version::parse(version) {
             Ok(known) if self.0.matches(&known) => None,
             Ok(_) => Some(format!("serves version {version}, but `{self}` is required")),
@@ -62,7 +62,7 @@ impl FromStr for VersionRequirement {
         match text.parse() {
             Ok(requirement) => Ok(Self(Arc::new(requirement))),
             Err(error) => Err(BadVersion {
-                text: text[..text.floor_char_boundary(REPEATED)].to_owned(),
+                text: text[..text.floor_char_boundary(MAX_QUOTED_BYTES)].to_owned(),
                 reason: semver::Error::to_string(&error),
             }),
         }
@@ -122,6 +122,6 @@ mod tests {
         assert!(error.starts_with("`>=x` is no version requirement (unexpected"), "{error}");
         assert!(error.ends_with("write one such as `>=1.2`, `^1.4` or `>=1.2, <2`"), "{error}");
         let long = "é".repeat(100).parse::<VersionRequirement>().unwrap_err();
-        assert_eq!(long.text.len(), REPEATED);
+        assert_eq!(long.text.len(), MAX_QUOTED_BYTES);
     }
 }

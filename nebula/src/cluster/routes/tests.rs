@@ -229,7 +229,7 @@ this node has not joined its cluster: of the others nothing is known
 }
 
 #[test]
-fn map_text_marks_draining_silent_idle_and_equally_named_nodes() {
+fn map_text_marks_draining_unresponsive_idle_and_equally_named_nodes() {
     let topology = topology();
     let mut leaving = member(4, "b@h2", &["db"], &["Users.put"]);
     change(&mut leaving, |record| record.status = NodeStatus::Draining);

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn traceparent_refuses_what_the_specification_forbids() {
+    fn traceparent_rejects_what_the_specification_forbids() {
         let zero_trace = TEXT.replace("0af7651916cd43dd8448eb211c80319c", &"0".repeat(32));
         let zero_span = TEXT.replace("b7ad6b7169203331", &"0".repeat(16));
         let wrong = [

@@ -56,7 +56,7 @@ pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
 /// sent without it.
 #[cold]
 #[inline(never)]
-pub(crate) fn continued(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
+pub(crate) fn propagate(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
     // Bridges use this header to detect loops, including loops through handlers.
     if let Some(via) = outer.get(VIA_HEADER).filter(|_| said.get(VIA_HEADER).is_none()) {
         said.insert_optional(VIA_HEADER, via);
@@ -115,13 +115,13 @@ mod tests {
     #[test]
     fn nested_call_continues_the_outer_trace() {
         let outer = headers(&[(PARENT, TEXT), (STATE, "a=1"), ("tenant", "acme")]);
-        let made = continued(headers(&[("k", "v")]), &outer, None);
+        let made = propagate(headers(&[("k", "v")]), &outer, None);
         let (around, own) = (named(&outer).unwrap(), named(&made).unwrap());
         assert_eq!(own.trace_id(), around.trace_id());
         assert_ne!(own.span_id(), around.span_id());
         assert_eq!((made.get(STATE), made.get("k"), made.len()), (Some("a=1"), Some("v"), 3));
         let known = TraceContext::root(|| 7);
-        let made = continued(Headers::new(), &outer, Some(known));
+        let made = propagate(Headers::new(), &outer, Some(known));
         assert_eq!((named(&made), made.get(STATE)), (Some(known), Some("a=1")));
         assert_eq!(below(&made, &around), headers(&[(PARENT, TEXT), (STATE, "a=1")]));
     }
@@ -130,27 +130,27 @@ mod tests {
     fn explicit_trace_headers_win_and_invalid_ones_are_dropped() {
         let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
         let said = headers(&[(PARENT, "mine")]);
-        assert_eq!(continued(said.clone(), &outer, Some(TraceContext::root(|| 7))), said);
+        assert_eq!(propagate(said.clone(), &outer, Some(TraceContext::root(|| 7))), said);
         // A `tracestate` is not combined with another trace, and an invalid one is dropped.
         let wrong = headers(&[(PARENT, "wrong"), (STATE, "a=1")]);
-        assert!(continued(Headers::new(), &wrong, None).is_empty());
-        let made = continued(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
+        assert!(propagate(Headers::new(), &wrong, None).is_empty());
+        let made = propagate(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
         assert_eq!((made.len(), made.get(STATE)), (1, None));
-        let made = continued(Headers::new(), &headers(&[(PARENT, TEXT), (STATE, "A")]), None);
+        let made = propagate(Headers::new(), &headers(&[(PARENT, TEXT), (STATE, "A")]), None);
         assert_eq!((made.len(), made.get(STATE)), (1, None));
-        let own = continued(headers(&[(STATE, "b=2")]), &outer, None);
+        let own = propagate(headers(&[(STATE, "b=2")]), &outer, None);
         assert_eq!((own.len(), own.get(STATE)), (2, Some("b=2")));
     }
 
     #[test]
-    fn trace_headers_are_left_out_when_there_is_no_room() {
+    fn trace_headers_are_omitted_when_they_exceed_the_size_limit() {
         let keys: Vec<_> = (0..macula::rpc::MAX_HEADERS).map(|at| format!("k{at}")).collect();
         let full: Vec<_> = keys.iter().map(|key| (key.as_str(), "v")).collect();
         let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
         let said = headers(&full);
-        assert_eq!(continued(said.clone(), &outer, None), said);
+        assert_eq!(propagate(said.clone(), &outer, None), said);
         let said = headers(&full[1..]);
-        let made = continued(said, &outer, None);
+        let made = propagate(said, &outer, None);
         assert!(named(&made).is_some() && made.get(STATE).is_none());
     }
 }

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-const MEMBERS: usize = 32;
-const KEY: usize = 256;
-const VALUE: usize = 256;
+const MAX_MEMBERS: usize = 32;
+const MAX_KEY_LEN: usize = 256;
+const MAX_VALUE_LEN: usize = 256;
 
 /// Whether the header is valid and may be forwarded.
 pub(super) fn is_valid(text: &str) -> bool {
@@ -25,18 +25,18 @@ pub(super) fn is_valid(text: &str) -> bool {
             return false;
         }
     }
-    members <= MEMBERS && !keys.is_empty()
+    members <= MAX_MEMBERS && !keys.is_empty()
 }
 
 fn is_key(key: &str) -> bool {
     let begins = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    (1..=KEY).contains(&key.len())
+    (1..=MAX_KEY_LEN).contains(&key.len())
         && key.as_bytes().first().is_some_and(begins)
         && key.bytes().all(|byte| begins(&byte) || b"_-*/@".contains(&byte))
 }
 
 fn is_value(value: &str) -> bool {
-    (1..=VALUE).contains(&value.len())
+    (1..=MAX_VALUE_LEN).contains(&value.len())
         && value.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b'=')
 }
 
@@ -46,8 +46,8 @@ mod tests {
 
     #[test]
     fn tracestate_accepts_lists_of_the_specification() {
-        let many: Vec<_> = (0..MEMBERS).map(|at| format!("k{at}=v")).collect();
-        let long = format!("{}={}", "k".repeat(KEY), "v".repeat(VALUE));
+        let many: Vec<_> = (0..MAX_MEMBERS).map(|at| format!("k{at}=v")).collect();
+        let long = format!("{}={}", "k".repeat(MAX_KEY_LEN), "v".repeat(MAX_VALUE_LEN));
         let right =
             ["congo=t61rcWkgMzE", "rojo=00f067aa0ba902b7,congo=t61rcWkgMzE", "a=1 ,\tb=2,,c=3"];
         let right = right.into_iter().map(str::to_owned);
@@ -57,10 +57,10 @@ mod tests {
     }
 
     #[test]
-    fn tracestate_refuses_invalid_lists() {
-        let many: Vec<_> = (0..=MEMBERS).map(|at| format!("k{at}=v")).collect();
+    fn tracestate_rejects_invalid_lists() {
+        let many: Vec<_> = (0..=MAX_MEMBERS).map(|at| format!("k{at}=v")).collect();
         let wrong = ["", ",", "k", "k=", "=v", "K=v", "k=v=w", "k=ä", "k=v,k=w", "_k=v", "k =v"];
-        let long = [format!("{}=v", "k".repeat(KEY + 1)), format!("k={}", "v".repeat(VALUE + 1))];
+        let long = [format!("{}=v", "k".repeat(MAX_KEY_LEN + 1)), format!("k={}", "v".repeat(MAX_VALUE_LEN + 1))];
         let wrong = wrong.into_iter().map(str::to_owned);
         for list in wrong.chain(long).chain([many.join(",")]) {
             assert!(!is_valid(&list), "{list}");

@@ -25,7 +25,7 @@ pub(crate) const MAX_STRAYS: usize = 256;
 
 /// How long a claim waits for its lock before it restarts: a skipped node may be back and keep
 /// holding the lock.
-pub(crate) const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const CLAIM_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The next step of a call that has exclusive access (the turn) to a key that has no actor yet.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 /// How long a peer is still queried after it was last listed or heard of.
-const REMEMBERED: Duration = Duration::from_secs(10);
+const PEER_RETENTION: Duration = Duration::from_secs(10);
 /// How long a claim waits for a node that others have named, and that is not yet a known member of the cluster.
-const NEWS_TIME: Duration = Duration::from_secs(2);
+const UNKNOWN_PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that are remembered from third-party reports.
 const MAX_PEERS: usize = 4096;
 
@@ -139,7 +139,7 @@ impl<N: Member> Peers<N> {
         for peer in self.0.iter_mut().filter(|peer| peer.is_listed) {
             (peer.seen, peer.mentioned) = (Some(now), now);
         }
-        self.0.retain(|peer| now < peer.mentioned + REMEMBERED);
+        self.0.retain(|peer| now < peer.mentioned + PEER_RETENTION);
     }
 
     /// The peers that this node reports to others. Second-hand reports are not forwarded, or a dead
@@ -147,7 +147,7 @@ impl<N: Member> Peers<N> {
     /// in vain.
     pub(super) fn vouched(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
         let is_new = move |peer: &Peer<N>| {
-            !peer.was_listed && peer.seen.is_some_and(|at| now < at + REMEMBERED)
+            !peer.was_listed && peer.seen.is_some_and(|at| now < at + PEER_RETENTION)
         };
         self.0
             .iter()
@@ -172,7 +172,7 @@ impl<N: Member> Peers<N> {
             }
             PeerLiveness::Silent => !cfg!(mutant = "silent_node_is_asked_for_key"),
             PeerLiveness::NoMember => {
-                self.get(id).is_none_or(|peer| peer.was_listed || now >= peer.since + NEWS_TIME)
+                self.get(id).is_none_or(|peer| peer.was_listed || now >= peer.since + UNKNOWN_PEER_TIMEOUT)
             }
         }
     }

@@ -15,7 +15,7 @@ use super::peers::{Member, Peers};
 /// Mailbox capacity of an actor.
 pub(crate) const MAX_WAITING: usize = 64;
 /// How many actors beyond the node's limit may still be deactivating.
-const MAX_EXCESS: usize = 1024;
+const MAX_EXCESS_DEACTIVATING: usize = 1024;
 /// The interval of [`Table::tick`]. Calls read no clock, and use the time of the last tick.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 /// Length of a statistics window. An actor's calls are counted for the current and the previous
@@ -354,8 +354,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
 
     #[cold]
     fn insert(&mut self, key: &str, place: N::Place) -> Arrival<O> {
-        let most = self.settings.max_objects.min(u32::MAX as usize - MAX_EXCESS);
-        if self.len() >= most + MAX_EXCESS {
+        let most = self.settings.max_objects.min(u32::MAX as usize - MAX_EXCESS_DEACTIVATING);
+        if self.len() >= most + MAX_EXCESS_DEACTIVATING {
             return Arrival::TableFull;
         }
         if self.len() - self.leaving >= most {

@@ -19,11 +19,11 @@ pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 const MAX_COUNT: usize = 1024;
 const MAX_BYTES: usize = 1 << 20;
 /// Maximum size of the strings of one departure, in bytes. A node record is never larger.
-const MAX_BYTES_OF_ONE: usize = 65 << 10;
+const MAX_DEPARTURE_BYTES: usize = 65 << 10;
 /// Maximum time between two nodes' observations of the same departure.
-const SAME_TIME: Duration = Duration::from_secs(60);
+const DEDUP_WINDOW: Duration = Duration::from_secs(60);
 /// A crash is noticed within this time.
-const NOTICE_TIME: Duration = Duration::from_secs(10);
+const FAILURE_DETECTION_TIME: Duration = Duration::from_secs(10);
 /// A node that served nothing and ran for less than this may be a script that exits without a
 /// shutdown.
 const SHORT_RUN: Duration = Duration::from_secs(60);
@@ -128,12 +128,12 @@ impl DepartureTable {
     /// Merges departures that this node observed or another node reported.
     pub(crate) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
         for new in departures.into_iter().take(MAX_COUNT) {
-            if new.ago >= KEPT_FOR || new.bytes() > MAX_BYTES_OF_ONE {
+            if new.ago >= KEPT_FOR || new.bytes() > MAX_DEPARTURE_BYTES {
                 continue;
             }
             let at = now.saturating_sub(new.ago);
             match self.by_name.get_mut(&new.name) {
-                Some((known, then)) if known.id == new.id && then.abs_diff(at) < SAME_TIME => {
+                Some((known, then)) if known.id == new.id && then.abs_diff(at) < DEDUP_WINDOW => {
                     known.has_left |= new.has_left;
                     known.is_forgotten |= new.is_forgotten;
                     known.replaced_by = known.replaced_by.take().or(new.replaced_by);
@@ -186,7 +186,7 @@ impl DepartureTable {
     pub(crate) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
         let fits = |(known, at): &&mut (Departure, Duration)| {
             // Nodes that have started together do not replace each other.
-            let unnoticed = if known.uptime >= SHORT_RUN { NOTICE_TIME } else { Duration::ZERO };
+            let unnoticed = if known.uptime >= SHORT_RUN { FAILURE_DETECTION_TIME } else { Duration::ZERO };
             known.is_missed() && at.saturating_sub(unnoticed) <= came && known.is_like(node)
         };
         let lost = self.by_name.values_mut().find(fits);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn departure_ends_after_a_day_or_when_its_name_is_back() {
+    fn departure_expires_after_a_day_or_when_its_name_rejoins() {
         let mut table = table([lost("a", 1, KEPT_FOR - MINUTE), lost("b", 2, MINUTE)]);
         table.prune(["c"].into_iter(), NOW);
         assert_eq!(table.missed(), 2);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_node_is_replaced_when_the_new_one_was_faster_than_the_news() {
+    fn lost_node_is_replaced_by_a_node_that_joined_before_the_loss_was_detected() {
         let (new, came) = (node("c", 3, &["Users"]), NOW - MINUTE - Duration::from_secs(4));
         for (uptime, is_replaced) in [(MINUTE, true), (MINUTE / 10, false)] {
             let mut table = table([Departure { uptime, ..lost("a", 1, MINUTE) }]);

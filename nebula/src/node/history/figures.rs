@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Runtime;
 
 /// The number of steps that are kept: four hours.
-const KEPT: u64 = 960;
+const RETAINED_STEPS: u64 = 960;
 
 /// A node's metrics for one time [step](Self::STEP): see
 /// [`ClusterHandle::figures`](crate::ClusterHandle::figures). All values are 0 if the node was
@@ -37,20 +37,20 @@ impl PastFigures {
 
 /// The last steps, the oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct FigureLog {
+pub(crate) struct MetricsLog {
     steps: VecDeque<PastFigures>,
     /// The number of the last step since the start of the node, and of the samples in it.
     step: u64,
     samples: f32,
 }
 
-impl FigureLog {
+impl MetricsLog {
     /// Adds a sample. `now` is the time since the start of the node.
     pub(crate) fn add(&mut self, sample: &Runtime, nodes: usize, now: Duration) {
         let step = now.as_secs() / PastFigures::STEP.as_secs();
         let begun = step.saturating_sub(self.step).max(self.steps.is_empty().into());
-        for _ in 0..begun.min(KEPT) {
-            if self.steps.len() as u64 == KEPT {
+        for _ in 0..begun.min(RETAINED_STEPS) {
+            if self.steps.len() as u64 == RETAINED_STEPS {
                 self.steps.pop_front();
             }
             self.steps.push_back(PastFigures::default());
@@ -70,7 +70,7 @@ impl FigureLog {
 
     /// The current step, and the steps within `span` before it.
     pub(crate) fn last(&self, span: Duration) -> Vec<PastFigures> {
-        let wanted = (span.as_secs() / PastFigures::STEP.as_secs()).min(KEPT) as usize + 1;
+        let wanted = (span.as_secs() / PastFigures::STEP.as_secs()).min(RETAINED_STEPS) as usize + 1;
         self.steps.iter().skip(self.steps.len().saturating_sub(wanted)).copied().collect()
     }
 }
@@ -79,14 +79,14 @@ impl FigureLog {
 mod tests {
     use super::*;
 
-    fn add(log: &mut FigureLog, calls: u32, second: u64) {
+    fn add(log: &mut MetricsLog, calls: u32, second: u64) {
         let sample = Runtime { calls_per_second: calls, ..Runtime::default() };
         log.add(&sample, calls as usize, Duration::from_secs(second));
     }
 
     #[test]
     fn steps_have_the_mean_of_their_samples_and_zero_when_there_were_none() {
-        let mut log = FigureLog::default();
+        let mut log = MetricsLog::default();
         [(20, 0), (10, 14), (7, 45)].into_iter().for_each(|(calls, at)| add(&mut log, calls, at));
         let read = |span| {
             Vec::from_iter(log.last(span).iter().map(|step| (step.calls_per_second, step.nodes)))
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn log_keeps_four_hours_when_the_node_runs_or_sleeps_for_longer() {
-        let mut log = FigureLog::default();
+        let mut log = MetricsLog::default();
         (0..20_000).chain([1 << 40]).for_each(|second| add(&mut log, 1, second));
         assert_eq!(PastFigures::STEP * log.steps.len() as u32, Duration::from_secs(4 * 3600));
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::history::departures::{Departure, DepartureTable, KEPT_FOR};
-use super::history::figures::FigureLog;
+use super::history::figures::MetricsLog;
 use crate::cluster::Nodes;
 
 /// Maximum number of incidents taken from one node.
@@ -42,7 +42,7 @@ pub struct ClusterHistory {
 pub(crate) struct NodeHistory {
     pub(crate) began: Instant,
     pub(crate) table: Mutex<DepartureTable>,
-    pub(crate) figures: Mutex<FigureLog>,
+    pub(crate) figures: Mutex<MetricsLog>,
     pub(crate) is_drained: AtomicBool,
     /// The services that reject calls because of the drain.
     pub(crate) drained: Mutex<Vec<DrainedService>>,
@@ -84,7 +84,7 @@ impl NodeHistory {
     }
 
     /// The membership changes that this node has recorded, before merging with other nodes.
-    pub(crate) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
+    pub(crate) fn local_cluster_history(&self, mesh: &Mesh) -> ClusterHistory {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());
         ClusterHistory { departures: self.departures(), incidents, witnesses: 0 }

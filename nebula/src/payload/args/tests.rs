@@ -30,7 +30,7 @@ fn trailing_arguments_are_none_when_the_caller_has_a_shorter_signature() {
 }
 
 #[test]
-fn unknown_argument_is_refused_with_its_shortened_name_in_the_error() {
+fn unknown_argument_is_rejected_with_its_truncated_name_in_the_error() {
     let order = "\u{7}".repeat(1000);
     let args = (7_u64, Some("up".to_owned()));
     let refused = read("(u64)->u8", CallCodec::Cbor, args, &["id", &order]).unwrap_err();
@@ -149,7 +149,7 @@ fn decode_json_requires_an_array_with_the_arguments_of_the_method() {
 }
 
 #[test]
-fn decode_refuses_remaining_bytes() {
+fn decode_rejects_trailing_bytes() {
     assert_eq!(<()>::decode(&[], Format::Postcard, &[]), Ok(()));
     assert!(<()>::decode(&[0], Format::Postcard, &[]).is_err());
     assert!(
@@ -161,7 +161,7 @@ fn decode_refuses_remaining_bytes() {
 }
 
 #[test]
-fn named_arguments_match_by_name_then_by_position_and_are_refused_when_ambiguous() {
+fn named_arguments_match_by_name_then_by_position_and_are_rejected_when_ambiguous() {
     let mut out = Vec::new();
     (1_u64, 2_u64).encode(Format::Cbor, &["from", "to"], &mut out).unwrap();
     let read = |names: &[&str]| <(u64, u64)>::decode(&out, Format::Cbor, names);
@@ -178,7 +178,7 @@ fn named_arguments_match_by_name_then_by_position_and_are_refused_when_ambiguous
 }
 
 #[test]
-fn decode_refuses_a_huge_list_of_zero_size_elements() {
+fn decode_rejects_a_huge_list_of_zero_size_elements() {
     let mut bytes = Vec::new();
     encode(&(1_u64 << 32), Format::Postcard, &mut bytes).unwrap();
     assert!(<(Vec<()>,)>::decode(&bytes, Format::Postcard, &[]).is_err());

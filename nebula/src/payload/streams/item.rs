@@ -18,11 +18,11 @@ use nebula_util::panics::catch_panic;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::ShapeOf;
 
-pub(super) const LIKE_THE_CALL: u8 = 0;
+pub(super) const CALL_ENCODING: u8 = 0;
 const NAMED: u8 = 1;
 
 /// Minimum length of a byte string that is sent zero-copy. Shorter ones are batched with others.
-const MIN_SHARED: usize = 16 << 10;
+const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
 
 /// Encodes an item of type `R` and appends it to the send buffer.
 ///
@@ -51,7 +51,7 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
             Ok(long.clone())
         })
     };
-    match write(LIKE_THE_CALL, codec) {
+    match write(CALL_ENCODING, codec) {
         Err(_) if needs_names.get() => write(NAMED, CallCodec::Cbor),
         written => written,
     }
@@ -61,7 +61,7 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
 fn take_long_bytes<S: ShapeOf<R>, R>(item: &mut R, codec: CallCodec) -> Option<Bytes> {
     let value: &mut dyn Any = S::value(item)?;
     let bytes = value.downcast_mut::<Bytes>()?;
-    (bytes.len() >= MIN_SHARED && !codec.is_json()).then(|| std::mem::take(bytes))
+    (bytes.len() >= MIN_ZERO_COPY_BYTES && !codec.is_json()).then(|| std::mem::take(bytes))
 }
 
 fn encode<S: ShapeOf<R>, R>(
@@ -79,7 +79,7 @@ fn encode<S: ShapeOf<R>, R>(
 /// Splits a received item into its encoding and its value.
 pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes), Malformed> {
     match item.first() {
-        Some(&LIKE_THE_CALL) => Ok((codec, item.slice(1..))),
+        Some(&CALL_ENCODING) => Ok((codec, item.slice(1..))),
         Some(&NAMED) => Ok((CallCodec::Cbor, item.slice(1..))),
         _ => Err(Malformed::of("unknown item encoding")),
     }
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn long_bytes_are_encoded_like_short_ones() {
         for codec in [CallCodec::Postcard, CallCodec::Cbor] {
-            for length in [0, 1, MIN_SHARED - 1, MIN_SHARED, 100_000] {
+            for length in [0, 1, MIN_ZERO_COPY_BYTES - 1, MIN_ZERO_COPY_BYTES, 100_000] {
                 let (bytes, mut items) = (Bytes::from(vec![7; length]), ItemBuffer::default());
                 write_item::<Shape<false>, _>(bytes.clone(), codec, &mut items).unwrap();
                 let result: Result<Bytes, u8> = Ok(bytes.clone());

@@ -16,7 +16,7 @@ pub(crate) type WriteStatus = fn(&dyn Any, &mut Vec<u8>) -> Result<bool, String>
 pub(crate) struct ItemErrors(Option<(&'static str, WriteStatus)>);
 
 impl ItemErrors {
-    pub(crate) fn of(codec: CallCodec, values: &dyn TypedPayload) -> Self {
+    pub(crate) fn new(codec: CallCodec, values: &dyn TypedPayload) -> Self {
         match (codec, values) {
             #[cfg(feature = "json")]
             (CallCodec::PublicJson, values) => Self(Some(values.item_status())),

@@ -16,7 +16,7 @@ use macula::rpc::ItemBuffer;
 use macula::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::item::{LIKE_THE_CALL, write_item};
+use super::item::{CALL_ENCODING, write_item};
 use super::item_errors::ItemErrors;
 use crate::context::Context;
 use crate::payload::codec::CallCodec;
@@ -173,5 +173,5 @@ fn write_output<S: ShapeOf<R>, R: 'static>(
     errors: ItemErrors,
     items: &mut ItemBuffer,
 ) -> Result<(), String> {
-    errors.write(item, LIKE_THE_CALL, items, |item, items| write_item::<S, R>(item, codec, items))
+    errors.write(item, CALL_ENCODING, items, |item, items| write_item::<S, R>(item, codec, items))
 }

@@ -83,17 +83,17 @@ impl Rule {
 
     /// Whether the rule matches this call.
     pub(crate) fn fits(&self, caller: Option<&Caller>, method: &str) -> bool {
-        self.is_about(method) && self.who.is(caller)
+        self.applies_to(method) && self.who.is(caller)
     }
 
     /// Whether the rule applies to the method, and depends on the announced name or tags of the
     /// caller.
-    pub(crate) fn needs_announced_facts(&self, method: &str) -> bool {
-        self.is_about(method) && matches!(self.who, Who::Name(_) | Who::Tag(_))
+    pub(crate) fn needs_name_or_tags(&self, method: &str) -> bool {
+        self.applies_to(method) && matches!(self.who, Who::Name(_) | Who::Tag(_))
     }
 
-    fn is_about(&self, method: &str) -> bool {
-        self.methods.is_empty() || self.methods.iter().any(|pattern| is_like(method, pattern))
+    fn applies_to(&self, method: &str) -> bool {
+        self.methods.is_empty() || self.methods.iter().any(|pattern| matches_pattern(method, pattern))
     }
 
     /// The method names without `*`.
@@ -132,7 +132,7 @@ impl Who {
             Self::Node(id) => caller.id == *id,
             Self::Name(pattern) => {
                 let short = caller.name.split('@').next().unwrap_or_default();
-                is_like(&caller.name, pattern) || short == pattern
+                matches_pattern(&caller.name, pattern) || short == pattern
             }
             Self::Tag(tag) => caller.tags.iter().any(|known| **known == **tag),
         }
@@ -140,7 +140,7 @@ impl Who {
 }
 
 /// Whether a name equals a pattern, or has the prefix before its `*`.
-fn is_like(name: &str, pattern: &str) -> bool {
+fn matches_pattern(name: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(beginning) => name.starts_with(beginning),
         None => name == pattern,
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_rules_are_refused_with_a_reason() {
+    fn malformed_rules_are_rejected_with_a_reason() {
         for (text, reason) in [
             ("", MalformedRuleReason::Verdict),
             ("allow", MalformedRuleReason::Verdict),

@@ -121,7 +121,7 @@ impl WorkerBalancer {
     }
 
     /// Marks the busy workers as probed, and returns those that had no probe in flight.
-    pub(crate) fn ask_busy(&mut self) -> impl Iterator<Item = WorkerId> {
+    pub(crate) fn probe_busy(&mut self) -> impl Iterator<Item = WorkerId> {
         let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
         busy.map(|(id, worker)| {
             worker.state = WorkerState::Asked;
@@ -130,7 +130,7 @@ impl WorkerBalancer {
     }
 
     /// Forgets all in-flight probes.
-    pub(crate) fn forget_questions(&mut self) {
+    pub(crate) fn clear_probes(&mut self) {
         let asked = self.all.values_mut().filter(|worker| worker.state == WorkerState::Asked);
         asked.for_each(|worker| worker.state = WorkerState::Busy);
     }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn events_go_to_the_worker_with_the_fewest_and_then_in_turn() {
+    fn events_go_to_the_least_loaded_worker_then_round_robin() {
         let mut workers = workers(&[Some(1); 3]);
         let first: Vec<_> = (0..7).filter_map(|_| workers.next()).collect();
         assert_eq!(first, [0, 1, 2, 0, 1, 2, 0].map(id));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_worker_gets_nothing_until_it_has_room() {
+    fn busy_worker_gets_nothing_until_it_has_capacity() {
         let mut workers = workers(&[Some(1); 2]);
         assert_eq!(workers.next(), Some(id(0)));
         assert_eq!(workers.next(), Some(id(1)));
@@ -202,12 +202,12 @@ mod tests {
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
         workers.finished(id(1), false);
         assert_eq!(workers.next(), None);
-        assert_eq!(workers.ask_busy().collect::<Vec<_>>(), [id(0), id(1)]);
-        assert_eq!(workers.ask_busy().count(), 0);
+        assert_eq!(workers.probe_busy().collect::<Vec<_>>(), [id(0), id(1)]);
+        assert_eq!(workers.probe_busy().count(), 0);
         workers.answered(id(0), false);
-        assert_eq!((workers.next(), workers.ask_busy().collect::<Vec<_>>()), (None, vec![id(0)]));
-        workers.forget_questions();
-        assert_eq!(workers.ask_busy().count(), 2);
+        assert_eq!((workers.next(), workers.probe_busy().collect::<Vec<_>>()), (None, vec![id(0)]));
+        workers.clear_probes();
+        assert_eq!(workers.probe_busy().count(), 2);
         workers.answered(id(0), true);
         assert_eq!(workers.next(), Some(id(0)));
         // The worker has finished an earlier event meanwhile.
@@ -232,10 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn older_worker_is_asked_before_each_event_unless_it_has_just_finished_one() {
+    fn older_worker_is_probed_before_each_event_unless_it_has_just_finished_one() {
         let mut workers = workers(&[None, Some(1)]);
         assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
-        assert_eq!(workers.ask_busy().collect::<Vec<_>>(), [id(0)]);
+        assert_eq!(workers.probe_busy().collect::<Vec<_>>(), [id(0)]);
         workers.answered(id(0), true);
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
         workers.finished(id(0), true);

@@ -16,7 +16,7 @@ use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 
 /// The maximum number of publishers whose losses are counted separately in an unread subscription.
-const MAX_KINDS: usize = 1024;
+const MAX_LOSS_ENTRIES: usize = 1024;
 
 /// An event as it was published.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -164,10 +164,10 @@ impl<E> SubscriptionBuffer<E> {
     }
 }
 
-/// Merges a loss into the entry of the same kind. Beyond [`MAX_KINDS`], losses of several
+/// Merges a loss into the entry of the same kind. Beyond [`MAX_LOSS_ENTRIES`], losses of several
 /// publishers are counted together.
 fn merge(all: &mut Vec<Missed>, missed: Missed) {
-    let is_full = all.len() >= MAX_KINDS;
+    let is_full = all.len() >= MAX_LOSS_ENTRIES;
     let has_place = |known: &&mut Missed| {
         is_same_kind(known, &missed) || (is_full && known.reason == missed.reason)
     };
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn buffer_keeps_a_bounded_number_of_losses_when_nobody_reads() {
+    fn unread_buffer_keeps_a_bounded_number_of_losses() {
         let mut buffer = SubscriptionBuffer::new(4, 100, false);
         for number in 0..1000 {
             let publisher = (number % 3) as u8;

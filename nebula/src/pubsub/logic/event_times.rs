@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn event_can_be_published_after_one_from_the_end_of_time() {
+    fn event_can_be_published_after_the_maximum_timestamp() {
         let mut newest = NewestEventTimes::default();
         for time in [u64::MAX - 1, u64::MAX] {
             assert!(newest.add(b"a", time));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn oldest_keys_are_forgotten_when_there_are_too_many() {
+    fn oldest_keys_are_evicted_when_there_are_too_many() {
         let mut newest = NewestEventTimes::default();
         for time in 1..3 * MAX_TIMED_KEYS as u64 {
             newest.add(&(time / 2).to_be_bytes(), time);

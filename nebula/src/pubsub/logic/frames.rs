@@ -32,9 +32,9 @@ const IS_SAMPLED: u8 = 4;
 const HAS_TIME: u8 = 8;
 
 /// The largest frame after which the thread-local buffer is reused, in bytes.
-const KEPT_BUFFER: usize = 64 << 10;
+const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
 /// Frames of at least this many bytes take ownership of the buffer instead of copying it.
-const TAKES_BUFFER: usize = 4 << 10;
+const MIN_ZERO_COPY_BYTES: usize = 4 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
@@ -79,11 +79,11 @@ impl EncodedEvent {
             lengths.put_u16(key);
             lengths.put_u32(body);
         }
-        if out.len() >= TAKES_BUFFER {
+        if out.len() >= MIN_ZERO_COPY_BYTES {
             return Ok(Self(out.into()));
         }
         let frame = Bytes::copy_from_slice(&out);
-        if out.capacity() <= KEPT_BUFFER {
+        if out.capacity() <= MAX_REUSED_BUFFER_BYTES {
             // This fails only while the thread is being destroyed.
             let _ = BUFFER.try_with(|kept| kept.set(out));
         }
@@ -279,7 +279,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn frames_of_any_bytes_are_read_or_refused(
+        fn arbitrary_bytes_are_parsed_or_rejected(
             bytes in proptest::collection::vec(0_u8..4, 0..80)
         ) {
             if let Some(frames) = read(&bytes) {

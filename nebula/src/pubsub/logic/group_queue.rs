@@ -58,7 +58,7 @@ impl GroupJob {
     }
 
     /// Records that a worker could not decode the event.
-    fn add_unable(&mut self, worker: WorkerId, error: String) {
+    fn record_decode_failure(&mut self, worker: WorkerId, error: String) {
         self.unable.insert(worker);
         self.error = error;
     }
@@ -74,7 +74,7 @@ impl GroupJob {
             Ok(HandleReply::Done) => Some(DeliveryOutcome::Done),
             Ok(HandleReply::Failed(error)) => Some(DeliveryOutcome::Failed(error)),
             Ok(HandleReply::Unreadable(error)) => {
-                self.add_unable(worker, error);
+                self.record_decode_failure(worker, error);
                 None
             }
             Ok(HandleReply::Busy) | Err(UnansweredJob::NotRun) => None,
@@ -279,9 +279,9 @@ mod tests {
     }
 
     /// The next job goes to a worker that cannot read it.
-    fn refuse_next(queue: &mut JobQueue, worker: WorkerId) {
+    fn fail_to_decode_next(queue: &mut JobQueue, worker: WorkerId) {
         let mut job = queue.take().unwrap();
-        job.add_unable(worker, "unknown variant".to_owned());
+        job.record_decode_failure(worker, "unknown variant".to_owned());
         queue.put_back(job);
     }
 
@@ -301,7 +301,7 @@ mod tests {
         workers.finished(new, false);
         for _ in 0..2 {
             assert_eq!(workers.next(), Some(old));
-            refuse_next(&mut queue, old);
+            fail_to_decode_next(&mut queue, old);
             workers.finished(old, true);
             assert_eq!(take_again(&mut queue, &mut workers), None);
         }
@@ -314,17 +314,17 @@ mod tests {
     }
 
     #[test]
-    fn event_ends_when_no_worker_is_left_that_may_read_it() {
+    fn event_fails_when_no_remaining_worker_can_decode_it() {
         let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
         set(&mut workers, &[worker(0, 0), worker(1, 0)]);
-        refuse_next(&mut queue, worker(0, 0));
+        fail_to_decode_next(&mut queue, worker(0, 0));
         // The job waits while there is no worker, and is offered to the same node after an upgrade.
         set(&mut workers, &[]);
         assert_eq!(take_again(&mut queue, &mut workers), None);
         set(&mut workers, &[worker(0, 9)]);
         let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
         assert_eq!(next, Some(worker(0, 9)));
-        job.add_unable(worker(0, 9), "unknown variant".to_owned());
+        job.record_decode_failure(worker(0, 9), "unknown variant".to_owned());
         queue.put_back(job);
         assert!(!queue.is_idle());
         assert_eq!(take_again(&mut queue, &mut workers), Some((0, None)));
@@ -338,11 +338,11 @@ mod tests {
             set(&mut workers, &(0..=old).map(|node| worker(node, 0)).collect::<Vec<_>>());
             workers.finished(worker(old, 0), false);
             assert_eq!(workers.next(), Some(worker(0, 0)));
-            refuse_next(&mut queue, worker(0, 0));
+            fail_to_decode_next(&mut queue, worker(0, 0));
             for node in 1..old {
                 let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
                 assert_eq!(next, Some(worker(node, 0)));
-                job.add_unable(worker(node, 0), "unknown variant".to_owned());
+                job.record_decode_failure(worker(node, 0), "unknown variant".to_owned());
                 queue.put_back(job);
             }
             assert_eq!(take_again(&mut queue, &mut workers), None);
@@ -352,16 +352,16 @@ mod tests {
     }
 
     #[test]
-    fn only_workers_that_are_there_are_remembered() {
+    fn only_current_workers_are_tracked() {
         let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
         set(&mut workers, &[worker(0, 0), worker(1, 0)]);
         workers.finished(worker(1, 0), false);
-        refuse_next(&mut queue, worker(0, 0));
+        fail_to_decode_next(&mut queue, worker(0, 0));
         for start in 1..100 {
             set(&mut workers, &[worker(0, start), worker(1, 0)]);
             let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
             assert_eq!(next, Some(worker(0, start)));
-            job.add_unable(worker(0, start), "unknown variant".to_owned());
+            job.record_decode_failure(worker(0, start), "unknown variant".to_owned());
             queue.put_back(job);
         }
         assert!(queue.unreadable[&0].unable.len() <= 2);
@@ -369,7 +369,7 @@ mod tests {
 
     /// The outcome reported to the publisher after `end` has finished the job.
     #[allow(clippy::disallowed_methods)]
-    async fn told(may_have_run: bool, end: impl FnOnce(JobQueue, GroupJob)) -> DeliveryOutcome {
+    async fn reported_outcome(may_have_run: bool, end: impl FnOnce(JobQueue, GroupJob)) -> DeliveryOutcome {
         let (sender, receipt) = receipt();
         let mut queue = queue(1);
         let mut job = queue.take().unwrap();
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn publisher_is_told_that_a_worker_may_have_handled_the_event() {
+    async fn publisher_learns_that_a_worker_may_have_handled_the_event() {
         for (may_have_run, expected) in
             [(false, DeliveryOutcome::NotDelivered), (true, DeliveryOutcome::Unknown)]
         {
@@ -387,33 +387,33 @@ mod tests {
                 queue.put_back(job);
                 queue.close();
             };
-            assert_eq!(told(may_have_run, is_left).await, expected);
+            assert_eq!(reported_outcome(may_have_run, is_left).await, expected);
             let is_left_and_unreadable = |mut queue: JobQueue, mut job: GroupJob| {
-                job.add_unable(worker(0, 0), "unknown variant".to_owned());
+                job.record_decode_failure(worker(0, 0), "unknown variant".to_owned());
                 queue.put_back(job);
                 queue.close();
             };
-            assert_eq!(told(may_have_run, is_left_and_unreadable).await, expected);
+            assert_eq!(reported_outcome(may_have_run, is_left_and_unreadable).await, expected);
             let is_dropped = |mut queue: JobQueue, job| {
                 queue.put_back(job);
                 let later = |number| GroupJob::new(number, event(), None);
                 assert_eq!((1..=MAX_EVENTS as u64).map(|it| queue.push(later(it))).sum::<u64>(), 1);
             };
-            assert_eq!(told(may_have_run, is_dropped).await, expected);
+            assert_eq!(reported_outcome(may_have_run, is_dropped).await, expected);
         }
         let is_unreadable = |_, mut job: GroupJob| {
-            job.add_unable(worker(0, 0), "unknown variant".to_owned());
+            job.record_decode_failure(worker(0, 0), "unknown variant".to_owned());
             job.fail_as_unreadable();
         };
         let expected = DeliveryOutcome::Failed("unknown variant".to_owned());
-        assert_eq!(told(false, is_unreadable).await, expected);
-        assert_eq!(told(true, is_unreadable).await, DeliveryOutcome::Unknown);
+        assert_eq!(reported_outcome(false, is_unreadable).await, expected);
+        assert_eq!(reported_outcome(true, is_unreadable).await, DeliveryOutcome::Unknown);
     }
 
     #[test]
     fn unreadable_events_are_among_those_that_are_left() {
         let mut queue = queue(3);
-        refuse_next(&mut queue, worker(0, 0));
+        fail_to_decode_next(&mut queue, worker(0, 0));
         assert_eq!((queue.close(), queue.has_unreadable()), (3, false));
     }
 }

@@ -51,7 +51,7 @@ impl KeySelection {
             Interest::Key(known) => **known == *key,
             Interest::Pattern(text) => {
                 let pattern = text.parse::<Pattern>();
-                pattern.is_ok_and(|pattern| text_of(key).is_some_and(|key| pattern.matches(key)))
+                pattern.is_ok_and(|pattern| decode_string_key(key).is_some_and(|key| pattern.matches(key)))
             }
         })
     }
@@ -242,12 +242,12 @@ impl KeyFilter {
         let Some((keys, patterns)) = &self.only else { return true };
         keys.contains(key)
             || (!patterns.is_empty()
-                && text_of(key).is_some_and(|key| patterns.iter().any(|one| one.matches(key))))
+                && decode_string_key(key).is_some_and(|key| patterns.iter().any(|one| one.matches(key))))
     }
 }
 
 /// Decodes a string key from postcard: a varint length followed by the bytes.
-pub(crate) fn text_of(key: &[u8]) -> Option<&str> {
+pub(crate) fn decode_string_key(key: &[u8]) -> Option<&str> {
     let length = key.iter().position(|byte| byte & 0x80 == 0)? + 1;
     std::str::from_utf8(key.get(length..)?).ok()
 }
@@ -267,12 +267,12 @@ mod tests {
     }
 
     #[test]
-    fn text_of_a_key_is_read_for_any_length() {
+    fn string_key_of_any_length_is_decoded() {
         for text in ["", "lobby", &"x".repeat(127), &"é".repeat(300)] {
-            assert_eq!(text_of(&key(text)), Some(text));
+            assert_eq!(decode_string_key(&key(text)), Some(text));
         }
-        assert_eq!(text_of(&[0x80]), None);
-        assert_eq!(text_of(&[1, 0xff]), None);
+        assert_eq!(decode_string_key(&[0x80]), None);
+        assert_eq!(decode_string_key(&[1, 0xff]), None);
     }
 
     #[test]
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn publishers_are_told_only_new_keys_until_many_are_unused() {
+    fn only_new_keys_are_announced_until_many_are_unused() {
         let mut interests = NodeInterests::default();
         interests.add(&only(["a", "b"]), false);
         let (_, known) = interests.since(None).unwrap();
@@ -321,7 +321,7 @@ mod tests {
     enum Step {
         Add(usize),
         Remove(usize),
-        Tell { repeated: bool },
+        Announce { repeated: bool },
         Reconnect,
     }
 
@@ -329,7 +329,7 @@ mod tests {
         let step = prop_oneof![
             4 => (0..12_usize).prop_map(Step::Add),
             4 => (0..12_usize).prop_map(Step::Remove),
-            2 => any::<bool>().prop_map(|repeated| Step::Tell { repeated }),
+            2 => any::<bool>().prop_map(|repeated| Step::Announce { repeated }),
             1 => Just(Step::Reconnect),
         ];
         proptest::collection::vec(step, 0..200)
@@ -357,7 +357,7 @@ mod tests {
                         live.swap_remove(at);
                         interests.remove(&wanted(index), false);
                     }
-                    Step::Tell { repeated } => {
+                    Step::Announce { repeated } => {
                         if let Some((update, now)) = interests.since(known) {
                             filter.update(update.clone());
                             if repeated {

@@ -1,7 +1,7 @@
 //! Retained events: the last event of each key, for new subscribers.
 //!
 //! Limits: [`MAX_KEYS`] and [`MAX_BYTES`]. Beyond them, the oldest events are evicted. The number
-//! of evicted keys is reported to new subscribers, up to [`MAX_FORGOTTEN`].
+//! of evicted keys is reported to new subscribers, up to [`MAX_EVICTED_KEYS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub(crate) const MAX_KEYS: usize = 1024;
 pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 /// The maximum number of evicted keys that are tracked.
-pub(crate) const MAX_FORGOTTEN: usize = 16_384;
+pub(crate) const MAX_EVICTED_KEYS: usize = 16_384;
 
 /// The last events by key.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl LastEvents {
             // A copy, so that the rest of the event is not kept.
             let key = Bytes::copy_from_slice(&event.key());
             self.numbers.remove(&key);
-            if self.forgotten.len() < MAX_FORGOTTEN {
+            if self.forgotten.len() < MAX_EVICTED_KEYS {
                 self.forgotten.insert(key);
             }
             self.remove(oldest);
@@ -57,7 +57,7 @@ impl LastEvents {
     }
 
     /// How many evicted keys pass the filter.
-    pub(crate) fn count_forgotten(&self, passes: impl Fn(&[u8]) -> bool) -> u64 {
+    pub(crate) fn count_evicted(&self, passes: impl Fn(&[u8]) -> bool) -> u64 {
         self.forgotten.iter().filter(|key| passes(key)).count() as u64
     }
 
@@ -94,19 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn last_events_forget_the_oldest_when_there_are_too_many() {
+    fn oldest_retained_events_are_evicted_beyond_the_limits() {
         let mut last = LastEvents::default();
         for number in 0..3 * MAX_KEYS as u64 {
             last.insert(number, event(number, 1));
         }
         assert_eq!((numbers(&last).len(), numbers(&last)[0]), (MAX_KEYS, 2 * MAX_KEYS as u64));
         assert_eq!(last.numbers.len(), MAX_KEYS);
-        assert_eq!(last.count_forgotten(|_| true), 2 * MAX_KEYS as u64);
-        assert_eq!(last.count_forgotten(|key| key == 7_u64.to_be_bytes()), 1);
+        assert_eq!(last.count_evicted(|_| true), 2 * MAX_KEYS as u64);
+        assert_eq!(last.count_evicted(|key| key == 7_u64.to_be_bytes()), 1);
         // The key is retained again, which evicts another key.
         last.insert(9_999, event(7, 1));
-        assert_eq!(last.count_forgotten(|key| key == 7_u64.to_be_bytes()), 0);
-        assert_eq!(last.count_forgotten(|_| true), 2 * MAX_KEYS as u64);
+        assert_eq!(last.count_evicted(|key| key == 7_u64.to_be_bytes()), 0);
+        assert_eq!(last.count_evicted(|_| true), 2 * MAX_KEYS as u64);
         last.insert(10_000, event(0, MAX_BYTES));
         assert_eq!(numbers(&last), [10_000]);
         assert_eq!((last.numbers.len(), last.bytes), (1, event(0, MAX_BYTES).len()));

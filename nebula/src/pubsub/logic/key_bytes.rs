@@ -30,7 +30,7 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     // The last bytes of `-0.0` in postcard. Other values may have them too.
     let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
     if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
-        let mut named = with_names(key)?;
+        let mut named = encode_with_field_names(key)?;
         if clear_negative_zeros(&mut named) {
             out.truncate(start);
             let key: K = codec::decode(&named, Format::Cbor)?;
@@ -42,18 +42,18 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
 
 /// Whether a key's encoding is deterministic. That of a `HashSet` with several elements is not.
 pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
-    let Ok(first) = with_names(key) else { return true };
+    let Ok(first) = encode_with_field_names(key) else { return true };
     if !has_list(&first, 1) {
         return true;
     }
     let is_same = |_| match codec::decode::<K>(&first, Format::Cbor) {
-        Ok(key) => with_names(&key).is_ok_and(|again| again == first),
+        Ok(key) => encode_with_field_names(&key).is_ok_and(|again| again == first),
         Err(_) => true,
     };
     (0..ATTEMPTS).all(is_same)
 }
 
-fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+fn encode_with_field_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
     let mut named = Vec::new();
     codec::encode_into(key, Format::Cbor, &mut named).map(|()| named)
 }

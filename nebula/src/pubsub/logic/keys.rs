@@ -178,7 +178,7 @@ mod tests {
     #[derive(Debug)]
     enum Expected {
         Valid,
-        Refused(PatternFault),
+        Rejected(PatternFault),
         Matches(&'static str),
         Differs(&'static str),
     }
@@ -186,7 +186,7 @@ mod tests {
     /// The cases of Macula's tests for names and topics. Its `**` is `#` here.
     #[test]
     fn pattern_passes_the_conformance_cases_of_macula() {
-        use Expected::{Differs, Matches, Refused, Valid};
+        use Expected::{Differs, Matches, Rejected, Valid};
         use PatternFault::{Character, DoubleStar, Empty, EmptySegment, WildcardInSegment};
 
         let cases = [
@@ -195,11 +195,11 @@ mod tests {
             ("a.b.c.d.e.f.g", Valid),
             ("123.456.789", Valid),
             ("org.service-test_123.method", Valid),
-            ("", Refused(Empty)),
-            (".org.service", Refused(EmptySegment)),
-            ("org.service.", Refused(EmptySegment)),
-            ("org..service", Refused(EmptySegment)),
-            ("org service", Refused(Character(' '))),
+            ("", Rejected(Empty)),
+            (".org.service", Rejected(EmptySegment)),
+            ("org.service.", Rejected(EmptySegment)),
+            ("org..service", Rejected(EmptySegment)),
+            ("org service", Rejected(Character(' '))),
             // Different: Macula rejects these characters. Here, a key is any user string.
             ("org/@$%&=+[]{}|:;\"',?!.service", Valid),
             // Names with wildcards.
@@ -209,20 +209,20 @@ mod tests {
             ("org.#", Valid),
             ("org.*.#", Valid),
             ("*.*.service", Valid),
-            (".org.*", Refused(EmptySegment)),
-            ("org.*.", Refused(EmptySegment)),
-            ("org..#", Refused(EmptySegment)),
+            (".org.*", Rejected(EmptySegment)),
+            ("org.*.", Rejected(EmptySegment)),
+            ("org..#", Rejected(EmptySegment)),
             // Different: Macula accepts a wildcard inside a segment, which never matches there.
-            ("org.service*", Refused(WildcardInSegment("service*".into()))),
-            ("org.service#abc", Refused(WildcardInSegment("service#abc".into()))),
+            ("org.service*", Rejected(WildcardInSegment("service*".into()))),
+            ("org.service#abc", Rejected(WildcardInSegment("service#abc".into()))),
             // Different: Macula has a function that corrects these. Here, the user corrects them.
-            (" org.example ", Refused(Character(' '))),
-            ("Org....Example", Refused(EmptySegment)),
+            (" org.example ", Rejected(Character(' '))),
+            ("Org....Example", Rejected(EmptySegment)),
             // Topics.
             ("example.topic", Valid),
             ("example.*.topic", Valid),
             ("example.#", Valid),
-            ("example topic", Refused(Character(' '))),
+            ("example topic", Rejected(Character(' '))),
             // No wildcard: the same text only.
             ("example.topic", Matches("example.topic")),
             ("example.topic", Differs("example.other")),
@@ -266,15 +266,15 @@ mod tests {
             ("energy.*.#.measured", Matches("energy.home.floor.device.measured")),
             ("energy.*.#.measured", Differs("energy.measured")),
             // Different: there is one dialect, and no setting for the separator or the wildcards.
-            ("energy.**", Refused(DoubleStar)),
-            ("energy/#", Refused(WildcardInSegment("energy/#".into()))),
+            ("energy.**", Rejected(DoubleStar)),
+            ("energy/#", Rejected(WildcardInSegment("energy/#".into()))),
             ("energy/+", Differs("energy/home")),
         ];
         for (text, expected) in cases {
             let parsed = text.parse::<Pattern>();
             let passed = match &expected {
                 Valid => parsed.is_ok(),
-                Refused(fault) => parsed.is_err_and(|error| error.fault == *fault),
+                Rejected(fault) => parsed.is_err_and(|error| error.fault == *fault),
                 Matches(key) => parsed.unwrap().matches(key),
                 Differs(key) => !parsed.unwrap().matches(key),
             };
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn error_says_what_to_write_when_a_pattern_is_invalid() {
+    fn invalid_pattern_error_names_the_remedy() {
         for (text, message) in [
             ("", "is empty: write `#` to match every key"),
             ("a..b", "has an empty segment: remove a dot, or write `*` for the segment"),
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn pattern_is_refused_when_it_exceeds_a_limit() {
+    fn pattern_is_rejected_when_it_exceeds_a_limit() {
         let fault = |text: &str| text.parse::<Pattern>().map_err(|error| error.fault);
         assert!(fault(&"a".repeat(1024)).is_ok());
         assert_eq!(fault(&"a".repeat(1025)), Err(PatternFault::TooManyBytes(1025)));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn error_repeats_only_the_beginning_when_a_pattern_is_long() {
+    fn error_truncates_a_long_pattern() {
         let error = "é".repeat(1_000_000).parse::<Pattern>().unwrap_err();
         let start = format!("the pattern \"{}…\" has 2000000 bytes", "é".repeat(100));
         assert!(error.to_string().starts_with(&start), "{error}");
@@ -356,7 +356,7 @@ mod tests {
 
     /// A matcher that tries every length of each `#` would run for years.
     #[test]
-    fn matches_ends_when_a_long_key_almost_matches_many_wildcards() {
+    fn matches_terminates_when_a_long_key_almost_matches_many_wildcards() {
         let text = format!("{}#.b", "#.a.".repeat(31));
         let key = ["a"; 512].join(".");
         assert!(!pattern(&text).matches(&key));

@@ -226,7 +226,7 @@ impl Outbox {
         passes: impl Fn(&[u8]) -> bool,
     ) -> (Vec<(u64, EncodedEvent)>, u64) {
         let Some(last) = &self.last else { return Default::default() };
-        (last.passing(&passes), last.count_forgotten(&passes))
+        (last.passing(&passes), last.count_evicted(&passes))
     }
 
     /// Reconciles the queues with the directory: opens queues for new receivers and closes those of
@@ -283,13 +283,13 @@ impl Outbox {
 
     /// Closes the queue of a group that has no workers. Returns how many events were left, or
     /// `None` if the group has workers again.
-    pub(crate) fn end_unused_group(&mut self, name: &str) -> Option<usize> {
+    pub(crate) fn close_unused_group(&mut self, name: &str) -> Option<usize> {
         let has_workers = self.groups.get(name).is_some_and(|group| group.has_workers);
-        (!has_workers).then(|| self.end_group(name))
+        (!has_workers).then(|| self.close_group(name))
     }
 
     /// Closes the queue of a group. Returns how many events were left.
-    pub(crate) fn end_group(&mut self, name: &str) -> usize {
+    pub(crate) fn close_group(&mut self, name: &str) -> usize {
         let left = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
         self.set_needed();
         left

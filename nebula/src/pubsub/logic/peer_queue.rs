@@ -24,9 +24,9 @@ pub(crate) const MAX_BYTES: usize = 4 << 20;
 /// The length of a full batch of several events, in bytes. Such a message always uses the lane.
 pub(crate) const BATCH_BYTES: usize = 30 << 10;
 /// The batch size limit while replies are fast. On a fast path, such a batch uses the lane too.
-const QUICK_BATCH_BYTES: usize = 94 << 10;
+const FAST_BATCH_BYTES: usize = 94 << 10;
 /// A reply within this time counts as fast.
-const QUICK_ANSWER: Duration = Duration::from_millis(2);
+const FAST_REPLY_TIME: Duration = Duration::from_millis(2);
 /// The send window for a distant peer, in batches.
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
 /// The send window for a nearby peer, in batches. Calls have to queue behind them.
@@ -241,7 +241,7 @@ impl PeerQueue {
     pub(crate) fn record_round_trip(&mut self, time: Duration) {
         let slowly = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
         self.round_trip = time.min(slowly);
-        self.max_batch = if time <= QUICK_ANSWER { QUICK_BATCH_BYTES } else { BATCH_BYTES };
+        self.max_batch = if time <= FAST_REPLY_TIME { FAST_BATCH_BYTES } else { BATCH_BYTES };
     }
 
     /// Records the acknowledgement of a batch. The peer expects the number `next`.
@@ -260,7 +260,7 @@ impl PeerQueue {
     }
 
     /// Schedules retransmission of a batch that may not have arrived.
-    pub(crate) fn send_again(&mut self, batch: EventBatch) {
+    pub(crate) fn retransmit(&mut self, batch: EventBatch) {
         self.in_flight -= 1;
         self.to_resend.insert(batch.head.first, batch);
     }
@@ -275,14 +275,14 @@ impl PeerQueue {
         lost.into_values().for_each(|receipt| settle(Some(receipt), DeliveryOutcome::NotDelivered));
         self.receipts.extend(later);
         batch.events = Bytes::new();
-        self.send_again(batch);
+        self.retransmit(batch);
     }
 
     /// Resends the batch in a new session, because the peer does not know its session.
     pub(crate) fn reopen(&mut self, batch: EventBatch) {
         self.is_open = false;
         self.to_resend.append(&mut self.early);
-        self.send_again(batch);
+        self.retransmit(batch);
     }
 
     /// Closes the queue because the peer has left or has no subscribers any more.
@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_are_longer_while_answers_are_quick() {
+    fn batches_are_larger_while_replies_are_fast() {
         let session = SendSession { run: 1, start: 0, type_key: None, knows_times: true };
         let mut queue = PeerQueue::new(session, Vec::new());
         for number in 0..100 {

@@ -3,7 +3,7 @@
 //! Guarantee: each batch is delivered once and in sequence, even if batches are duplicated or
 //! reordered in transit. Events lost between two sessions are counted.
 //!
-//! Limits: the reorder buffer holds at most [`MAX_EARLY`] batches.
+//! Limits: the reorder buffer holds at most [`MAX_REORDERED_BATCHES`] batches.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use std::ops::Range;
 use super::peer_queue::{EventBatch, MAX_IN_FLIGHT};
 
 /// The capacity of the reorder buffer. A publisher never has more batches in flight.
-const MAX_EARLY: usize = MAX_IN_FLIGHT;
+const MAX_REORDERED_BATCHES: usize = MAX_IN_FLIGHT;
 
 /// The batches of one publisher. `None` before the first one.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl BatchSequencer {
         let known = self.0.as_mut().filter(|session| session.run == run);
         let session = match (known, batch.head.opened) {
             (Some(session), Some(start)) if start > session.next => {
-                return Ok(session.begin_again(batch, start, count));
+                return Ok(session.resume(batch, start, count));
             }
             (Some(session), _) => session,
             (None, Some(_)) => {
@@ -83,7 +83,7 @@ impl BatchSequencer {
         };
         let mut in_order = Vec::new();
         if batch.head.first > session.next {
-            if session.early.len() < MAX_EARLY || session.early.contains_key(&batch.head.first) {
+            if session.early.len() < MAX_REORDERED_BATCHES || session.early.contains_key(&batch.head.first) {
                 session.early.insert(batch.head.first, batch);
                 return Ok(in_order);
             }
@@ -101,7 +101,7 @@ impl BatchSequencer {
 
 impl ReceiveSession {
     /// Continues with a new session of the same publisher, which starts at the number `start`.
-    fn begin_again(
+    fn resume(
         &mut self,
         batch: EventBatch,
         start: u64,

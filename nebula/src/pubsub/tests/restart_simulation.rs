@@ -68,7 +68,7 @@ enum Content {
     /// The worker has handled the job.
     HandledJob(WorkerId, GroupJob),
     /// Asks a worker whether it is free.
-    Question(WorkerId),
+    Probe(WorkerId),
 }
 
 /// The outcome reported to a publisher for its event.
@@ -167,7 +167,7 @@ impl World {
             acknowledgements: Vec::new(),
             got: BTreeMap::new(),
         };
-        (0..world.processes.len()).for_each(|at| world.look(at, 1.0));
+        (0..world.processes.len()).for_each(|at| world.refresh_directory(at, 1.0));
         world
     }
 
@@ -176,7 +176,7 @@ impl World {
     }
 
     /// Updates a node's directory with the current record of each peer, with this probability.
-    fn look(&mut self, at: usize, probability: f64) {
+    fn refresh_directory(&mut self, at: usize, probability: f64) {
         let mut known = self.processes[at].known.clone();
         for Process { id, is_stopping, .. } in &self.processes {
             if !self.rng.random_bool(probability) {
@@ -247,7 +247,7 @@ impl World {
             }
         }
         if group.queue.has_next() {
-            workers.ask_busy().for_each(|worker| send(worker.node, Content::Question(worker)));
+            workers.probe_busy().for_each(|worker| send(worker.node, Content::Probe(worker)));
         }
     }
 
@@ -288,7 +288,7 @@ impl World {
                 };
                 self.worker_answers(from, worker, job, answer);
             }
-            Content::Question(worker) => {
+            Content::Probe(worker) => {
                 let is_free = !is_lost && !target.is_stopping && !target.is_handling;
                 self.processes[from.node].workers.answered(worker, is_free);
                 self.send(from.node);
@@ -305,7 +305,7 @@ impl World {
                     match answer.filter(|_| !is_lost) {
                         Some(Ok(next)) => peer.queue.confirm(batch, next),
                         Some(Err(UnknownSession)) => peer.queue.reopen(batch),
-                        None => peer.queue.send_again(batch),
+                        None => peer.queue.retransmit(batch),
                     }
                 }
                 self.send(from.node);
@@ -352,7 +352,7 @@ impl World {
     async fn step(&mut self) {
         let at = self.pick();
         match self.rng.random_range(0..20) {
-            0 => self.look(at, 0.5),
+            0 => self.refresh_directory(at, 0.5),
             1..5 => self.publish(at),
             5 if self.events > 0 => {
                 let which = self.rng.random_range(0..self.acknowledgements.len());
@@ -383,7 +383,7 @@ impl World {
                 0 => self.step().await,
                 1 => {
                     let looks = self.pick();
-                    self.look(looks, 1.0);
+                    self.refresh_directory(looks, 1.0);
                     self.send(looks);
                 }
                 _ => self.deliver_any(),
@@ -391,13 +391,13 @@ impl World {
         }
         self.processes[at].outbox.close();
         self.processes[at] = Process::new(ProcessId { start: id.start + 1, ..id });
-        self.look(at, 1.0);
+        self.refresh_directory(at, 1.0);
     }
 
     /// Delivers all messages, and resolves all acknowledgements.
     async fn settle(&mut self) {
         let has_lost = std::mem::take(&mut self.loses);
-        (0..self.processes.len()).for_each(|at| self.look(at, 1.0));
+        (0..self.processes.len()).for_each(|at| self.refresh_directory(at, 1.0));
         (0..self.processes.len()).for_each(|at| self.send(at));
         while !self.messages.is_empty() {
             self.deliver_any();
@@ -438,7 +438,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_acknowledged_event_is_lost_or_doubled_when_all_nodes_are_restarted_one_by_one() {
+async fn no_acknowledged_event_is_lost_or_duplicated_in_a_rolling_restart() {
     for seed in 0..1000 {
         let mut world = World::new(seed);
         let nodes = world.processes.len();

@@ -10,7 +10,7 @@ const THREADS: i64 = 4;
 const TIMES: i64 = 100;
 
 /// Runs code that could deadlock in a thread of its own, with a timeout.
-pub(super) fn in_time(work: impl FnOnce() + Send + 'static) {
+pub(super) fn run_with_timeout(work: impl FnOnce() + Send + 'static) {
     let (done, result) = mpsc::channel();
     thread::spawn(move || {
         work();
@@ -27,7 +27,7 @@ pub(super) fn in_time(work: impl FnOnce() + Send + 'static) {
 /// KV.2: only one of several concurrent registrations of a name succeeds.
 #[test]
 fn concurrent_registrations_have_one_winner() {
-    in_time(|| {
+    run_with_timeout(|| {
         for _ in 0..20 {
             let (registry, start) = (Registry::default(), Barrier::new(THREADS as usize));
             let guards: Vec<_> = thread::scope(|scope| {
@@ -52,7 +52,7 @@ fn concurrent_registrations_have_one_winner() {
 /// KV.4: no concurrent change is lost.
 #[test]
 fn no_concurrent_change_of_a_value_is_lost() {
-    in_time(|| {
+    run_with_timeout(|| {
         let domain = Registry::default().domain("domain");
         domain.put("sum", 0_i64);
         thread::scope(|scope| {
@@ -92,7 +92,7 @@ fn writers_wait_for_an_update_and_readers_do_not() {
         (|domain| domain.update("sum", |sum: &mut i64| *sum).unwrap(), 10),
     ];
     for (writer, seen) in writers {
-        in_time(move || {
+        run_with_timeout(move || {
             let domain = Registry::default().domain("domain");
             domain.put("sum", 1_i64);
             domain.put("other", 1_i64);
@@ -127,7 +127,7 @@ fn writers_wait_for_an_update_and_readers_do_not() {
 /// `insert_unique` creates the list again if it is removed while the call waits.
 #[test]
 fn insert_unique_recreates_a_removed_list() {
-    in_time(|| {
+    run_with_timeout(|| {
         let domain = Registry::default().domain("domain");
         domain.put("list", vec![1_u8]);
         let ((begun, has_begun), (go, may_go)) = (mpsc::channel(), mpsc::channel::<()>());
@@ -155,7 +155,7 @@ fn insert_unique_recreates_a_removed_list() {
 /// Two updates in opposite orders: neither waits for the other.
 #[test]
 fn nested_updates_in_opposite_orders_do_not_deadlock() {
-    in_time(|| {
+    run_with_timeout(|| {
         let domain = Registry::default().domain("domain");
         domain.put("a", 0_i64);
         domain.put("b", 0_i64);
@@ -181,7 +181,7 @@ fn nested_updates_in_opposite_orders_do_not_deadlock() {
 /// An update is overtaken from inside the update of another value, which does not wait.
 #[test]
 fn put_inside_an_update_overtakes_the_update_of_another_value() {
-    in_time(|| {
+    run_with_timeout(|| {
         let domain = Registry::default().domain("domain");
         domain.put("a", 0_i64);
         domain.put("b", 0_i64);

@@ -108,7 +108,7 @@ async fn inbound_call_fails_with_the_panic_message_when_the_method_panics() {
 }
 
 #[tokio::test]
-async fn inbound_call_is_refused_when_its_arguments_or_its_method_are_invalid() {
+async fn inbound_call_is_rejected_when_its_arguments_or_its_method_are_invalid() {
     for args in [vec![], vec![1, 2], vec![0xff; 32]] {
         assert!(matches!(run_call(0, args).await, Err(HandlerError::Malformed(_))));
     }
@@ -116,7 +116,7 @@ async fn inbound_call_is_refused_when_its_arguments_or_its_method_are_invalid() 
 }
 
 #[test]
-fn dispatcher_refuses_the_values_of_another_method() {
+fn dispatcher_rejects_the_values_of_another_method() {
     let mut values = CallValues::<Half>::new((1,), ());
     let started = Numbers.dispatch(0, &mut Input::start(cx(), &mut values));
     assert!(matches!(started.0, DispatchResult::Unknown));

@@ -73,7 +73,7 @@ pub struct Service {
 }
 
 /// The default timeout of each start hook.
-const START_LIMIT: Duration = Duration::from_secs(60);
+const DEFAULT_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 type ImplementationFactory = Box<dyn FnOnce(&Host) -> Arc<dyn Dispatch> + Send>;
 
@@ -90,10 +90,10 @@ impl Service {
     /// Creates a service from this implementation. If the value implements several services, name
     /// the client of one: `Service::new::<UsersClient>(store)`.
     pub fn new<S>(service: impl Serve<S>) -> Self {
-        Self::of_erased(service.erase())
+        Self::from_erased(service.erase())
     }
 
-    pub(crate) fn of_erased(service: Arc<dyn Dispatch>) -> Self {
+    pub(crate) fn from_erased(service: Arc<dyn Dispatch>) -> Self {
         Self::with_defaults(
             service.info(),
             service.contract(),
@@ -155,7 +155,7 @@ impl Service {
             keyed: None,
             needs_keyed: None,
             grace: None,
-            start_limit: START_LIMIT,
+            start_limit: DEFAULT_START_TIMEOUT,
         }
     }
 

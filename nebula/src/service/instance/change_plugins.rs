@@ -19,7 +19,7 @@ use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::service::plugin::order::resolve;
 
 /// The timeout of each hook in an operation, except start hooks.
-pub(super) const HOOK: Duration = Duration::from_secs(60);
+pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Instance {
     /// Returns the configuration sections of these plugins. The sections of known plugins are
@@ -129,7 +129,7 @@ impl Instance {
             for entry in new.iter().rev() {
                 if let Err(message) = self.start_plugin(entry, &reporter).await {
                     for entry in new.iter().filter(|_| !cfg!(mutant = "refused_plugins_stay_up")) {
-                        entry.stop(self.hook_scope(), HOOK).await;
+                        entry.stop(self.hook_scope(), HOOK_TIMEOUT).await;
                     }
                     if !cfg!(mutant = "refused_plugin_is_configured") {
                         self.config.roll_back(committed)?;
@@ -151,7 +151,7 @@ impl Instance {
         }
         let stopped = async {
             for gone in leaving {
-                gone.stop(self.hook_scope(), HOOK).await;
+                gone.stop(self.hook_scope(), HOOK_TIMEOUT).await;
             }
             drop(change_guard);
         };

@@ -100,7 +100,7 @@ impl Service {
         let place = node.reserve(&name)?;
         let started = recorded_start(node, &name).unwrap_or_else(|| milliseconds(now));
         let version = version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
-        let bare = ServiceInstance::bare(info, node.mesh.id(), node.mesh.name(), started);
+        let bare = ServiceInstance::from_contract(info, node.mesh.id(), node.mesh.name(), started);
         let instance = Arc::new(Instance {
             name: Arc::clone(&name),
             profile: ServiceInstance { version, class, metadata, ..bare },

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use nebula_config::{ConfigChange, LayerValues, Patch, SectionId};
 use nebula_supervisor::lifecycle::managed::{FailureReporter, SERVICE};
 
-use super::change_plugins::HOOK;
+use super::change_plugins::HOOK_TIMEOUT;
 use super::installed_plugin::InstalledPlugin;
 use super::{Instance, ServiceError, any_has};
 use crate::service::plugin::erased::HostedPlugin;
@@ -60,7 +60,7 @@ impl Instance {
         }
         let restart_guard = self.begin_restart(&restart, &reporter);
         for (at, entry) in restart.iter().enumerate() {
-            entry.stop(self.hook_scope(), HOOK).await;
+            entry.stop(self.hook_scope(), HOOK_TIMEOUT).await;
             if let Err(message) = self.start_plugin(entry, &reporter).await {
                 self.config.roll_back(committed)?;
                 self.revert(&notified, &restart, at + 1, &reporter).await?;
@@ -109,7 +109,7 @@ impl Instance {
 
     async fn updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
         let HostedPlugin { plugin, host } = &entry.link;
-        let updated = self.hook_scope().call(HOOK, async { plugin.updated(host).await }).await?;
+        let updated = self.hook_scope().call(HOOK_TIMEOUT, async { plugin.updated(host).await }).await?;
         updated.map_err(|error| format!("{error:#}"))
     }
 }
@@ -150,7 +150,7 @@ impl PluginRestartGuard<'_> {
     /// Restarts one of the plugins, which may already be stopped.
     pub(super) async fn start_again(&self, entry: &InstalledPlugin) -> Result<(), ServiceError> {
         let Self { instance, reporter, .. } = self;
-        entry.stop(instance.hook_scope(), HOOK).await;
+        entry.stop(instance.hook_scope(), HOOK_TIMEOUT).await;
         instance.start_plugin(entry, reporter).await.map_err(|message| {
             instance.fail_service(reporter, &format!("the plugin `{}`", entry.name()), &message);
             ServiceError::NotRestarted { name: entry.name().to_string(), message }

@@ -222,14 +222,14 @@ mod tests {
 
     #[test]
     fn clear_does_not_deadlock_when_a_destructor_reads_extensions() {
-        struct Curious(Arc<Extensions>);
-        impl Drop for Curious {
+        struct ReentrantDrop(Arc<Extensions>);
+        impl Drop for ReentrantDrop {
             fn drop(&mut self) {
                 assert!(self.0.get::<u8>().is_none());
             }
         }
         let extensions = Arc::new(Extensions::default());
-        extensions.insert(Curious(Arc::clone(&extensions)));
+        extensions.insert(ReentrantDrop(Arc::clone(&extensions)));
         extensions.clear();
     }
 }

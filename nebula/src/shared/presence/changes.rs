@@ -12,21 +12,21 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::state::{EntryPlace, PresenceTable, cost};
+use super::state::{EntryLocation, PresenceTable, cost};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 
 /// The number of tombstones that are always kept. Beyond it, as many are kept as there are entries.
-const MIN_REMOVALS: usize = if cfg!(test) { 4 } else { 1024 };
+const MIN_TOMBSTONES: usize = if cfg!(test) { 4 } else { 1024 };
 /// A batch is closed once it exceeds this many bytes.
 const MAX_BATCH_BYTES: usize = if cfg!(test) { 256 } else { 256 << 10 };
 
 /// The changes of this node's entries.
 #[derive(Debug, Default)]
-pub(super) struct OwnEntries {
+pub(super) struct LocalEntries {
     /// The number of the last change.
     last: u64,
-    changes: BTreeMap<u64, OwnChange>,
+    changes: BTreeMap<u64, LocalChange>,
     /// The number of the newest change of each updated entry, by id. For other entries, that number
     /// is their id.
     updated: BTreeMap<u64, u64>,
@@ -37,8 +37,8 @@ pub(super) struct OwnEntries {
 }
 
 #[derive(Debug)]
-struct OwnChange {
-    place: EntryPlace,
+struct LocalChange {
+    place: EntryLocation,
     is_removal: bool,
 }
 
@@ -62,22 +62,22 @@ pub(super) struct EntryChange {
     pub(super) value: Option<Encoded>,
 }
 
-impl OwnEntries {
+impl LocalEntries {
     /// The number of the last change.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
 
     /// Adds an entry. Returns its location, with a new id.
-    pub(super) fn add(&mut self, name: &Arc<str>, key: Encoded) -> EntryPlace {
+    pub(super) fn add(&mut self, name: &Arc<str>, key: Encoded) -> EntryLocation {
         self.last += 1;
-        let place = EntryPlace { id: self.last, name: Arc::clone(name), key };
-        self.changes.insert(self.last, OwnChange { place: place.clone(), is_removal: false });
+        let place = EntryLocation { id: self.last, name: Arc::clone(name), key };
+        self.changes.insert(self.last, LocalChange { place: place.clone(), is_removal: false });
         place
     }
 
     /// The location of an entry.
-    pub(super) fn place(&self, id: u64) -> Option<&EntryPlace> {
+    pub(super) fn place(&self, id: u64) -> Option<&EntryLocation> {
         let number = self.updated.get(&id).unwrap_or(&id);
         self.changes.get(number).map(|change| &change.place)
     }
@@ -92,14 +92,14 @@ impl OwnEntries {
     }
 
     /// Removes an entry.
-    pub(super) fn remove(&mut self, id: u64) -> Option<EntryPlace> {
+    pub(super) fn remove(&mut self, id: u64) -> Option<EntryLocation> {
         let number = self.updated.remove(&id).unwrap_or(id);
-        let OwnChange { place, .. } = self.changes.remove(&number)?;
+        let LocalChange { place, .. } = self.changes.remove(&number)?;
         self.last += 1;
-        self.changes.insert(self.last, OwnChange { place: place.clone(), is_removal: true });
+        self.changes.insert(self.last, LocalChange { place: place.clone(), is_removal: true });
         self.removals.push_back(self.last);
         let entries = self.changes.len() - self.removals.len();
-        if self.removals.len() > entries.max(MIN_REMOVALS)
+        if self.removals.len() > entries.max(MIN_TOMBSTONES)
             && let Some(oldest) = self.removals.pop_front()
         {
             self.changes.remove(&oldest);
@@ -113,11 +113,11 @@ impl OwnEntries {
     pub(super) fn batch(
         &self,
         after: u64,
-        value: impl Fn(&EntryPlace) -> Option<Encoded>,
+        value: impl Fn(&EntryLocation) -> Option<Encoded>,
     ) -> Batch {
         let after = if after < self.forgotten || after > self.last { 0 } else { after };
         let (mut changes, mut bytes, mut until) = (Vec::new(), 0, self.last);
-        for (&number, OwnChange { place, is_removal }) in self.changes.range(after + 1..) {
+        for (&number, LocalChange { place, is_removal }) in self.changes.range(after + 1..) {
             // A peer that starts from scratch needs no tombstones.
             if after == 0 && *is_removal {
                 continue;
@@ -128,7 +128,7 @@ impl OwnEntries {
             }
             let value = if *is_removal { None } else { value(place) };
             bytes += cost(&place.name, &place.key, value.as_deref().unwrap_or_default());
-            let EntryPlace { id, name, key } = place;
+            let EntryLocation { id, name, key } = place;
             changes.push(EntryChange { id: *id, name: name.to_string(), key: key.clone(), value });
         }
         Batch { after, until, changes }
@@ -146,14 +146,14 @@ pub(super) struct ReceivedEntries {
     pub(super) is_synced: bool,
     /// Entries staged during a full resync. The table keeps the old entries until the resync
     /// completes.
-    resent: Option<ResentEntries>,
+    resent: Option<ResyncEntries>,
 }
 
 #[derive(Debug, Default)]
-struct ResentEntries {
+struct ResyncEntries {
     number: u64,
     bytes: usize,
-    entries: BTreeMap<EntryPlace, Encoded>,
+    entries: BTreeMap<EntryLocation, Encoded>,
 }
 
 impl ReceivedEntries {
@@ -180,7 +180,7 @@ impl ReceivedEntries {
         self.newest = last;
         if let Some(batch) = batch {
             if batch.after == 0 && self.number() > 0 {
-                self.resent = Some(ResentEntries::default());
+                self.resent = Some(ResyncEntries::default());
             }
             if batch.after == self.number() && !self.append(node, batch, table, room) {
                 return false;
@@ -188,7 +188,7 @@ impl ReceivedEntries {
         }
         if self.number() == last {
             self.is_synced = true;
-            self.show_resent(node, table);
+            self.apply_resync(node, table);
         }
         true
     }
@@ -215,7 +215,7 @@ impl ReceivedEntries {
             None => self.shown = batch.until,
         }
         for EntryChange { id, name, key, value } in batch.changes {
-            let place = EntryPlace { id, name: name.into(), key };
+            let place = EntryLocation { id, name: name.into(), key };
             match (&mut self.resent, value) {
                 (Some(resent), Some(value)) => drop(resent.entries.insert(place, value)),
                 (Some(resent), None) => drop(resent.entries.remove(&place)),
@@ -227,8 +227,8 @@ impl ReceivedEntries {
     }
 
     /// Replaces the peer's entries in the table with those of the completed resync.
-    fn show_resent(&mut self, node: &Arc<NodeRef>, table: &mut PresenceTable) {
-        let Some(ResentEntries { number, entries, .. }) = self.resent.take() else { return };
+    fn apply_resync(&mut self, node: &Arc<NodeRef>, table: &mut PresenceTable) {
+        let Some(ResyncEntries { number, entries, .. }) = self.resent.take() else { return };
         self.shown = number;
         table.retain(node, |place| entries.contains_key(place));
         for (place, value) in entries {

@@ -15,7 +15,7 @@ use crate::shared::objects::KeyEntries;
 
 /// Up to this many entries of a key are stored in a list. A tree needs ten times the memory for a
 /// single entry.
-const MAX_FEW: usize = if cfg!(test) { 2 } else { 16 };
+const MAX_LIST_ENTRIES: usize = if cfg!(test) { 2 } else { 16 };
 
 /// An entry of a node.
 #[derive(Clone, Debug)]
@@ -85,7 +85,7 @@ impl PresenceEntries {
         };
         match few.binary_search_by_key(&entry.full_id(), PresenceEntry::full_id) {
             Ok(at) => return few.get_mut(at).map(|old| std::mem::replace(old, entry)),
-            Err(at) if few.len() < MAX_FEW => {
+            Err(at) if few.len() < MAX_LIST_ENTRIES => {
                 // Most keys have one entry only.
                 few.reserve_exact(1);
                 few.insert(at, entry);

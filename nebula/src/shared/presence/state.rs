@@ -12,7 +12,7 @@ use std::sync::Arc;
 use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::changes::{Batch, OwnEntries, ReceivedEntries};
+use super::changes::{Batch, LocalEntries, ReceivedEntries};
 use super::entries::{PresenceEntries, PresenceEntry};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
@@ -30,7 +30,7 @@ pub(super) struct PresenceState {
     this_node: Arc<NodeRef>,
     /// A random id that distinguishes the runs of a node.
     run: u64,
-    own: OwnEntries,
+    own: LocalEntries,
     pub(super) table: PresenceTable,
     peers: ExchangePeers<ReceivedEntries>,
     sent: u64,
@@ -64,7 +64,7 @@ pub(super) enum Answer {
 impl PresenceState {
     pub(super) fn new(this_node: NodeRef, run: u64) -> Self {
         let (own, table, peers) =
-            (OwnEntries::default(), PresenceTable::default(), ExchangePeers::default());
+            (LocalEntries::default(), PresenceTable::default(), ExchangePeers::default());
         Self { this_node: Arc::new(this_node), run, own, table, peers, sent: 0, received: 0 }
     }
 
@@ -74,8 +74,8 @@ impl PresenceState {
         name: &Arc<str>,
         key: Encoded,
         value: Encoded,
-    ) -> Result<EntryPlace, SharedError> {
-        self.check_room(cost(name, &key, &value))?;
+    ) -> Result<EntryLocation, SharedError> {
+        self.check_capacity(cost(name, &key, &value))?;
         let place = self.own.add(name, key);
         self.table.put(&place, &self.this_node, value);
         Ok(place)
@@ -85,7 +85,7 @@ impl PresenceState {
     pub(super) fn update(&mut self, id: u64, value: Encoded) -> Result<(), SharedError> {
         let Some(place) = self.own.place(id) else { return Ok(()) };
         let before = self.table.value(place, &self.this_node).map_or(0, |before| before.len());
-        self.check_room(value.len().saturating_sub(before))?;
+        self.check_capacity(value.len().saturating_sub(before))?;
         self.table.put(place, &self.this_node, value);
         self.own.update(id);
         Ok(())
@@ -98,7 +98,7 @@ impl PresenceState {
         }
     }
 
-    fn check_room(&self, added: usize) -> Result<(), SharedError> {
+    fn check_capacity(&self, added: usize) -> Result<(), SharedError> {
         if self.table.bytes() + added > MAX_BYTES {
             return Err(SharedError::Full { limit: MAX_BYTES });
         }
@@ -170,7 +170,7 @@ impl ExchangeProtocol for PresenceState {
 
     fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
         let Some(peer) = self.peers.get(peer) else { return SendDecision::Left };
-        let value = |place: &EntryPlace| self.table.value(place, &self.this_node).cloned();
+        let value = |place: &EntryLocation| self.table.value(place, &self.this_node).cloned();
         let batch = match peer.confirmed {
             // The first message only asks what the node has.
             None => None,
@@ -220,7 +220,7 @@ pub(super) struct PresenceTable {
 
 /// The location of an entry.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct EntryPlace {
+pub(super) struct EntryLocation {
     pub(super) id: u64,
     pub(super) name: Arc<str>,
     pub(super) key: Encoded,
@@ -255,14 +255,14 @@ impl PresenceTable {
     }
 
     /// The value of an entry.
-    pub(super) fn value(&self, place: &EntryPlace, node: &NodeRef) -> Option<&Encoded> {
+    pub(super) fn value(&self, place: &EntryLocation, node: &NodeRef) -> Option<&Encoded> {
         let entries = self.objects.find(&*place.name, &place.key)?;
         entries.get((node.id, place.id)).map(|entry| &entry.value)
     }
 
     /// Adds an entry, or sets its value.
-    pub(super) fn put(&mut self, place: &EntryPlace, node: &Arc<NodeRef>, value: Encoded) {
-        let EntryPlace { id, name, key } = place;
+    pub(super) fn put(&mut self, place: &EntryLocation, node: &Arc<NodeRef>, value: Encoded) {
+        let EntryLocation { id, name, key } = place;
         let Self { objects, entries: count, bytes } = self;
         objects.edit(name, key, |entries| {
             *bytes += cost(name, key, &value);
@@ -277,8 +277,8 @@ impl PresenceTable {
     }
 
     /// Removes an entry.
-    pub(super) fn remove(&mut self, place: &EntryPlace, node: &NodeRef) {
-        let EntryPlace { id, name, key } = place;
+    pub(super) fn remove(&mut self, place: &EntryLocation, node: &NodeRef) {
+        let EntryLocation { id, name, key } = place;
         let Self { objects, entries: count, bytes } = self;
         objects.edit(name, key, |entries| {
             let Some(removed) = entries.remove((node.id, *id)) else { return false };
@@ -289,9 +289,9 @@ impl PresenceTable {
     }
 
     /// Removes the entries of a node for which `keep` returns `false`.
-    pub(super) fn retain(&mut self, node: &NodeRef, keep: impl Fn(&EntryPlace) -> bool) {
+    pub(super) fn retain(&mut self, node: &NodeRef, keep: impl Fn(&EntryLocation) -> bool) {
         let places = self.objects.iter().flat_map(|(name, key, entries)| {
-            entries.of_node(node.id).map(move |entry| EntryPlace {
+            entries.of_node(node.id).map(move |entry| EntryLocation {
                 id: entry.id,
                 name: Arc::clone(name),
                 key: key.clone(),

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nebula_codec::Format;
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::logic::versions::{Delta, DeltaBuilder, ObjectId, Removed, Seen, ValuePlace, Version};
+use super::logic::versions::{Delta, DeltaBuilder, ObjectId, Removed, Seen, ValueLocation, Version};
 use crate::codec;
 use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;
@@ -35,7 +35,7 @@ pub(super) struct StoredFile {
     pub(super) is_current: AtomicBool,
 }
 
-pub(super) type KeyVersions = BTreeMap<ValuePlace, Vec<Version>>;
+pub(super) type KeyVersions = BTreeMap<ValueLocation, Vec<Version>>;
 
 /// A node's changes since the last save.
 #[derive(Clone, Default)]
@@ -165,7 +165,7 @@ fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     for entry in transaction.open_table(VALUES)?.iter()? {
         let (key, value) = entry?;
         let (object, key): (ObjectId, Encoded) = codec::decode(key.value(), Format::Cbor)?;
-        let place = ValuePlace { object: Arc::new(object), key };
+        let place = ValueLocation { object: Arc::new(object), key };
         let all: Vec<Version> = codec::decode(value.value(), Format::Cbor)?;
         versions.extend(all.into_iter().map(|version| (place.clone(), version)));
     }
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     fn changes(first: u64) -> UnsavedChanges {
-        let place = |number: u64| ValuePlace {
+        let place = |number: u64| ValueLocation {
             object: Arc::new(ObjectId { kind: Kind::SET, name: format!("object {}", number % 3) }),
             key: format!("user {number}").as_bytes().into(),
         };
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_file_is_refused_or_has_everything() {
+    fn corrupt_file_is_rejected_or_loads_completely() {
         let dir = std::env::temp_dir().join(format!("nebula-damaged-{}", std::process::id()));
         let file = StoredFile::open(&dir).unwrap();
         file.write(&changes(1)).unwrap();

@@ -23,11 +23,11 @@ use crate::shared::protocol::ExchangeProtocol as _;
 /// The interval between the starts of two transactions. If all nodes crash, writes since the start
 /// of the last transaction are lost. The interval is short because a transaction may take long on a
 /// slow disk.
-const SAVE_EVERY: Duration = Duration::from_millis(250);
+const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum backoff after a failure.
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// How often a persistent failure is logged.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Loads the state stored in a directory, and saves all further changes there.
 pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), SharedError> {
@@ -35,7 +35,7 @@ pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), S
 }
 
 async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
-    let hub = ReplicatedHub::of(&node);
+    let hub = ReplicatedHub::for_node(&node);
     // Locked until persistence has started, so that a node never keeps two copies.
     let mut is_persisted = hub.is_persisted.lock().await;
     if *is_persisted {
@@ -61,7 +61,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     });
     copy.save().await?;
     if let Some(service) = node.service(SERVICE) {
-        service.add_plugin(StopHook::new("SaveOnStop", &copy, save_rest)).await?;
+        service.add_plugin(StopHook::new("SaveOnStop", &copy, flush_on_shutdown)).await?;
     }
     spawn(&node, copy.keep_saving());
     *is_persisted = true;
@@ -173,12 +173,12 @@ impl DiskCopy {
     }
 
     async fn keep_saving(self: Arc<Self>) {
-        let (mut pause, mut logged) = (SAVE_EVERY, None::<Instant>);
+        let (mut pause, mut logged) = (SAVE_INTERVAL, None::<Instant>);
         loop {
             let began = Instant::now();
             match self.save().await {
                 Ok(()) => {
-                    pause = SAVE_EVERY;
+                    pause = SAVE_INTERVAL;
                     if logged.take().is_some() {
                         tracing::info!(
                             target: "nebula::shared::replicated::disk",
@@ -188,8 +188,8 @@ impl DiskCopy {
                 }
                 Err(_) if cfg!(mutant = "full_disk_ends_the_copy") => return,
                 Err(error) => {
-                    pause = (2 * pause).min(MAX_PAUSE);
-                    if logged.is_none_or(|logged| logged.elapsed() >= LOG_EVERY) {
+                    pause = (2 * pause).min(MAX_BACKOFF);
+                    if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
                         logged = Some(began);
                         tracing::error!(
                             target: "nebula::shared::replicated::disk",
@@ -215,7 +215,7 @@ impl DiskCopy {
 }
 
 /// Flushes the remaining changes before the node stops.
-async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
+async fn flush_on_shutdown(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
     // The objects accept no writes after this, so nothing is missing on disk.
     finish(Arc::clone(&copy.hub), node).await?;
     Ok(copy.finish().await?)

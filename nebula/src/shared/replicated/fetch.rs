@@ -27,16 +27,16 @@ use crate::shared::MAX_RECEIVED_BYTES;
 
 /// The anti-entropy interval. It has ±25% jitter, so that nodes which started together do not all
 /// compare at the same time.
-const COMPARE_EVERY: Duration = Duration::from_secs(5);
+const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of peers tried in turn until one replies.
 const MAX_COMPARED: usize = 3;
 /// The retry delay during startup, after a round in which some peer did not reply.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// After this time, a starting node proceeds without the unresponsive peers.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The size of one chunk of a transfer.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// The maximum size of an encoded delta.
 const MAX_DELTA_BYTES: u64 = 2 * MAX_RECEIVED_BYTES as u64;
 /// Idle timeout between two chunks of a transfer.
@@ -60,7 +60,7 @@ enum FetchError {
 }
 
 /// Keeps a node in sync with its peers until it stops.
-pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
+pub(super) async fn run_anti_entropy(hub: Arc<ReplicatedHub>, node: Node) {
     let client = ReplicaContractClient::new(&node);
     if timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await.is_err() {
         tracing::warn!(
@@ -73,12 +73,12 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     hub.with(|state| state.is_synced = true);
     hub.notify_progress();
     loop {
-        let pause = COMPARE_EVERY.mul_f64(rand::random_range(0.75..1.25));
+        let pause = ANTI_ENTROPY_INTERVAL.mul_f64(rand::random_range(0.75..1.25));
         let has_ahead = hub.wait_until(|| hub.with(|state| state.ahead.is_some()));
         if let Ok(Err(_)) = timeout(pause, has_ahead).await {
             return;
         }
-        hub.transfers.end_old();
+        hub.transfers.expire_idle();
         let result = match hub.with(|state| state.ahead.take()) {
             Some(ahead) => fetch(&hub, &client, ahead).await.map(drop),
             None => compare(&hub, &node, &client).await,
@@ -89,7 +89,7 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
                 %error,
                 "cannot fetch shared state"
             );
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -137,7 +137,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
         if !has_failed {
             return;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -224,7 +224,7 @@ struct OutgoingTransfer {
 impl OutgoingTransfers {
     /// Starts a transfer to a peer. Returns its id and the first chunk.
     fn begin(&self, to: NodeId, bytes: Bytes) -> (u64, Bytes) {
-        let (id, first) = (rand::random(), bytes.slice(..bytes.len().min(PIECE_BYTES)));
+        let (id, first) = (rand::random(), bytes.slice(..bytes.len().min(CHUNK_BYTES)));
         if first.len() < bytes.len() {
             self.0.lock().insert(to, OutgoingTransfer { id, bytes, last_used: Instant::now() });
         }
@@ -238,7 +238,7 @@ impl OutgoingTransfers {
         transfer.last_used = Instant::now();
         let begin =
             usize::try_from(position).ok().filter(|begin| *begin <= transfer.bytes.len())?;
-        let end = transfer.bytes.len().min(begin + PIECE_BYTES);
+        let end = transfer.bytes.len().min(begin + CHUNK_BYTES);
         let piece = transfer.bytes.slice(begin..end);
         if end == transfer.bytes.len() {
             transfers.remove(&to);
@@ -247,13 +247,13 @@ impl OutgoingTransfers {
     }
 
     /// Expires idle transfers.
-    fn end_old(&self) {
+    fn expire_idle(&self) {
         self.0.lock().retain(|_, transfer| transfer.last_used.elapsed() < TRANSFER_TIMEOUT);
     }
 }
 
 /// The first chunk of the delta after `since`, for a peer.
-pub(super) async fn first_piece(hub: &ReplicatedHub, to: NodeId, since: &Seen) -> FirstPiece {
+pub(super) async fn first_chunk(hub: &ReplicatedHub, to: NodeId, since: &Seen) -> FirstPiece {
     let Some((is_synced, delta)) = hub.copy(since).await else { return FirstPiece::default() };
     let Some(delta) = delta else { return FirstPiece { is_synced, ..FirstPiece::default() } };
     // The delta may be large.

@@ -18,13 +18,13 @@ use crate::shared::SharedError;
 use crate::shared::protocol::ExchangeProtocol as _;
 
 /// A node that started this recently may be about to join replication.
-const START_TIME: Duration = Duration::from_secs(1);
+const RECENT_START_WINDOW: Duration = Duration::from_secs(1);
 /// How often the other nodes are checked.
-const PERIOD: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A handover is abandoned after this long without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each of the two handover phases.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Hands over the state that peers lack, before the stopping node starts to reject calls.
 pub(crate) async fn hand_over(node: &Node) {
@@ -76,17 +76,17 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
     let began = Instant::now();
     let (mut before, mut last_progress) = (None, began);
     loop {
-        let mut lacking = lacking(hub, node, has_values);
-        lacking.retain(|peer| !silent.contains(peer));
-        if lacking.is_empty() || hub.check_open().is_err() {
+        let mut lagging_peers = lagging_peers(hub, node, has_values);
+        lagging_peers.retain(|peer| !silent.contains(peer));
+        if lagging_peers.is_empty() || hub.check_open().is_err() {
             return;
         }
-        let now = Some((lacking.len(), hub.with(|state| state.fetches)));
+        let now = Some((lagging_peers.len(), hub.with(|state| state.fetches)));
         if now != before {
             (before, last_progress) = (now, Instant::now());
         }
-        if last_progress.elapsed() > STALL_TIMEOUT || began.elapsed() > TIMEOUT {
-            let nodes: Vec<_> = lacking.iter().map(ToString::to_string).collect();
+        if last_progress.elapsed() > STALL_TIMEOUT || began.elapsed() > PHASE_TIMEOUT {
+            let nodes: Vec<_> = lagging_peers.iter().map(ToString::to_string).collect();
             tracing::warn!(
                 target: "nebula::shared::replicated::service",
                 ?nodes,
@@ -94,16 +94,16 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
             );
             return;
         }
-        sleep(PERIOD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The peers that participate, or are about to, and still lack some state.
-fn lacking(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
+fn lagging_peers(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
     let view = node.mesh().view();
     let others = view.nodes().iter().filter(|other| other.id != node.id());
     let records = others.filter_map(|other| other.record.as_deref());
-    let lacking = records.filter(|record| {
+    let lagging_peers = records.filter(|record| {
         let takes_part = record.services.iter().any(|service| service.name == SERVICE);
         record.status == NodeStatus::Serving
             && match takes_part {
@@ -111,11 +111,11 @@ fn lacking(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
                 false => has_values && is_recent(record.incarnation),
             }
     });
-    lacking.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
+    lagging_peers.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
 }
 
 /// Whether this time, in milliseconds since the Unix epoch, is recent, allowing for slight clock
 /// skew.
 fn is_recent(time: u64) -> bool {
-    since_epoch(SystemTime::now()).abs_diff(Duration::from_millis(time)) < START_TIME
+    since_epoch(SystemTime::now()).abs_diff(Duration::from_millis(time)) < RECENT_START_WINDOW
 }

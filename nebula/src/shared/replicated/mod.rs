@@ -44,5 +44,5 @@ pub(crate) fn storage_error(node: &Node) -> Option<String> {
 
 /// Starts replication with other nodes, unless already started.
 pub(super) fn take_part(node: &Node) {
-    service::ReplicatedHub::of(node);
+    service::ReplicatedHub::for_node(node);
 }

@@ -6,7 +6,7 @@ use std::task::{Context as Task, Poll, ready};
 use std::time::SystemTime;
 
 use super::logic::exchange::ReplicatedState;
-use super::logic::versions::{Kind, ObjectId, ValuePlace};
+use super::logic::versions::{Kind, ObjectId, ValueLocation};
 use super::service::{ReplicatedHub, SERVICE};
 use crate::builtin::{others_serving, since_epoch};
 use crate::node::Node;
@@ -26,13 +26,13 @@ pub(super) struct ReplicatedObject {
 impl ReplicatedObject {
     pub(super) fn open(node: &Node, kind: Kind, name: &str, reader: KeyReader) -> Arc<Self> {
         let id = Arc::new(ObjectId { kind, name: name.to_owned() });
-        let hub = ReplicatedHub::of(node);
+        let hub = ReplicatedHub::for_node(node);
         let handle = ObjectHandle { hub: Arc::clone(&hub.hub), id, reader };
         Arc::new(Self { node: node.clone(), hub, handle })
     }
 
-    fn place(&self, key: &Encoded) -> ValuePlace {
-        ValuePlace { object: Arc::clone(&self.handle.id), key: key.clone() }
+    fn place(&self, key: &Encoded) -> ValueLocation {
+        ValueLocation { object: Arc::clone(&self.handle.id), key: key.clone() }
     }
 
     /// Sets the value of a key.
@@ -71,7 +71,7 @@ impl ReplicatedObject {
     }
 
     /// The locations of the stored keys that are equal to `key`.
-    fn stored(&self, state: &ReplicatedState, keys: &KeyForms, key: &Encoded) -> Vec<ValuePlace> {
+    fn stored(&self, state: &ReplicatedState, keys: &KeyForms, key: &Encoded) -> Vec<ValueLocation> {
         let objects = &state.replica.store.objects;
         let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
         stored.map(|key| self.place(key)).collect()

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use super::logic::replica::Replica;
 use super::logic::store::read_number;
-use super::logic::versions::{ObjectId, ValuePlace};
+use super::logic::versions::{ObjectId, ValueLocation};
 use crate::shared::encoded::Encoded;
 
 /// What all handles of a counter share.
@@ -71,7 +71,7 @@ impl OpenCounters {
             let added = counter.cell.unwritten.swap(0, Ordering::AcqRel);
             if added != 0 {
                 counter.own = counter.own.wrapping_add(added);
-                let place = ValuePlace { object: Arc::clone(id), key: own_key(replica) };
+                let place = ValueLocation { object: Arc::clone(id), key: own_key(replica) };
                 replica.put_unlimited(place, 0, counter.own.to_le_bytes()[..].into());
             }
             has_handles

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
 
-use super::fetch::{OutgoingTransfers, first_piece, keep_in_step};
+use super::fetch::{OutgoingTransfers, first_chunk, run_anti_entropy};
 use super::handover::{HandOver, finish, hand_over_replica};
 use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
@@ -26,7 +26,7 @@ use crate::shared::hub::{ObjectHub, PeerClient};
 use crate::shared::protocol::ExchangeProtocol as _;
 
 /// The batching interval for counter additions.
-const WRITE_COUNTERS_EVERY: Duration = Duration::from_millis(10);
+const COUNTER_FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node's replica, with the state of its replication tasks.
 pub(super) struct ReplicatedHub {
@@ -45,7 +45,7 @@ pub(super) struct ReplicatedHub {
 
 impl ReplicatedHub {
     /// The hub of a node. The first call starts replication.
-    pub(super) fn of(node: &Node) -> Arc<Self> {
+    pub(super) fn for_node(node: &Node) -> Arc<Self> {
         node.extensions().get_or_insert_with(|| HandOver(|node| hand_over_replica(node).boxed()));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
@@ -67,7 +67,7 @@ impl ReplicatedHub {
             let (client, run) =
                 (ReplicaContractClient::new(node), hub.with(|state| state.replica.writer()));
             spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
-            spawn(node, keep_in_step(Arc::clone(&hub), node.clone()));
+            spawn(node, run_anti_entropy(Arc::clone(&hub), node.clone()));
             spawn(node, Arc::clone(&hub).write_counters());
         }
         hub
@@ -82,7 +82,7 @@ impl ReplicatedHub {
             self.with(ReplicatedState::write_gathered);
             // Always notify, because another task may have flushed the additions.
             self.notify_changed();
-            sleep(WRITE_COUNTERS_EVERY).await;
+            sleep(COUNTER_FLUSH_INTERVAL).await;
         }
     }
 }
@@ -117,7 +117,7 @@ impl ReplicaContract for ReplicaService {
     async fn fetch(&self, cx: &Context, since: Seen) -> FirstPiece {
         let Some(caller) = cx.caller() else { return FirstPiece::default() };
         self.0.with(|state| state.fetched(caller.id, Some(&since)));
-        first_piece(&self.0, caller.id, &since).await
+        first_chunk(&self.0, caller.id, &since).await
     }
 
     async fn fetch_more(&self, cx: &Context, transfer: u64, position: u64) -> Option<Bytes> {

@@ -18,7 +18,7 @@ use crate::shared::hub::ObjectHub;
 pub(super) const STEP: usize = 1024;
 /// The pause between two steps. The lock is not fair, so waiting threads would starve without the
 /// pause.
-const PAUSE: Duration = Duration::from_micros(50);
+const STEP_DELAY: Duration = Duration::from_micros(50);
 
 /// Calls `step` with the state until it returns `true`, each time after a pause. This blocks the thread.
 pub(super) fn repeat(
@@ -26,7 +26,7 @@ pub(super) fn repeat(
     mut step: impl FnMut(&mut ReplicatedState) -> bool,
 ) {
     loop {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(STEP_DELAY);
         if hub.with(&mut step) {
             return;
         }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn from_bytes_refuses_malformed_input() {
+fn from_bytes_rejects_malformed_input() {
     let bytes = Status::not_found("no user").with("user", 7).to_bytes();
     assert_eq!(Status::from_bytes(&bytes), Ok(Status::not_found("no user").with("user", 7)));
     for end in 0..bytes.len() {
@@ -28,7 +28,7 @@ fn from_bytes_refuses_malformed_input() {
 }
 
 #[test]
-fn truncated_texts_end_with_an_ellipsis() {
+fn truncated_strings_end_with_an_ellipsis() {
     let status = Status::conflict("é".repeat(4000))
         .with("big", "ü".repeat(1000))
         .with("small", "1")

@@ -141,13 +141,13 @@ fn samples(
     let (mut needs, mut closed) = (BTreeSet::new(), BTreeSet::new());
     for sample in &samples {
         let Some(tree) = CborTree::take(&mut &sample[..]) else { continue };
-        tree.without_each(|path, without| {
+        tree.for_each_removed_entry(|path, without| {
             let read = read(&mut *values.empty(), without);
             if read.is_err_and(|error| error.is_other_type()) {
                 needs.insert(path);
             }
         });
-        tree.with_one_more(|path, more| {
+        tree.for_each_added_entry(|path, more| {
             // Matches serde's error message. Variants and arguments reject additional entries for
             // other reasons.
             let refused = read(&mut *values.empty(), more).err();

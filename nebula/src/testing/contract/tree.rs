@@ -33,7 +33,7 @@ impl<'b> CborTree<'b> {
 
     /// For each map entry in the tree, calls `see` with the entry's path and the tree encoded
     /// without that entry.
-    pub(super) fn without_each(&self, mut see: impl FnMut(String, &[u8])) {
+    pub(super) fn for_each_removed_entry(&self, mut see: impl FnMut(String, &[u8])) {
         self.walk("", &mut |path, part| {
             let Self::Map(map) = part else { return };
             for (at, (key, _)) in map.iter().enumerate() {
@@ -47,9 +47,9 @@ impl<'b> CborTree<'b> {
 
     /// For each non-empty map in the tree, calls `see` with the map's path and the tree encoded
     /// with an unknown entry added to that map.
-    pub(super) fn with_one_more(&self, mut see: impl FnMut(String, &[u8])) {
+    pub(super) fn for_each_added_entry(&self, mut see: impl FnMut(String, &[u8])) {
         let mut key = Vec::new();
-        put_text(UNKNOWN, &mut key);
+        put_text(UNKNOWN_FIELD, &mut key);
         self.walk("", &mut |path, part| {
             let Self::Map(map) = part else { return };
             let Some((_, value)) = map.first() else { return };
@@ -232,4 +232,4 @@ impl CborValueKind {
 }
 
 /// A map key that no type has as a field, used to detect `deny_unknown_fields`.
-const UNKNOWN: &str = "unknown to all releases";
+const UNKNOWN_FIELD: &str = "unknown to all releases";

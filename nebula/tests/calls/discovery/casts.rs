@@ -100,7 +100,7 @@ async fn cast_fails_when_the_method_cannot_begin() {
 
 /// A cast goes to another node if the local node is at capacity.
 #[tokio::test(start_paused = true)]
-async fn cast_goes_to_another_node_when_its_own_is_full() {
+async fn cast_fails_over_when_the_local_node_is_full() {
     let mut cluster = Cluster::new(1);
     let (db, _web, store) = pair(&mut cluster).await;
     let other = Store::new("other");

@@ -75,7 +75,7 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
 }
 
 /// Returns a local instance as remote nodes see it.
-fn as_told(mut here: ServiceInstance) -> ServiceInstance {
+fn as_announced(mut here: ServiceInstance) -> ServiceInstance {
     (here.status, here.local) = (None, false);
     here
 }
@@ -119,7 +119,7 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     assert_eq!(&*status.reason, "start");
     assert!(status.since + SECOND >= before);
     // Except for the status, the local node reports the same as remote nodes.
-    assert_eq!(as_told(here.clone()), there);
+    assert_eq!(as_announced(here.clone()), there);
     assert_eq!(db.cluster().instances("Users"), [here]);
     service.pause("night").await.unwrap();
     let paused = service.info();
@@ -142,7 +142,7 @@ async fn instance_without_metadata_has_defaults() {
     assert_eq!(there.version, "1.0.0", "the default is the contract's version");
     assert!(there.class.is_empty() && there.metadata.is_empty());
     let here = db.service("Users").unwrap().info();
-    assert_eq!(as_told(here), there);
+    assert_eq!(as_announced(here), there);
     let diary = db.service("Diary").unwrap().info();
     assert!(diary.version.is_empty(), "META-3");
     assert!(
@@ -193,7 +193,7 @@ async fn wait_for_services_returns_when_all_are_served_or_at_its_timeout() {
 
 /// A waiting caller receives an error immediately when its node stops.
 #[tokio::test(start_paused = true)]
-async fn wait_for_services_fails_when_its_own_node_stops() {
+async fn wait_for_services_fails_when_the_local_node_stops() {
     let mut cluster = Cluster::new(1);
     let node = cluster.node("one").start().await;
     let waiting = node.clone();

@@ -73,7 +73,7 @@ async fn service_is_described_as_it_is_written_on_every_node() {
 
 /// Calls with wrong arguments or unknown methods run nothing.
 #[tokio::test(start_paused = true)]
-async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_refused() {
+async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_rejected() {
     let mut cluster = Cluster::new(1);
     let (db, tool, store) = pair(&mut cluster).await;
     for node in [&tool, &db] {
@@ -117,7 +117,7 @@ async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_refused() {
 
 /// A call by name ends at its timeout and leaves nothing running.
 #[tokio::test(start_paused = true)]
-async fn call_by_name_ends_at_its_timeout() {
+async fn call_by_name_times_out() {
     let mut cluster = Cluster::new(1);
     let (db, tool, store) = pair(&mut cluster).await;
     for (node, begun) in [(&tool, 1), (&db, 2)] {
@@ -137,7 +137,7 @@ async fn call_by_name_ends_at_its_timeout() {
 /// The local node is preferred, then any node with capacity. A selector or a node id narrows the
 /// choice.
 #[tokio::test(start_paused = true)]
-async fn call_by_name_prefers_its_own_node_unless_it_is_full_or_not_selected() {
+async fn call_by_name_prefers_the_local_node_unless_it_is_full_or_not_selected() {
     let mut cluster = Cluster::new(1);
     let (db, tool, store) = pair(&mut cluster).await;
     let other = Store::new("other");

@@ -16,7 +16,7 @@ async fn serving(cluster: &mut Cluster, name: &str, version: &str) -> nebula::te
     node
 }
 
-async fn asked(users: &UsersClient) -> Vec<String> {
+async fn called_nodes(users: &UsersClient) -> Vec<String> {
     let mut names = Vec::new();
     for _ in 0..20 {
         let name = users.whoami().policy(Policy::Random).await.unwrap();
@@ -73,14 +73,14 @@ async fn only_nodes_with_the_required_version_are_called() {
     let web = cluster.node("web").start().await;
     cluster.settle().await;
     let users = UsersClient::new(&web);
-    assert_eq!(asked(&users).await, ["new", "newer", "none", "odd", "old"]);
+    assert_eq!(called_nodes(&users).await, ["new", "newer", "none", "odd", "old"]);
     let recent = users.version(">=1.2").unwrap();
-    assert_eq!(asked(&recent).await, ["new", "newer"]);
-    assert_eq!(asked(&users.version("^1.2").unwrap()).await, ["new"]);
-    assert_eq!(asked(&users.version("*").unwrap()).await, ["new", "newer", "old"]);
+    assert_eq!(called_nodes(&recent).await, ["new", "newer"]);
+    assert_eq!(called_nodes(&users.version("^1.2").unwrap()).await, ["new"]);
+    assert_eq!(called_nodes(&users.version("*").unwrap()).await, ["new", "newer", "old"]);
     let required: VersionRequirement = "<1.2".parse().unwrap();
-    assert_eq!(asked(&users.with(|options| options.version(required))).await, ["old"]);
-    assert_eq!(asked(&users).await.len(), 5, "the original client must be unchanged");
+    assert_eq!(called_nodes(&users.with(|options| options.version(required))).await, ["old"]);
+    assert_eq!(called_nodes(&users).await.len(), 5, "the original client must be unchanged");
 
     let all = recent.whoami().all().await.unwrap();
     assert_eq!(all.ok().count(), 2);
@@ -118,7 +118,7 @@ async fn only_nodes_with_the_required_version_are_called() {
 
 /// The local service must also match the version, and is preferred if it does.
 #[tokio::test(start_paused = true)]
-async fn service_of_the_own_node_is_called_only_if_it_has_the_required_version() {
+async fn local_service_is_called_only_if_it_has_the_required_version() {
     let mut cluster = Cluster::new(1);
     let here = serving(&mut cluster, "here", "1.0.0").await;
     let there = serving(&mut cluster, "there", "2.0.0").await;
@@ -156,7 +156,7 @@ async fn service_of_the_own_node_is_called_only_if_it_has_the_required_version()
 
 /// An invalid requirement fails where it is parsed. Without a node the version has no effect.
 #[tokio::test(start_paused = true)]
-async fn invalid_version_requirement_is_refused_at_once() {
+async fn invalid_version_requirement_is_rejected_immediately() {
     let users = UsersClient::local(Store::new("mock"));
     let error: nebula::Error = users.version(">=x").unwrap_err().into();
     assert!(error.to_string().starts_with("`>=x` is no version requirement"), "{error}");

@@ -66,7 +66,7 @@ async fn call_succeeds_when_its_service_starts_four_seconds_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_without_a_provider_fails_at_once_when_the_cluster_has_not_changed_recently() {
+async fn call_without_a_provider_fails_immediately_when_the_cluster_has_not_changed_recently() {
     let mut cluster = Cluster::new(1);
     let caller = cluster.node("caller").start().await;
     let _other = cluster.node("other").start().await;
@@ -141,7 +141,7 @@ async fn no_wait_and_wait_for_provider_set_how_long_a_call_waits_for_a_provider(
 }
 
 #[tokio::test(start_paused = true)]
-async fn waiting_call_finds_a_service_that_starts_on_its_own_node() {
+async fn waiting_call_finds_a_service_that_starts_locally() {
     let node = Cluster::new(1).node("alone").start().await;
     let here = LocalClockClient::new(&node);
     let early = tokio::spawn(async move { here.here().wait_for_provider().await });

@@ -61,7 +61,7 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
 /// A local service can be watched on its node although it is not announced to others. The watch
 /// includes its status.
 #[tokio::test(start_paused = true)]
-async fn non_global_service_can_be_watched_on_its_own_node() {
+async fn non_global_service_can_be_watched_locally() {
     let mut cluster = Cluster::new(1);
     let node = cluster.node("one").start().await;
     let mut diary = node.cluster().watch(|cluster| cluster.instances("Diary"));

@@ -63,7 +63,7 @@ impl ShopHandler {
         before
     }
 
-    async fn until_inside(&self, count: usize) {
+    async fn until_running(&self, count: usize) {
         let mut inside = self.inside.subscribe();
         timeout(PATIENCE, inside.wait_for(|inside| *inside == count)).await.unwrap().unwrap();
     }
@@ -130,7 +130,7 @@ async fn concurrency_limit_of_one_holds_for_local_and_remote_calls_together() {
             })
         })
         .collect();
-    handler.until_inside(1).await;
+    handler.until_running(1).await;
     settle().await;
     assert_eq!(handler.began.load(SeqCst), 1);
     handler.leave.add_permits(2);
@@ -150,7 +150,7 @@ async fn service_limit_holds_for_all_its_methods_together() {
         tokio::spawn(async move { if write { shop.write().await } else { shop.read().await } })
     };
     let running = [spawn(here, false), spawn(there, true)];
-    handler.until_inside(2).await;
+    handler.until_running(2).await;
     // `read` has no limit of its own and waits for the service; `write` waits for `write`.
     let waiting = [spawn(there, false), spawn(here, true)];
     settle().await;
@@ -169,12 +169,12 @@ async fn service_limit_holds_for_all_its_methods_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_of_length_zero_refuses_at_once() {
+async fn queue_of_length_zero_rejects_immediately() {
     let (site, handler) = (Site::new(), ShopHandler::new());
     let (_nodes, clients) = clients(&site, &handler).await;
     // The method's limit is four, and the service's limit is two.
     let first = clients.clone().map(|shop| tokio::spawn(async move { shop.now_or_never().await }));
-    handler.until_inside(2).await;
+    handler.until_running(2).await;
     for shop in &clients {
         let error = shop.now_or_never().await.unwrap_err();
         assert!(matches!(error, CallError::Overloaded { .. }), "{error:?}");
@@ -196,7 +196,7 @@ async fn queued_calls_never_run_when_their_caller_has_left() {
             tokio::spawn(async move { shop.write().await })
         };
         let running = spawn();
-        handler.until_inside(1).await;
+        handler.until_running(1).await;
         let left = spawn();
         settle().await;
         left.abort();
@@ -212,14 +212,14 @@ async fn queued_calls_never_run_when_their_caller_has_left() {
 
 // WRK-01, WRK-04
 #[tokio::test(start_paused = true)]
-async fn failed_calls_free_their_places() {
+async fn failed_calls_release_their_slots() {
     let (site, handler) = (Site::new(), ShopHandler::new());
     let (_nodes, clients) = clients(&site, &handler).await;
     let blocked = tokio::spawn({
         let shop = clients[0].clone();
         async move { shop.read().await }
     });
-    handler.until_inside(1).await;
+    handler.until_running(1).await;
     // One of the two slots is taken; the other must be released after each call.
     for shop in clients.iter().cycle().take(8) {
         let panicked = shop.fails(Fails::Panics).await.unwrap_err();

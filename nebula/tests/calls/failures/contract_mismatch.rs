@@ -69,7 +69,7 @@ fn keys<T: std::fmt::Debug>(answer: Result<T, CallError>) -> (SignatureKey, Sign
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_to_another_shape_or_version_fails_as_incompatible_with_both_keys() {
+async fn call_to_another_signature_or_version_fails_as_incompatible_with_both_keys() {
     let site = Site::new();
     let other = site.node("other").serve(theirs::Drawer).start().await.unwrap();
     let client = site.client().await;
@@ -92,7 +92,7 @@ async fn call_to_another_shape_or_version_fails_as_incompatible_with_both_keys()
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_with_the_matching_shape_is_found_among_others() {
+async fn node_with_the_matching_signature_is_found_among_others() {
     let site = Site::new();
     let other = site.node("other").serve(theirs::Drawer).start().await.unwrap();
     let mine = site.node("mine").tag("db").serve(ours::Drawer).start().await.unwrap();
@@ -107,7 +107,7 @@ async fn node_with_the_matching_shape_is_found_among_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_ignores_other_shapes_outside_the_selector() {
+async fn error_ignores_other_signatures_outside_the_selector() {
     let site = Site::new();
     let other = site.node("other").serve(theirs::Drawer).start().await.unwrap();
     let mine = site.node("mine").tag("db").serve(ours::Drawer).start().await.unwrap();
@@ -152,7 +152,7 @@ mod wide {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_refused_by_a_full_node_does_not_go_to_a_node_with_another_shape() {
+async fn call_rejected_by_a_full_node_does_not_fail_over_to_another_signature() {
     let site = Site::new();
     let full = site.node("full").serve(narrow::Shut).start().await.unwrap();
     let other = site.node("other").serve(wide::Open).start().await.unwrap();

@@ -147,13 +147,13 @@ impl Strict for Worker {
 }
 
 /// One worker with three clients: without a node, local and remote.
-struct Shop {
+struct Fixture {
     worker: Worker,
     clients: BTreeMap<&'static str, WorksClient>,
     nodes: [Node; 2],
 }
 
-impl Shop {
+impl Fixture {
     async fn new() -> Self {
         let site = Site::new();
         let worker = Worker::new("worker", &[]);
@@ -197,7 +197,7 @@ impl Shop {
 
 #[tokio::test(start_paused = true)]
 async fn call_stays_alive_when_each_step_extends_the_deadline() {
-    let shop = Shop::new().await;
+    let shop = Fixture::new().await;
     let work = async |client: &WorksClient| client.work().await;
     shop.each(&[(100, 100); 4], work, 400, true, &[Ok(ms(100)); 4]).await;
     shop.each(&[(200, 200); 4], work, 800, true, &[Ok(ms(200)); 4]).await;
@@ -210,7 +210,7 @@ async fn call_stays_alive_when_each_step_extends_the_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn fan_out_waits_for_a_handler_that_extends_its_deadline() {
-    let shop = Shop::new().await;
+    let shop = Fixture::new().await;
     let all = async |client: &WorksClient| {
         let mut replies = client.work().all().await.unwrap().into_iter();
         let entry = replies.next().unwrap();
@@ -224,8 +224,8 @@ async fn fan_out_waits_for_a_handler_that_extends_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn extension_is_refused_when_the_budget_is_used_up() {
-    let shop = Shop::new().await;
+async fn extension_is_rejected_when_the_budget_is_exhausted() {
+    let shop = Fixture::new().await;
     let twice = async |client: &WorksClient| client.twice().await;
     let granted = [Ok(ms(100)), Ok(ms(100)), Err(ExtendError::Spent), Err(ExtendError::Spent)];
     shop.each(&[(100, 100); 4], twice, 400, true, &granted).await;
@@ -237,7 +237,7 @@ async fn extension_is_refused_when_the_budget_is_used_up() {
 
 #[tokio::test(start_paused = true)]
 async fn extended_call_ends_at_its_maximum_duration() {
-    let shop = Shop::new().await;
+    let shop = Fixture::new().await;
     // The maximum is three times 300 ms.
     let twice = async |client: &WorksClient| client.twice().await;
     let granted = [Ok(ms(600)), Err(ExtendError::Latest)];
@@ -276,7 +276,7 @@ async fn most_specific_extension_budget_wins() {
 
 #[tokio::test(start_paused = true)]
 async fn context_cannot_extend_the_deadline_after_its_call_has_ended() {
-    let shop = Shop::new().await;
+    let shop = Fixture::new().await;
     for (way, client) in &shop.clients {
         client.work().await.unwrap();
         let cx = shop.worker.0.contexts.lock().unwrap().pop().unwrap();
@@ -299,7 +299,7 @@ async fn context_cannot_extend_the_deadline_after_its_call_has_ended() {
 
 #[tokio::test(start_paused = true)]
 async fn nested_calls_inherit_the_extended_deadline() {
-    let shop = Shop::new().await;
+    let shop = Fixture::new().await;
     let next = WorksClient::new(&shop.nodes[1]);
     assert!(shop.worker.0.next.set(next).is_ok());
     for (way, client) in &shop.clients {
@@ -313,7 +313,7 @@ async fn nested_calls_inherit_the_extended_deadline() {
 #[tokio::test(start_paused = true)]
 async fn nested_call_stays_within_the_deadline_of_the_outer_call() {
     for way in ["alone", "there"] {
-        let shop = Shop::new().await;
+        let shop = Fixture::new().await;
         let outer = Worker::new("outer", &[]);
         assert!(outer.0.next.set(shop.clients[way].clone()).is_ok());
         let start = Instant::now();
@@ -327,15 +327,15 @@ async fn nested_call_stays_within_the_deadline_of_the_outer_call() {
 }
 
 /// Workers on nodes `a`, `b` and `c` with these steps, and a client on another node.
-struct Row {
+struct WorkerCluster {
     workers: Vec<Worker>,
     nodes: Vec<Node>,
     client: WorksClient,
     network: MemoryNetwork,
 }
 
-impl Row {
-    async fn of(workers: Vec<Worker>) -> Self {
+impl WorkerCluster {
+    async fn new(workers: Vec<Worker>) -> Self {
         let (site, mut nodes) = (Site::new(), Vec::new());
         for worker in &workers {
             let node = site.node(worker.0.name).serve_as::<WorksClient>(worker.clone());
@@ -351,7 +351,7 @@ impl Row {
     async fn uneven() -> Self {
         let steps: [&[Step]; 3] = [&[], &[(0, 60_000)], &[(200, 200); 4]];
         let workers = ["a", "b", "c"].into_iter().zip(steps);
-        Self::of(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await
+        Self::new(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await
     }
 }
 
@@ -362,7 +362,7 @@ fn about(start: Instant, milliseconds: u64) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn each_call_of_a_fan_out_has_its_own_deadline() {
-    let row = Row::uneven().await;
+    let row = WorkerCluster::uneven().await;
     // The caller is a client on another node, or a node that serves the method itself.
     for client in
         [row.client.clone(), WorksClient::new(&row.nodes[1]), WorksClient::new(&row.nodes[2])]
@@ -393,8 +393,8 @@ async fn each_call_of_a_fan_out_has_its_own_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quorum_fails_at_once_when_the_timeout_of_one_call_decides_it() {
-    let row = Row::uneven().await;
+async fn quorum_fails_immediately_when_the_timeout_of_one_call_decides_it() {
+    let row = WorkerCluster::uneven().await;
     let start = Instant::now();
     let error = row.client.work().quorum(at_least(3)).await.unwrap_err();
     assert!(about(start, 300), "{:?}", start.elapsed());
@@ -410,7 +410,7 @@ async fn quorum_fails_at_once_when_the_timeout_of_one_call_decides_it() {
 #[tokio::test(start_paused = true)]
 async fn quorum_reports_the_deadline_for_every_node_when_all_time_out_together() {
     let hangs = |name| Worker::new(name, &[(0, 60_000)]);
-    let row = Row::of(["a", "b", "c"].map(hangs).to_vec()).await;
+    let row = WorkerCluster::new(["a", "b", "c"].map(hangs).to_vec()).await;
     for client in [row.client.clone(), WorksClient::new(&row.nodes[0])] {
         for required in 1..=3 {
             let error = client.work().quorum(at_least(required)).await.unwrap_err();
@@ -429,7 +429,7 @@ async fn next_node_gets_the_extended_deadline_and_remaining_extensions_on_failov
         let (steps, asked) = (Mutex::new(vec![(2000, 0)]), Some(asked.clone()));
         Worker(Arc::new(Inner { name, steps, asked, ..Inner::default() }))
     };
-    let row = Row::of(vec![worker("a"), worker("b")]).await;
+    let row = WorkerCluster::new(vec![worker("a"), worker("b")]).await;
     let start = Instant::now();
     let call = async { row.client.work().timeout(ms(1000)).max_extensions(3).await };
     let crash = async {
@@ -454,7 +454,7 @@ async fn next_node_gets_the_extended_deadline_and_remaining_extensions_on_failov
 async fn hedged_call_waits_for_the_attempt_that_extends_its_deadline() {
     let steps: [&[Step]; 2] = [&[(0, 60_000)], &[(200, 200); 4]];
     let workers = ["a", "b"].into_iter().zip(steps);
-    let row = Row::of(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await;
+    let row = WorkerCluster::new(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await;
     // The caller is a client on another node, or one of the two servers.
     for client in row.nodes.iter().map(WorksClient::new) {
         let start = Instant::now();

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failures::fixture::{PATIENCE, Site, met};
 
 const CALLS: usize = 10_000;
-const AT_ONCE: usize = 100;
+const CONCURRENCY: usize = 100;
 const LIMIT: usize = 4 << 10;
 const MS: Duration = Duration::from_millis(1);
-const FALLS: &str = "is an intentional panic";
+const PANIC_MESSAGE: &str = "is an intentional panic";
 
 #[service(global)]
 pub trait Pit {
@@ -37,7 +37,7 @@ impl Pit for PitHandler {
         if number.is_multiple_of(2) {
             sleep(MS).await;
         }
-        panic!("{number} {FALLS}")
+        panic!("{number} {PANIC_MESSAGE}")
     }
 
     async fn circles(&self) -> usize {
@@ -56,11 +56,11 @@ impl Pit for PitHandler {
 }
 
 /// Suppresses the messages of these intentional panics.
-fn hush() {
+fn suppress_panic_output() {
     let hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         let text = info.payload().downcast_ref::<String>();
-        if !text.is_some_and(|text| text.ends_with(FALLS)) {
+        if !text.is_some_and(|text| text.ends_with(PANIC_MESSAGE)) {
             hook(info);
         }
     }));
@@ -68,7 +68,7 @@ fn hush() {
 
 #[tokio::test(start_paused = true)]
 async fn node_still_answers_after_ten_thousand_failed_calls() {
-    hush();
+    suppress_panic_output();
     let site = Site::new();
     let mut limits = Limits::default();
     limits.max_body = LIMIT;
@@ -76,8 +76,8 @@ async fn node_still_answers_after_ten_thousand_failed_calls() {
     let (server, client) = (node.start().await.unwrap(), site.client().await);
     met(&[&server, &client]).await;
     let pit = PitClient::new(&client);
-    for round in 0..CALLS / AT_ONCE {
-        let calls = (0..AT_ONCE).map(async |number| match number % 3 {
+    for round in 0..CALLS / CONCURRENCY {
+        let calls = (0..CONCURRENCY).map(async |number| match number % 3 {
             0 => {
                 let error = pit.falls(number).timeout(PATIENCE).await.unwrap_err();
                 assert!(matches!(error, CallError::Panicked { .. }), "{round}: {error:?}");

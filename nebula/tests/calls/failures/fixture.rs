@@ -33,7 +33,7 @@ impl Site {
     }
 
     /// Returns the builder of a node at `addr` without seeds.
-    pub(crate) fn stranger(&self, name: &str, addr: SocketAddr) -> NodeBuilder {
+    pub(crate) fn node_without_seeds(&self, name: &str, addr: SocketAddr) -> NodeBuilder {
         let node = Node::builder(name).memory(self.network.clone(), addr);
         node.realm("bad-days").cookie("of these tests")
     }

@@ -13,7 +13,7 @@ use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
-async fn node_with_another_cookie_is_refused_before_anything_runs() {
+async fn node_with_another_cookie_is_rejected_before_anything_runs() {
     let site = Site::new();
     let handler = TestHandler::new("db", Behavior::Answer);
     let db = site.serve("db", &handler).await;
@@ -46,14 +46,14 @@ async fn start_on_a_taken_port_fails_with_advice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_address_is_refused_as_a_seed() {
+async fn invalid_address_is_rejected_as_a_seed() {
     let error = Site::new().node("web").seed("no where").start().await.unwrap_err().to_string();
     assert!(error.contains("`no where` is not a seed: write `10.0.0.1:9443`"), "{error}");
     assert!(error.contains("`host:port`"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn address_at_which_nobody_can_reach_the_node_is_refused() {
+async fn unreachable_advertised_address_is_rejected() {
     for addr in [
         "0.0.0.0:9443",
         "[::]:9443",

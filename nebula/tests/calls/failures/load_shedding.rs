@@ -42,7 +42,7 @@ impl Mill for MillHandler {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_refuses_calls_that_cannot_finish_in_time() {
+async fn queue_rejects_calls_that_cannot_finish_in_time() {
     let (site, alone) = (Site::new(), MillHandler::default());
     let (near, far) = (MillHandler::default(), MillHandler::default());
     let server = site.node("server").serve(far.clone()).start().await.unwrap();

@@ -14,14 +14,14 @@ use crate::failures::scripted_service::{Behavior, Count, DeskClient, TestHandler
 const LIMIT: Duration = Duration::from_secs(3);
 
 /// Nodes `a`, `b`, … with these behaviours, and a client of them.
-struct Row {
+struct ScriptedCluster {
     handlers: Vec<TestHandler>,
     _nodes: Vec<Node>,
     desk: DeskClient,
 }
 
-impl Row {
-    async fn of(behaviors: &[Behavior]) -> Self {
+impl ScriptedCluster {
+    async fn new(behaviors: &[Behavior]) -> Self {
         let site = Site::new();
         let (mut handlers, mut nodes) = (Vec::new(), Vec::new());
         for (name, behavior) in ["a", "b", "c", "d"].into_iter().zip(behaviors) {
@@ -45,7 +45,7 @@ impl Row {
 
 #[tokio::test(start_paused = true)]
 async fn first_success_wins_and_other_calls_are_cancelled() {
-    let row = Row::of(&[Behavior::Wait, Behavior::Refuse, Behavior::Answer, Behavior::Panic]).await;
+    let row = ScriptedCluster::new(&[Behavior::Wait, Behavior::Refuse, Behavior::Answer, Behavior::Panic]).await;
     let began = Instant::now();
     let reply = row.desk.write().stragglers(Stragglers::Cancel).first().await.unwrap();
     assert_eq!((reply.value.as_str(), &*reply.node.name), ("c", "c"));
@@ -60,7 +60,7 @@ async fn first_success_wins_and_other_calls_are_cancelled() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_fan_out_returns_the_error_of_every_node() {
-    let row = Row::of(&[Behavior::Wait, Behavior::Refuse, Behavior::Panic]).await;
+    let row = ScriptedCluster::new(&[Behavior::Wait, Behavior::Refuse, Behavior::Panic]).await;
     let began = Instant::now();
     let FirstError::NoSuccess(replies) = row.desk.write().first().await.unwrap_err() else {
         panic!("the call had targets")
@@ -74,8 +74,8 @@ async fn failed_fan_out_returns_the_error_of_every_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stream_yields_replies_at_once_and_silent_nodes_at_the_deadline() {
-    let row = Row::of(&[Behavior::Answer, Behavior::Wait, Behavior::Panic]).await;
+async fn stream_yields_replies_immediately_and_unresponsive_nodes_at_the_deadline() {
+    let row = ScriptedCluster::new(&[Behavior::Answer, Behavior::Wait, Behavior::Panic]).await;
     let began = Instant::now();
     let mut stream = std::pin::pin!(row.desk.write().all().stream());
     let mut early = Vec::new();
@@ -95,7 +95,7 @@ async fn stream_yields_replies_at_once_and_silent_nodes_at_the_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn all_waits_for_every_node_and_lists_each_once() {
-    let row = Row::of(&[Behavior::Refuse, Behavior::Wait, Behavior::Answer]).await;
+    let row = ScriptedCluster::new(&[Behavior::Refuse, Behavior::Wait, Behavior::Answer]).await;
     let replies = row.desk.write().all().await.unwrap();
     let names: Vec<_> = replies.iter().map(|entry| &*entry.node.name).collect();
     assert_eq!(names, ["a", "b", "c"]);
@@ -103,8 +103,8 @@ async fn all_waits_for_every_node_and_lists_each_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn quorum_fails_at_once_when_it_cannot_be_reached_any_more() {
-    let row = Row::of(&[Behavior::Refuse, Behavior::Wait, Behavior::Panic]).await;
+async fn quorum_fails_immediately_when_it_becomes_unreachable() {
+    let row = ScriptedCluster::new(&[Behavior::Refuse, Behavior::Wait, Behavior::Panic]).await;
     let began = Instant::now();
     let call = row.desk.write().stragglers(Stragglers::Cancel).quorum(majority());
     let error = call.await.unwrap_err();
@@ -121,7 +121,7 @@ async fn quorum_fails_at_once_when_it_cannot_be_reached_any_more() {
 
 #[tokio::test(start_paused = true)]
 async fn quorum_that_can_still_be_reached_ends_at_the_deadline() {
-    let row = Row::of(&[Behavior::Answer, Behavior::Wait, Behavior::Refuse]).await;
+    let row = ScriptedCluster::new(&[Behavior::Answer, Behavior::Wait, Behavior::Refuse]).await;
     let began = Instant::now();
     let error = row.desk.write().quorum(majority()).await.unwrap_err();
     assert_eq!(began.elapsed().as_secs(), LIMIT.as_secs());
@@ -136,7 +136,7 @@ async fn quorum_that_can_still_be_reached_ends_at_the_deadline() {
 #[tokio::test(start_paused = true)]
 async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
     let row =
-        Row::of(&[Behavior::Answer, Behavior::Refuse, Behavior::Answer, Behavior::Wait]).await;
+        ScriptedCluster::new(&[Behavior::Answer, Behavior::Refuse, Behavior::Answer, Behavior::Wait]).await;
     let votes = row.desk.write().quorum(at_least(2)).await.unwrap();
     let mut names: Vec<_> = votes.successes().iter().map(|reply| reply.value.as_str()).collect();
     names.sort_unstable();
@@ -149,7 +149,7 @@ async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
 
 #[tokio::test(start_paused = true)]
 async fn stragglers_are_cancelled_or_finish_as_the_method_declares() {
-    let row = Row::of(&[Behavior::Answer, Behavior::Wait, Behavior::Answer]).await;
+    let row = ScriptedCluster::new(&[Behavior::Answer, Behavior::Wait, Behavior::Answer]).await;
     row.desk.act().quorum(majority()).await.unwrap();
     timeout(LIMIT / 2, row.handlers[1].until("was dropped", |count| count.dropped == 1))
         .await
@@ -169,7 +169,7 @@ async fn stragglers_are_cancelled_or_finish_as_the_method_declares() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_fan_out_stops_on_all_nodes() {
-    let row = Row::of(&[Behavior::Wait; 3]).await;
+    let row = ScriptedCluster::new(&[Behavior::Wait; 3]).await;
     let desk = row.desk.clone();
     let call = tokio::spawn(async move { desk.finish().timeout(PATIENCE).all().await.is_ok() });
     row.until("began", |count| count.began == 1).await;

@@ -8,7 +8,7 @@ use crate::failures::fixture::{Site, met};
 use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 
 #[test]
-fn topology_with_a_duplicate_name_is_refused() {
+fn topology_with_a_duplicate_name_is_rejected() {
     let twice = Topology::new().node("db@h1", ["db"]).unwrap().node("db@h1", ["db"]);
     assert_eq!(twice.unwrap_err().to_string(), "the node `db@h1` is declared twice");
     let error = Topology::from_toml("[nodes]\n\"db@h1\" = \"db\"\n\"db@h1\" = \"web\"\n");
@@ -92,7 +92,7 @@ impl Rude for RudeHandler {
 }
 
 #[tokio::test(start_paused = true)]
-async fn control_characters_are_escaped_in_errors_and_refused_in_node_names() {
+async fn control_characters_are_escaped_in_errors_and_rejected_in_node_names() {
     let site = Site::new();
     let rude = site.node("rude").serve(RudeHandler).start().await.unwrap();
     let client = site.client().await;

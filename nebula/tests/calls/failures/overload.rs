@@ -28,7 +28,7 @@ async fn fill(desk: &DeskClient, node: &nebula::Node) -> [JoinHandle<Answer>; 2]
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_node_refuses_before_the_method_runs_and_returns_retry_after() {
+async fn full_node_rejects_before_the_method_runs_and_returns_retry_after() {
     let site = Site::new();
     let handler = TestHandler::new("db", Behavior::Wait);
     let db = site.serve("db", &handler).await;
@@ -65,7 +65,7 @@ async fn full_method_does_not_affect_other_methods() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_that_a_full_node_refused_goes_to_another_node() {
+async fn call_rejected_by_a_full_node_fails_over() {
     let site = Site::new();
     let (full, free) =
         (TestHandler::new("full", Behavior::Wait), TestHandler::new("free", Behavior::Answer));
@@ -85,7 +85,7 @@ async fn call_that_a_full_node_refused_goes_to_another_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_node_refuses_calls_and_they_go_to_another_node() {
+async fn calls_rejected_by_a_draining_node_fail_over() {
     let site = Site::new();
     let (old, new) =
         (TestHandler::new("old", Behavior::Wait), TestHandler::new("new", Behavior::Answer));
@@ -153,7 +153,7 @@ async fn stopping_node_delivers_large_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_returns_at_once_when_no_call_runs() {
+async fn shutdown_returns_immediately_when_no_call_runs() {
     let site = Site::new();
     let handler = TestHandler::new("db", Behavior::Answer);
     let (a, b) = (site.serve("a", &handler).await, site.serve("b", &handler).await);

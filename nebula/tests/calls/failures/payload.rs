@@ -42,7 +42,7 @@ impl Pair {
         Self { server, handler, desk, under_way }
     }
 
-    async fn arguments_are_refused(self, limit: usize, lengths: &[usize]) {
+    async fn arguments_are_rejected(self, limit: usize, lengths: &[usize]) {
         for length in lengths {
             let error = self.desk.swap(vec![1; *length], 0).await.map(drop).unwrap_err();
             assert!(
@@ -59,7 +59,7 @@ impl Pair {
         self.survives(limit).await;
     }
 
-    async fn reply_is_refused(self, limit: usize, length: usize) {
+    async fn reply_is_rejected(self, limit: usize, length: usize) {
         self.handler.set_behavior(Behavior::Answer);
         let error = self.desk.swap(vec![], length).await.map(drop).unwrap_err();
         assert!(
@@ -90,23 +90,23 @@ impl Pair {
 }
 
 #[tokio::test(start_paused = true)]
-async fn arguments_over_the_limits_of_both_nodes_are_refused() {
-    Pair::new(SMALL, SMALL).await.arguments_are_refused(SMALL, &[SMALL, LARGE]).await;
+async fn arguments_over_the_limits_of_both_nodes_are_rejected() {
+    Pair::new(SMALL, SMALL).await.arguments_are_rejected(SMALL, &[SMALL, LARGE]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn arguments_over_the_limit_of_the_server_are_refused_there() {
+async fn arguments_over_the_limit_of_the_server_are_rejected_there() {
     let lengths = [SMALL, SMALL + 5000, 1 << 20, LARGE - 100];
-    Pair::new(SMALL, LARGE).await.arguments_are_refused(SMALL, &lengths).await;
+    Pair::new(SMALL, LARGE).await.arguments_are_rejected(SMALL, &lengths).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn reply_over_the_limit_of_the_server_is_not_sent() {
-    Pair::new(SMALL, LARGE).await.reply_is_refused(SMALL, LARGE - 100).await;
+    Pair::new(SMALL, LARGE).await.reply_is_rejected(SMALL, LARGE - 100).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn reply_over_the_limit_of_the_caller_is_refused() {
-    Pair::new(LARGE, SMALL).await.reply_is_refused(SMALL, SMALL + 100).await;
-    Pair::new(LARGE, SMALL).await.reply_is_refused(SMALL, LARGE - 100).await;
+async fn reply_over_the_limit_of_the_caller_is_rejected() {
+    Pair::new(LARGE, SMALL).await.reply_is_rejected(SMALL, SMALL + 100).await;
+    Pair::new(LARGE, SMALL).await.reply_is_rejected(SMALL, LARGE - 100).await;
 }

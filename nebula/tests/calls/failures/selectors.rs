@@ -50,7 +50,7 @@ async fn start_fails_when_attributes_name_nodes_or_tags_outside_the_topology() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_fails_at_once_when_it_names_nodes_or_tags_outside_the_topology() {
+async fn call_fails_immediately_when_it_names_nodes_or_tags_outside_the_topology() {
     let site = Site::new();
     let handler = TestHandler::new("store", Behavior::Answer);
     let store = site.node("store-1@h1").tag("store").topology(topology());
@@ -85,7 +85,7 @@ async fn call_fails_at_once_when_it_names_nodes_or_tags_outside_the_topology() {
 }
 
 #[test]
-fn empty_selector_text_is_refused() {
+fn empty_selector_is_rejected() {
     for text in ["", "   ", "\n"] {
         let error = text.parse::<Selector>().unwrap_err();
         assert_eq!(error.fault(), &SelectorFault::Empty);

@@ -115,14 +115,14 @@ impl Thorough for TestHandler {
 }
 
 /// Nodes whose handlers have these delays, and a client that serves nothing.
-struct Row {
+struct DelayedCluster {
     handlers: Vec<TestHandler>,
     nodes: Vec<Node>,
     client: Node,
 }
 
-impl Row {
-    async fn of<const N: usize>(slow: [Duration; N]) -> Self {
+impl DelayedCluster {
+    async fn new<const N: usize>(slow: [Duration; N]) -> Self {
         let (site, handlers) = (Site::new(), slow.map(TestHandler::new).to_vec());
         let mut nodes = Vec::new();
         for (name, handler) in ["a", "b", "c"].into_iter().zip(&handlers) {
@@ -139,7 +139,7 @@ impl Row {
 #[tokio::test(start_paused = true)]
 async fn most_specific_straggler_setting_wins() {
     let quick = Duration::from_millis(1);
-    let row = Row::of([quick, SECOND, quick]).await;
+    let row = DelayedCluster::new([quick, SECOND, quick]).await;
     let (usual, hasty) = (UsualClient::new(&row.client), HastyClient::new(&row.client));
     let thorough = ThoroughClient::new(&row.client);
     // Runs a call that the two fast nodes decide, and checks how it ends on the slow node.
@@ -182,7 +182,7 @@ async fn most_specific_straggler_setting_wins() {
 async fn pending_requests_are_sent_after_a_fan_out_was_decided() {
     // The local call completes before any remote request has been sent. This is repeated several
     // times.
-    let row = Row::of([Duration::ZERO; 3]).await;
+    let row = DelayedCluster::new([Duration::ZERO; 3]).await;
     for node in &row.nodes {
         let usual = UsualClient::new(node);
         usual.write().first().await.unwrap();
@@ -192,7 +192,7 @@ async fn pending_requests_are_sent_after_a_fan_out_was_decided() {
         }
     }
     // A new client has no connection to most of the nodes yet.
-    let row = Row::of([Duration::ZERO; 3]).await;
+    let row = DelayedCluster::new([Duration::ZERO; 3]).await;
     let usual = UsualClient::new(&row.client);
     let call = tokio::spawn(async move { usual.write().first().await.map(|reply| reply.node) });
     call.await.unwrap().unwrap();
@@ -204,7 +204,7 @@ async fn pending_requests_are_sent_after_a_fan_out_was_decided() {
 
 #[tokio::test(start_paused = true)]
 async fn dropping_an_undecided_fan_out_stops_its_unfinished_calls() {
-    let row = Row::of([Duration::ZERO, SECOND, SECOND]).await;
+    let row = DelayedCluster::new([Duration::ZERO, SECOND, SECOND]).await;
     for node in [&row.client, &row.nodes[0]] {
         let usual = UsualClient::new(node).with(|options| options.stragglers(Finish));
         let call = usual.write().quorum(at_least(2)).into_future();
@@ -217,7 +217,7 @@ async fn dropping_an_undecided_fan_out_stops_its_unfinished_calls() {
 
 #[tokio::test(start_paused = true)]
 async fn stragglers_end_at_their_deadline() {
-    let row = Row::of([Duration::ZERO, 4 * SECOND, SECOND]).await;
+    let row = DelayedCluster::new([Duration::ZERO, 4 * SECOND, SECOND]).await;
     for node in [&row.client, &row.nodes[1]] {
         UsualClient::new(node).write().timeout(2 * SECOND).first().await.unwrap();
         sleep(3 * SECOND).await;
@@ -234,7 +234,7 @@ async fn stragglers_end_at_their_deadline() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_stragglers_until_the_grace_period_ends() {
     for (slow, ends) in [(SECOND, true), (60 * SECOND, false)] {
-        let row = Row::of([Duration::ZERO, slow, slow]).await;
+        let row = DelayedCluster::new([Duration::ZERO, slow, slow]).await;
         // One of the slow services is local.
         let node = row.nodes[1].clone();
         let call = UsualClient::new(&node);
@@ -250,7 +250,7 @@ async fn shutdown_waits_for_stragglers_until_the_grace_period_ends() {
         assert_eq!((row.handlers[1].count(), row.handlers[2].count()), (each, each));
         // No task holds the services any more.
         drop((node, call));
-        let Row { handlers, mut nodes, .. } = row;
+        let DelayedCluster { handlers, mut nodes, .. } = row;
         drop(nodes.remove(1));
         sleep(SECOND).await;
         // Three services share one handler, and the test holds one more reference.

@@ -372,7 +372,7 @@ async fn peer_is_disconnected_when_its_unsent_replies_exceed_the_limit() {
 
 /// This test runs in real time, since the clock does not pause while a thread is blocked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn call_of_a_blocking_method_ends_at_its_deadline_although_the_method_runs_on() {
+async fn call_of_a_blocking_method_times_out_although_the_method_keeps_running() {
     for here in [true, false] {
         let (site, body) = (Site::new(), OddHandler::default());
         let [server, client] = two(&site, &body).await;

@@ -66,7 +66,7 @@ async fn other_tasks_run_while_a_handler_reads_a_source_that_is_always_ready() {
 
 #[tokio::test]
 #[should_panic = "polled after its end"]
-async fn call_panics_when_it_is_polled_after_its_end() {
+async fn call_panics_when_polled_after_completion() {
     let clock = ClockClient::local(Wall);
     let mut call = clock.now().into_future();
     assert_eq!((&mut call).await, Ok(7));

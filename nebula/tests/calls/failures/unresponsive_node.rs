@@ -10,7 +10,7 @@ use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn idempotent_call_leaves_its_silent_node_when_another_provider_appears() {
+fn idempotent_call_abandons_an_unresponsive_node_when_another_provider_appears() {
     for moves_to_the_caller in [false, true] {
         run(1, async |mut cluster| {
             let handler = TestHandler::new("old", Behavior::Wait);
@@ -33,7 +33,7 @@ fn idempotent_call_leaves_its_silent_node_when_another_provider_appears() {
 }
 
 #[test]
-fn call_stays_at_its_silent_node_if_it_is_not_idempotent_or_has_no_other_provider() {
+fn call_stays_on_an_unresponsive_node_if_it_is_not_idempotent_or_has_no_other_provider() {
     for is_idempotent in [true, false] {
         run(1, async |mut cluster| {
             let handler = TestHandler::new("old", Behavior::Wait);

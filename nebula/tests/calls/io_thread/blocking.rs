@@ -64,7 +64,7 @@ impl Blocking for BlockingHandlers {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn other_calls_go_on_when_a_handler_blocks_the_only_thread() {
+async fn other_calls_continue_when_a_handler_blocks_the_only_thread() {
     let realm = TestRealm::new();
     let handlers = Arc::new(BlockingHandlers::new());
     let server = realm.node("server").serve(Arc::clone(&handlers)).start().await.unwrap();

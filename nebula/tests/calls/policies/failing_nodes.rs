@@ -10,7 +10,7 @@ use crate::policies::fixture::{Cluster, MS, WhoClient, Worker, counts, met};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Site {
+struct Fixture {
     network: MemoryNetwork,
     web: Node,
     who: WhoClient,
@@ -20,7 +20,7 @@ struct Site {
 }
 
 /// Starts a client and two providers.
-async fn site() -> Site {
+async fn site() -> Fixture {
     let mut cluster = Cluster::new();
     let web = cluster.builder("web").random_seed(5).start().await.unwrap();
     let (a, first) = cluster.worker("a").await;
@@ -28,12 +28,12 @@ async fn site() -> Site {
     met(&web, &[&a, &b]).await;
     met(&a, &[&b, &web]).await;
     let who = WhoClient::new(&web);
-    Site { network: cluster.network, web, who, a: first, b: second, nodes: [a, b] }
+    Fixture { network: cluster.network, web, who, a: first, b: second, nodes: [a, b] }
 }
 
 /// Makes sequential calls for `time`. Returns the names of the nodes that replied, and the number
 /// of failures.
-async fn calls(site: &Site, time: Duration, timeout: Duration) -> (Vec<String>, usize) {
+async fn calls(site: &Fixture, time: Duration, timeout: Duration) -> (Vec<String>, usize) {
     let (began, mut answers, mut slow) = (Instant::now(), Vec::new(), 0);
     while began.elapsed() < time {
         match site.who.write().timeout(timeout).await {
@@ -126,7 +126,7 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_and_cancellations_do_not_make_a_node_an_outlier() {
+async fn rejections_and_cancellations_do_not_make_a_node_an_outlier() {
     let site = site().await;
     let [a, b] = &site.nodes;
     // These calls are rejected because the node is at capacity.

@@ -34,7 +34,7 @@ async fn shop() -> (Node, [Node; 3]) {
         start("db3@h3", &["db"]).await,
     ];
     let web = start("web@h4", &["web"]).await;
-    assembled(&web, 4).await;
+    wait_for_nodes(&web, 4).await;
     (web, serving)
 }
 
@@ -148,7 +148,7 @@ async fn method_is_unavailable_until_a_node_serves_it() {
     let itself = itself.serve_as::<ShopClient>(Counter).start().await.unwrap();
     assert_eq!(names(ShopClient::new(&itself).any().available_nodes()), ["self@h1"]);
     assert_eq!(names(itself.cluster().available_nodes("Shop", "any")), ["self@h1"]);
-    assembled(&web, 2).await;
+    wait_for_nodes(&web, 2).await;
     assert_eq!(names(shop.any().available_nodes()), ["self@h1"]);
     assert_eq!(
         shop.any().why().to_string(),
@@ -161,13 +161,13 @@ async fn method_is_unavailable_until_a_node_serves_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn why_distinguishes_nodes_that_serve_another_shape_or_another_contract() {
+async fn why_distinguishes_nodes_that_serve_another_signature_or_another_contract() {
     let mut cluster = Cluster::new();
     let new = cluster.builder("new").serve_as::<other::ShopClient>(other::Counter);
     let new = new.start().await.unwrap();
     let old = cluster.builder("old").serve_as::<ShopClient>(Counter).start().await.unwrap();
-    assembled(&old, 2).await;
-    assembled(&new, 2).await;
+    wait_for_nodes(&old, 2).await;
+    wait_for_nodes(&new, 2).await;
     assert_eq!(names(ShopClient::new(&old).any().available_nodes()), ["old"]);
     let why = ShopClient::new(&old).any().why();
     assert_eq!(reasons(&why)[0], ("old", "can be asked"));
@@ -187,17 +187,17 @@ async fn why_distinguishes_nodes_that_serve_another_shape_or_another_contract() 
     assert_eq!(names(new.cluster().available_nodes("Shop", "put")), ["old"]);
     // A node that knows neither contract lists both nodes.
     let third = cluster.builder("third").start().await.unwrap();
-    assembled(&third, 3).await;
+    wait_for_nodes(&third, 3).await;
     assert_eq!(names(third.cluster().available_nodes("Shop", "any")), ["new", "old"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn non_global_service_is_available_only_on_its_own_node() {
+async fn non_global_service_is_available_only_locally() {
     let mut cluster = Cluster::new();
     let itself = cluster.builder("self@h1").serve_as::<PrivateClient>(Counter);
     let itself = itself.start().await.unwrap();
     let web = cluster.builder("web").start().await.unwrap();
-    assembled(&web, 2).await;
+    wait_for_nodes(&web, 2).await;
     assert_eq!(names(itself.cluster().available_nodes("Private", "look")), ["self@h1"]);
     assert_eq!(web.cluster().available_nodes("Private", "look"), []);
     assert_eq!(PrivateClient::new(&web).look().available_nodes(), []);
@@ -211,8 +211,8 @@ async fn non_global_service_is_available_only_on_its_own_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn why_reports_at_once_that_the_node_is_still_joining() {
-    let mut cluster = Cluster::without_a_first();
+async fn why_reports_immediately_that_the_node_is_still_joining() {
+    let mut cluster = Cluster::with_unreachable_seed();
     let builder = cluster.builder("lost").join_timeout(Duration::from_millis(1));
     let lost = builder.serve_as::<PrivateClient>(Counter).start().await.unwrap();
     let shop = ShopClient::new(&lost);

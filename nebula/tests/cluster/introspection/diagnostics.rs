@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[service(global)]
 trait Work {
@@ -56,7 +56,7 @@ async fn report_of_a_node_has_its_calls_and_failures() {
     let realm = realm("report");
     let worker = Node::builder("worker").realm(&realm).serve(Worker).start().await.unwrap();
     let web = Node::builder("web").realm(&realm).start().await.unwrap();
-    web.wait_for_services(["Work"], PATIENCE).await.unwrap();
+    web.wait_for_services(["Work"], WAIT_TIMEOUT).await.unwrap();
     let work = WorkClient::new(&web);
     for _ in 0..10 {
         work.echo("x".into()).await.unwrap();
@@ -70,7 +70,7 @@ async fn report_of_a_node_has_its_calls_and_failures() {
     let counts = |name: &str| {
         let method = served.methods.iter().find(|method| method.method == name).unwrap();
         assert_eq!(method.service, "Work");
-        assert!(method.p50 <= method.p99 && method.p99 < PATIENCE);
+        assert!(method.p50 <= method.p99 && method.p99 < WAIT_TIMEOUT);
         (method.calls, method.failed)
     };
     assert_eq!((counts("echo"), counts("fail"), counts("panic")), ((10, 0), (1, 0), (1, 1)));
@@ -96,7 +96,7 @@ async fn report_of_a_node_has_its_calls_and_failures() {
             work.echo("x".into()).await.unwrap();
         }
     };
-    let runtime = timeout(PATIENCE, worker_runtime).await.unwrap();
+    let runtime = timeout(WAIT_TIMEOUT, worker_runtime).await.unwrap();
     assert!(runtime.latency_p99 > Duration::ZERO);
     assert!(!web.cluster().services().contains(&"nebula.node".into()));
     worker.shutdown().await.unwrap();
@@ -108,9 +108,9 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     let realm = realm("hidden");
     let server = Node::builder("server").realm(&realm).serve(Worker).start().await.unwrap();
     let other = Node::builder("other").realm(&realm).serve(Worker).start().await.unwrap();
-    other.wait_for_nodes(2, PATIENCE).await.unwrap();
+    other.wait_for_nodes(2, WAIT_TIMEOUT).await.unwrap();
     let tool = Node::builder("tool").realm(&realm).hidden(true).start().await.unwrap();
-    tool.wait_for_nodes(2, PATIENCE).await.unwrap();
+    tool.wait_for_nodes(2, WAIT_TIMEOUT).await.unwrap();
     let work = WorkClient::new(&tool);
     assert_eq!(work.echo("hello".into()).await.unwrap(), "hello");
     assert_eq!(work.echo("to all".into()).all().await.unwrap().len(), 2);
@@ -143,7 +143,7 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     };
     tokio::select! {
         () = publish => {}
-        read = timeout(PATIENCE, read) => read.unwrap(),
+        read = timeout(WAIT_TIMEOUT, read) => read.unwrap(),
     }
     let report = tool.cluster().report(server.id()).await.unwrap();
     assert!(report.events[0].published > 0 && report.events[0].name == "Said");

@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     /// A cluster whose seed address has no node.
-    pub(crate) fn without_a_first() -> Self {
+    pub(crate) fn with_unreachable_seed() -> Self {
         Self(MemoryNetwork::new(1), 1)
     }
 
@@ -114,7 +114,7 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
 }
 
 /// Waits until `node` knows the services of `count` nodes.
-pub(crate) async fn assembled(node: &Node, count: usize) {
+pub(crate) async fn wait_for_nodes(node: &Node, count: usize) {
     until("assembled", || {
         let view = node.mesh().view();
         view.nodes().len() == count && view.is_complete()

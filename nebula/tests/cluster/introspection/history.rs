@@ -136,7 +136,7 @@ async fn departure_is_remembered_when_the_only_node_that_saw_it_restarts() {
 }
 
 #[test]
-fn drained_node_ends_its_calls_and_gets_no_more_until_it_is_resumed() {
+fn drained_node_finishes_its_calls_and_gets_no_more_until_it_is_resumed() {
     run(4, async |mut cluster| {
         let web = cluster.node("web").start().await;
         let first = start_desk(&mut cluster, "db-1").await;
@@ -162,7 +162,7 @@ fn drained_node_ends_its_calls_and_gets_no_more_until_it_is_resumed() {
 }
 
 #[test]
-fn refused_calls_count_for_their_method_and_are_one_incident() {
+fn rejected_calls_count_for_their_method_and_are_one_incident() {
     run(5, async |mut cluster| {
         let (web, db) = (cluster.node("web").start().await, start_desk(&mut cluster, "db").await);
         cluster.settle().await;
@@ -181,7 +181,7 @@ fn refused_calls_count_for_their_method_and_are_one_incident() {
 }
 
 #[test]
-fn figures_tell_when_calls_were_made() {
+fn metrics_show_when_calls_were_made() {
     run(6, async |mut cluster| {
         let (web, db) = (cluster.node("web").start().await, start_desk(&mut cluster, "db").await);
         sleep(5 * MINUTE).await;
@@ -201,7 +201,7 @@ fn figures_tell_when_calls_were_made() {
 }
 
 #[test]
-fn report_is_passed_on_when_only_other_nodes_reach_a_node() {
+fn report_is_forwarded_when_only_other_nodes_reach_a_node() {
     run(7, async |mut cluster| {
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
         cluster.node("between").start().await;
@@ -214,7 +214,7 @@ fn report_is_passed_on_when_only_other_nodes_reach_a_node() {
 }
 
 #[test]
-fn refusal_ends_some_minutes_after_the_stranger_has_gone() {
+fn rejection_expires_some_minutes_after_the_foreign_node_has_gone() {
     run(8, async |mut cluster| {
         let node = cluster.node("a").start().await;
         let stranger = cluster.node("b").with(|node| node.cookie("the cookie of another cluster"));

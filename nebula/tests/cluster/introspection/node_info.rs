@@ -15,7 +15,7 @@ async fn two() -> (Cluster, Node, Node) {
     let web = cluster.builder("web@h1").tags(["web", "edge"]).start().await.unwrap();
     let db = cluster.builder("db@h2").tag("db").serve_as::<ShopClient>(Counter);
     let db = db.start().await.unwrap();
-    assembled(&web, 2).await;
+    wait_for_nodes(&web, 2).await;
     until("a sample arrives", || entry(&web, &db).is_some_and(|db| db.runtime().is_some())).await;
     (cluster, web, db)
 }
@@ -81,7 +81,7 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
     let bare = bare.seed(web.local_addr().to_string()).start().await.unwrap();
     let found = || web.nodes().get(bare.id());
     // A node without a sample is still known by its name and tags.
-    assembled(&web, 2).await;
+    wait_for_nodes(&web, 2).await;
     until("known", || found().is_some()).await;
     let newcomer = found().unwrap();
     assert_eq!((newcomer.host(), newcomer.has_tag("odd")), (Some("h2"), true));
@@ -109,7 +109,7 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_node_keeps_its_tags_and_last_sample_until_it_is_declared_dead() {
+async fn unresponsive_node_keeps_its_tags_and_last_sample_until_it_is_declared_dead() {
     let (cluster, web, db) = two().await;
     let before = entry(&web, &db).unwrap();
     cluster.0.partition(web.local_addr(), db.local_addr());

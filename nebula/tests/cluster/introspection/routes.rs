@@ -34,7 +34,7 @@ async fn live_and_configured_routes_are_displayed_as_tables() {
     let _db3 = db3.start().await.unwrap();
     let stranger = cluster.builder("stranger").serve_as::<other::ShopClient>(other::Counter);
     let _stranger = stranger.start().await.unwrap();
-    assembled(&itself, 3).await;
+    wait_for_nodes(&itself, 3).await;
     assert_eq!(
         itself.cluster().routes().to_string(),
         "\
@@ -148,7 +148,7 @@ async fn gracefully_stopped_node_is_not_shown_as_down_in_routes() {
 #[tokio::test(start_paused = true)]
 async fn routes_show_other_nodes_as_unknown_before_the_join() {
     // MAP-07
-    let mut cluster = Cluster::without_a_first();
+    let mut cluster = Cluster::with_unreachable_seed();
     let builder = cluster.builder("web@h4").tag("web").topology(topology());
     let builder = builder.join_timeout(Duration::from_millis(1));
     let lost = builder.serve_as::<PrivateClient>(Counter).start().await.unwrap();

@@ -61,7 +61,7 @@ async fn trait_object_can_be_served_and_can_hold_a_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn way_of_boxing_is_no_change_on_the_wire() {
+async fn boxing_style_does_not_change_the_wire_format() {
     let nodes = pair::<UsersClient>(Table).await;
     let above: Box<dyn Above> = Box::new(AboveClient::new(&nodes.caller));
     assert_eq!(above.find("ada").await.unwrap(), Some(1));

@@ -102,8 +102,8 @@ async fn handler_panic_becomes_an_error_of_the_call() {
 #[tokio::test(start_paused = true)]
 async fn nested_calls_inherit_the_deadline() {
     let inner = UsersClient::local(Store::new());
-    let middle = UsersClient::local(Store::of(Probe { next: Some(inner), ..Probe::default() }));
-    let outer = UsersClient::local(Store::of(Probe { next: Some(middle), ..Probe::default() }));
+    let middle = UsersClient::local(Store::with_probe(Probe { next: Some(inner), ..Probe::default() }));
+    let outer = UsersClient::local(Store::with_probe(Probe { next: Some(middle), ..Probe::default() }));
     // Each hop requests 60 seconds while 300 milliseconds are left, and takes 100 of them.
     let left = outer.remaining(2).timeout(ms(300)).await.unwrap();
     assert!(left > ms(190) && left <= ms(200), "{left:?}");
@@ -116,7 +116,7 @@ async fn nested_calls_inherit_the_deadline() {
 #[tokio::test]
 async fn handler_and_its_context_are_cancelled_when_the_call_is_dropped() {
     let (tokens, mut contexts) = mpsc::unbounded_channel();
-    let store = Store::of(Probe { tokens: Some(tokens), ..Probe::default() });
+    let store = Store::with_probe(Probe { tokens: Some(tokens), ..Probe::default() });
     let users = UsersClient::local(store.clone());
     let mut call = users.remaining(0).into_future();
     assert!(poll!(&mut call).is_pending());
@@ -142,7 +142,7 @@ async fn handler_and_its_context_are_cancelled_when_the_call_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn calls_within_a_context_keep_its_deadline_after_the_handler_has_returned() {
     let (tokens, mut contexts) = mpsc::unbounded_channel();
-    let store = Store::of(Probe { tokens: Some(tokens), ..Probe::default() });
+    let store = Store::with_probe(Probe { tokens: Some(tokens), ..Probe::default() });
     UsersClient::local(store).remaining(0).timeout(ms(500)).await.unwrap();
     let cx = contexts.recv().await.unwrap();
     assert!(cx.caller().is_none());
@@ -156,7 +156,7 @@ async fn calls_within_a_context_keep_its_deadline_after_the_handler_has_returned
 #[tokio::test(start_paused = true)]
 async fn call_begun_after_the_outer_deadline_runs_nothing() {
     let (tokens, mut contexts) = mpsc::unbounded_channel();
-    let store = Store::of(Probe { tokens: Some(tokens), ..Probe::default() });
+    let store = Store::with_probe(Probe { tokens: Some(tokens), ..Probe::default() });
     UsersClient::local(store).remaining(0).timeout(ms(500)).await.unwrap();
     let cx = contexts.recv().await.unwrap();
     tokio::time::sleep(ms(500)).await;
@@ -168,7 +168,7 @@ async fn call_begun_after_the_outer_deadline_runs_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn handler_that_was_pending_succeeds_when_it_returns_before_the_deadline() {
-    let store = Store::of(Probe { turn: Some(Semaphore::new(0)), ..Probe::default() });
+    let store = Store::with_probe(Probe { turn: Some(Semaphore::new(0)), ..Probe::default() });
     let users = UsersClient::local(store.clone());
     let mut call = users.put(ada(1)).timeout(ms(200)).into_future();
     assert!(poll!(&mut call).is_pending());
@@ -183,8 +183,8 @@ async fn handler_that_was_pending_succeeds_when_it_returns_before_the_deadline()
 }
 
 #[tokio::test(start_paused = true)]
-async fn concurrency_place_is_freed_after_success_error_drop_and_timeout() {
-    let store = Store::of(Probe { turn: Some(Semaphore::new(0)), ..Probe::default() });
+async fn concurrency_permit_is_released_after_success_error_drop_and_timeout() {
+    let store = Store::with_probe(Probe { turn: Some(Semaphore::new(0)), ..Probe::default() });
     let users = UsersClient::local(store.clone());
     let ready = async |id: u64| {
         store.0.turn.as_ref().unwrap().add_permits(1);
@@ -205,7 +205,7 @@ async fn concurrency_place_is_freed_after_success_error_drop_and_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn max_concurrent_and_queue_limits_hold() {
-    let store = Store::of(Probe { turn: Some(Semaphore::new(0)), ..Probe::default() });
+    let store = Store::with_probe(Probe { turn: Some(Semaphore::new(0)), ..Probe::default() });
     let users = UsersClient::local(store.clone());
     let mut first = users.put(ada(1)).into_future();
     let mut second = users.put(ada(2)).into_future();
@@ -222,7 +222,7 @@ async fn max_concurrent_and_queue_limits_hold() {
     assert_eq!((gone.executed(), gone.attempts()[0].phase), (Executed::No, Phase::Queue));
 
     let (store, users) = {
-        let store = Store::of(Probe { turn: Some(Semaphore::new(9)), ..Probe::default() });
+        let store = Store::with_probe(Probe { turn: Some(Semaphore::new(9)), ..Probe::default() });
         (store.clone(), UsersClient::local(store))
     };
     let (one, two) = tokio::join!(users.put(ada(1)), users.put(ada(2)));

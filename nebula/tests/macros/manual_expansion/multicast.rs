@@ -66,7 +66,7 @@ async fn success_filter_applies_to_replies_and_its_panics_are_contained() {
 }
 
 #[tokio::test]
-async fn impossible_quorum_is_refused_before_any_call() {
+async fn impossible_quorum_is_rejected_before_any_call() {
     let store = Store::new();
     let users = UsersClient::local(store.clone());
     let quorum = users.find(7).quorum(at_least(2)).await;

@@ -58,7 +58,7 @@ async fn error_says_that_the_only_known_node_does_not_serve_the_method() {
 #[tokio::test]
 async fn handler_knows_the_calling_node() {
     let (tokens, mut contexts) = mpsc::unbounded_channel();
-    let db = db(Store::of(Probe { tokens: Some(tokens), ..Probe::default() })).await;
+    let db = db(Store::with_probe(Probe { tokens: Some(tokens), ..Probe::default() })).await;
     UsersClient::new(&db).remaining(0).await.unwrap();
     let cx = contexts.recv().await.unwrap();
     let caller = cx.caller().unwrap();
@@ -91,7 +91,7 @@ async fn names_and_tags_have_the_limits_of_the_mesh() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_refuses_new_calls_and_waits_for_running_ones() {
+async fn shutdown_rejects_new_calls_and_waits_for_running_ones() {
     let store = Store::new();
     let db = db(store.clone()).await;
     let users = UsersClient::new(&db);

@@ -32,7 +32,7 @@ impl Store {
         Self(Arc::default())
     }
 
-    pub(crate) fn of(probe: Probe) -> Self {
+    pub(crate) fn with_probe(probe: Probe) -> Self {
         Self(Arc::new(probe))
     }
 }
@@ -42,9 +42,9 @@ pub(crate) fn ada(id: u64) -> User {
 }
 
 /// Counts the running bodies and the dropped ones.
-struct Alive<'p>(&'p Probe);
+struct RunningGuard<'p>(&'p Probe);
 
-impl<'p> Alive<'p> {
+impl<'p> RunningGuard<'p> {
     fn new(probe: &'p Probe) -> Self {
         let running = probe.running.fetch_add(1, SeqCst) + 1;
         probe.most.fetch_max(running, SeqCst);
@@ -52,7 +52,7 @@ impl<'p> Alive<'p> {
     }
 }
 
-impl Drop for Alive<'_> {
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, SeqCst);
         self.0.dropped.fetch_add(1, SeqCst);
@@ -61,7 +61,7 @@ impl Drop for Alive<'_> {
 
 impl Users for Store {
     async fn find(&self, id: u64) -> Option<User> {
-        let _alive = Alive::new(&self.0);
+        let _alive = RunningGuard::new(&self.0);
         match id {
             PANICS => panic!("the index is broken"),
             NEVER => std::future::pending().await,
@@ -74,7 +74,7 @@ impl Users for Store {
     }
 
     async fn put(&self, user: User) -> Alias<()> {
-        let _alive = Alive::new(&self.0);
+        let _alive = RunningGuard::new(&self.0);
         if let Some(turn) = &self.0.turn {
             turn.acquire().await.unwrap().forget();
         }
@@ -82,7 +82,7 @@ impl Users for Store {
     }
 
     async fn remaining(&self, cx: &Context, depth: u64) -> Duration {
-        let _alive = Alive::new(&self.0);
+        let _alive = RunningGuard::new(&self.0);
         if let Some(tokens) = &self.0.tokens {
             tokens.send(cx.clone()).unwrap();
         }

@@ -41,9 +41,9 @@ fn step(call: &mut Inbound<'_>) {
 }
 
 /// Determines the user.
-struct Door;
+struct IdentifyUser;
 
-impl Plugin for Door {
+impl Plugin for IdentifyUser {
     const HOOKS: Hooks = Hooks::BEFORE;
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
@@ -58,9 +58,9 @@ impl Plugin for Door {
 }
 
 /// Reads the user in all hooks.
-struct Desk(Notes);
+struct ReadUser(Notes);
 
-impl Plugin for Desk {
+impl Plugin for ReadUser {
     const HOOKS: Hooks = Hooks::BEFORE.and(Hooks::AROUND).and(Hooks::AFTER);
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
@@ -90,10 +90,10 @@ async fn value_attached_by_a_plugin_is_visible_to_lower_plugins_and_the_method()
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let notes = Notes::default();
-    let service = server.serve(Service::new(Plain).plugin(Door)).await.unwrap();
+    let service = server.serve(Service::new(Plain).plugin(IdentifyUser)).await.unwrap();
     for with_desk in [false, true] {
         if with_desk {
-            assert!(service.add_plugin(Desk(notes.clone())).await.unwrap());
+            assert!(service.add_plugin(ReadUser(notes.clone())).await.unwrap());
         }
         for node in [&server, &caller] {
             let client = WhoseClient::new(node);

@@ -29,10 +29,10 @@ trait Errands {
 }
 
 #[derive(Clone)]
-struct Way(Arc<AtomicU8>, Notes);
+struct HangPoint(Arc<AtomicU8>, Notes);
 
-impl Way {
-    async fn stay_at(&self, place: u8) {
+impl HangPoint {
+    async fn hang_at(&self, place: u8) {
         if self.0.load(SeqCst) == place {
             std::future::pending().await
         }
@@ -52,7 +52,7 @@ impl Drop for NoteOnDrop {
     }
 }
 
-impl Errands for Way {
+impl Errands for HangPoint {
     async fn run(&self, cx: &Context) {
         let _part = self.part("the method");
         if self.0.load(SeqCst) == BODY {
@@ -62,18 +62,18 @@ impl Errands for Way {
                 drop(task);
             });
         }
-        self.stay_at(BODY).await;
+        self.hang_at(BODY).await;
     }
 }
 
-impl Plugin for Way {
+impl Plugin for HangPoint {
     const HOOKS: Hooks = Hooks::AROUND.and(Hooks::AFTER);
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
         let _part = self.part("the plugin");
-        self.stay_at(ABOVE).await;
+        self.hang_at(ABOVE).await;
         call.next().await?;
-        self.stay_at(BELOW).await;
+        self.hang_at(BELOW).await;
         Ok(())
     }
 
@@ -106,7 +106,7 @@ async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let (place, notes) = (Arc::new(AtomicU8::new(NOWHERE)), Notes::default());
-    let way = Way(place.clone(), notes.clone());
+    let way = HangPoint(place.clone(), notes.clone());
     server.serve(Service::new::<ErrandsClient>(way.clone()).plugin(way)).await.unwrap();
     let far = ErrandsClient::new(&caller);
     until("the service is discovered", || !far.run().available_nodes().is_empty()).await;

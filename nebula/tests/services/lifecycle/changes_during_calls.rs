@@ -77,9 +77,9 @@ async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
 }
 
 /// Rejects each call after acquiring a permit.
-struct Refuses(Arc<Semaphore>);
+struct RejectAll(Arc<Semaphore>);
 
-impl Plugin for Refuses {
+impl Plugin for RejectAll {
     const HOOKS: Hooks = Hooks::AROUND;
 
     async fn around(&self, _: Around<'_>) -> Result<(), Refusal> {
@@ -95,7 +95,7 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let (here, there) = (site.node("here").await, site.node("there").await);
     let (notes, may) = (Notes::default(), Arc::new(Semaphore::new(0)));
     let ends = Arc::new(Semaphore::new(9));
-    let busy = Service::new(Gate(ends.clone())).plugin(Refuses(may.clone()));
+    let busy = Service::new(Gate(ends.clone())).plugin(RejectAll(may.clone()));
     there.serve(busy).await.unwrap();
     let service = Service::new(Gate(ends)).plugin(Counts(notes.clone()));
     let service = here.serve(service).await.unwrap();
@@ -123,9 +123,9 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
 }
 
 /// Keeps the contexts of calls.
-struct Keeps(Arc<Mutex<Vec<Context>>>);
+struct ContextRecorder(Arc<Mutex<Vec<Context>>>);
 
-impl Plugin for Keeps {
+impl Plugin for ContextRecorder {
     const HOOKS: Hooks = Hooks::BEFORE;
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
@@ -140,9 +140,9 @@ trait Front {
     async fn ask(&self, cx: &Context) -> Duration;
 }
 
-struct Asks(SumsClient);
+struct NestedCaller(SumsClient);
 
-impl Front for Asks {
+impl Front for NestedCaller {
     async fn ask(&self, cx: &Context) -> Duration {
         let late = self.0.wait().timeout(SECOND).await;
         assert!(matches!(late, Err(CallError::Deadline(_))), "{late:?}");
@@ -155,9 +155,9 @@ impl Front for Asks {
 async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
     let node = Site::new().node("server").await;
     let kept = Arc::default();
-    let service = Service::new(Plain::new()).plugin(Keeps(Arc::clone(&kept)));
+    let service = Service::new(Plain::new()).plugin(ContextRecorder(Arc::clone(&kept)));
     node.serve(service).await.unwrap();
-    node.serve(Asks(SumsClient::new(&node))).await.unwrap();
+    node.serve(NestedCaller(SumsClient::new(&node))).await.unwrap();
     let call = tokio::spawn({
         let front = FrontClient::new(&node);
         async move { front.ask().timeout(60 * SECOND).await }

@@ -132,7 +132,7 @@ async fn plugin_applies_its_new_configuration() {
 
 /// CFG-9, CFG-13: a rejected configuration changes nothing, whichever plugin or service rejects it.
 #[tokio::test(start_paused = true)]
-async fn refused_configuration_changes_nothing() {
+async fn rejected_configuration_changes_nothing() {
     let notes = Notes::default();
     let (node, service) = rounding(&notes).await;
     let mut watched = service.watch_config::<Store>().unwrap();
@@ -166,7 +166,7 @@ async fn refused_configuration_changes_nothing() {
 /// RT-12: a configuration for a missing plugin is rejected if the program sets it. A file may
 /// contain values for other services.
 #[tokio::test(start_paused = true)]
-async fn start_and_runtime_configuration_of_an_unknown_plugin_is_refused() {
+async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     let (notes, node) = (Notes::default(), Site::new().node("server").await);
     let sums = || Service::new(Plain::new()).plugin(Round::new(&notes));
     let said = |refused: Result<_, ServiceError>| match refused.map(|_: ServiceHandle| ()) {

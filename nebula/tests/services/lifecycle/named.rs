@@ -198,7 +198,7 @@ async fn services_with_one_contract_are_independent() {
 /// If the local service is at capacity, the call goes to a service with the same name on another
 /// node.
 #[tokio::test(start_paused = true)]
-async fn call_refused_by_a_full_service_goes_to_one_of_the_same_name_elsewhere() {
+async fn call_rejected_by_a_full_service_fails_over_to_a_service_of_the_same_name() {
     let mut site = Site::new();
     let (one, two) = (site.node("one").await, site.node("two").await);
     serve(&one, "a", part("a of one")).await;
@@ -217,7 +217,7 @@ async fn call_refused_by_a_full_service_goes_to_one_of_the_same_name_elsewhere()
 
 /// Invalid names and duplicate names.
 #[tokio::test(start_paused = true)]
-async fn invalid_or_duplicate_service_name_is_refused() {
+async fn invalid_or_duplicate_service_name_is_rejected() {
     let node = Site::new().node("one").await;
     for name in ["", "a/b", "a b", &"x".repeat(129)] {
         let refused: BadServiceName = ShardClient::named(&node, name).unwrap_err();
@@ -232,9 +232,9 @@ async fn invalid_or_duplicate_service_name_is_refused() {
 }
 
 /// Records the service name of each outgoing call.
-struct Outside(Notes);
+struct NameInterceptor(Notes);
 
-impl Interceptor for Outside {
+impl Interceptor for NameInterceptor {
     fn before(&self, call: &mut Outgoing<'_>) -> Result<(), Refusal> {
         self.0.note(format!("{} {}/{}", call.kind(), call.service(), call.method()));
         Ok(())
@@ -247,7 +247,7 @@ async fn interceptors_see_the_service_name() {
     let mut site = Site::new();
     let (server, notes) = (site.node("server").await, Notes::default());
     serve(&server, "a", part("a")).await;
-    let tool = site.builder("tool").intercept(Outside(notes.clone())).start().await.unwrap();
+    let tool = site.builder("tool").intercept(NameInterceptor(notes.clone())).start().await.unwrap();
     knows(&tool, "a", 1).await;
     on(&tool, "a").which().await.unwrap();
     let _ = on(&tool, "a").which().all().await.unwrap();

@@ -179,7 +179,7 @@ async fn plugin_can_reply_in_place_of_the_method() {
 /// CALL-14, REQ-8: the error of a rejected call proves that nothing ran. The error of a rejected
 /// reply reports that the method ran.
 #[tokio::test(start_paused = true)]
-async fn plugin_refusal_tells_whether_the_method_ran() {
+async fn plugin_rejection_reports_whether_the_method_ran() {
     for (client, notes) in both(|notes| {
         struct Strict;
         impl Plugin for Strict {

@@ -70,7 +70,7 @@ async fn plugin_is_added_restarted_replaced_and_removed_while_its_service_runs()
 
 /// RT-12 and gotcha 6: an invalid change has no effect, and the service continues.
 #[tokio::test(start_paused = true)]
-async fn refused_plugin_operation_changes_nothing() {
+async fn rejected_plugin_operation_changes_nothing() {
     struct Broken(&'static str);
     impl Plugin for Broken {
         fn name(&self) -> Cow<'static, str> {
@@ -148,8 +148,8 @@ async fn running_call_still_passes_a_plugin_that_is_removed_meanwhile() {
 /// Gotcha 6: a hook that would wait for its own service receives an error instead of a deadlock.
 #[tokio::test(start_paused = true)]
 async fn hook_cannot_wait_for_its_own_service() {
-    struct Selfish(Notes);
-    impl Plugin for Selfish {
+    struct WaitsForOwnService(Notes);
+    impl Plugin for WaitsForOwnService {
         const HOOKS: Hooks = Hooks::START;
 
         async fn start(&self, host: &Host) -> nebula::Result<Children> {
@@ -165,7 +165,7 @@ async fn hook_cannot_wait_for_its_own_service() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let notes = Notes::default();
-    let service = Service::new(Plain::new()).plugin(Selfish(notes.clone()));
+    let service = Service::new(Plain::new()).plugin(WaitsForOwnService(notes.clone()));
     let service = node.serve(service).await.unwrap();
     let refused = "a hook cannot wait for its own service: spawn a task that does";
     assert_eq!(notes.take(), [refused; 3]);
@@ -174,7 +174,7 @@ async fn hook_cannot_wait_for_its_own_service() {
 
 /// REQ-9, REQ-10 and CALL-14: request headers reach the plugins and the method.
 #[tokio::test(start_paused = true)]
-async fn plugin_can_refuse_calls_by_their_request_headers() {
+async fn plugin_can_reject_calls_by_their_request_headers() {
     struct Tenant;
     impl Plugin for Tenant {
         const HOOKS: Hooks = Hooks::BEFORE;

@@ -67,7 +67,7 @@ impl Plugin for Closed {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_of_a_spawned_method_goes_to_another_node_when_its_own_refuses() {
+async fn call_of_a_spawned_method_fails_over_when_the_local_node_rejects_it() {
     let mut site = Site::new();
     let (here, there) = (site.node("here").await, site.node("there").await);
     let at_once = Arc::new(AtomicBool::new(true));
@@ -97,7 +97,7 @@ impl Plugin for DeniesReply {
 }
 
 #[tokio::test(start_paused = true)]
-async fn context_is_cancelled_when_the_reply_is_refused() {
+async fn context_is_cancelled_when_the_reply_is_rejected() {
     let mut site = Site::new();
     let (here, there) = (site.node("here").await, site.node("there").await);
     let notes = Notes::default();
@@ -160,9 +160,9 @@ impl Desk for Clerk {
 }
 
 /// Cancels each method after 20 ms, as when its service moves to another node.
-struct Moves;
+struct AbortsMethod;
 
-impl Plugin for Moves {
+impl Plugin for AbortsMethod {
     const HOOKS: Hooks = Hooks::AROUND;
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
@@ -182,7 +182,7 @@ async fn idempotent_call_whose_method_is_stopped_goes_to_another_node() {
     let (old, new, web) = (site.node("old").await, site.node("new").await, site.node("web").await);
     let began = Notes::default();
     let clerk = |node, moves| Clerk { node, moves, began: began.clone() };
-    old.serve(Service::new(clerk("old", true)).plugin(Moves)).await.unwrap();
+    old.serve(Service::new(clerk("old", true)).plugin(AbortsMethod)).await.unwrap();
     new.serve(clerk("new", false)).await.unwrap();
     for from in [&old, &web] {
         let desk = DeskClient::new(from);

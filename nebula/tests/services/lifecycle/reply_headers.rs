@@ -161,7 +161,7 @@ async fn reply_headers_of_the_handler_reach_the_caller() {
 
 /// Headers beyond the count and length limits are rejected; all others are sent.
 #[tokio::test(start_paused = true)]
-async fn reply_headers_over_the_limits_are_refused() {
+async fn reply_headers_over_the_limits_are_rejected() {
     let mut site = Site::new();
     let nodes = pair(&mut site, Service::new(DeskHandler::default())).await;
     for node in &nodes {
@@ -217,9 +217,9 @@ impl Plugin for Stamps {
 }
 
 /// Replies to known arguments in place of the method.
-struct Knows;
+struct CannedReplies;
 
-impl Plugin for Knows {
+impl Plugin for CannedReplies {
     const HOOKS: Hooks = Hooks::BEFORE;
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
@@ -259,7 +259,7 @@ async fn plugins_read_and_set_reply_headers() {
         assert_eq!(notes.take(), seen);
     }
     let mut site = Site::new();
-    for node in pair(&mut site, Service::new(DeskHandler::default()).plugin(Knows)).await {
+    for node in pair(&mut site, Service::new(DeskHandler::default()).plugin(CannedReplies)).await {
         let desk = DeskClient::new(&node);
         let of = async |number| only(desk.check(number).all().await.unwrap());
         assert_eq!(of(9).await.1, Some(headers(&[("known", "yes")])));
@@ -271,9 +271,9 @@ async fn plugins_read_and_set_reply_headers() {
 }
 
 /// Replies in place of a method that takes more than a second.
-struct Impatient;
+struct TimeoutFallback;
 
-impl Plugin for Impatient {
+impl Plugin for TimeoutFallback {
     const HOOKS: Hooks = Hooks::AROUND;
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
@@ -304,7 +304,7 @@ async fn headers_of_a_cancelled_method_are_dropped() {
     let clerk = DeskHandler { sleeps: true, ..clerk(1) };
     let told = clerk.told.clone();
     let mut site = Site::new();
-    for node in pair(&mut site, Service::new(clerk).plugin(Impatient)).await {
+    for node in pair(&mut site, Service::new(clerk).plugin(TimeoutFallback)).await {
         let desk = DeskClient::new(&node);
         let reply = desk.count().timeout(9 * SECOND).reply().await.unwrap();
         assert_eq!(reply.value, 0);

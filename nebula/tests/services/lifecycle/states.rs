@@ -17,7 +17,7 @@ use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Records its hook calls. It is ordered after the plugins that it names.
-struct Noted {
+struct RecordingPlugin {
     name: &'static str,
     notes: Notes,
     order: Order,
@@ -27,7 +27,7 @@ struct Noted {
     child: bool,
 }
 
-impl Noted {
+impl RecordingPlugin {
     fn new(name: &'static str, notes: &Notes) -> Self {
         let (fails, ready, busy) =
             (Arc::default(), Arc::new(AtomicBool::new(true)), Arc::default());
@@ -39,7 +39,7 @@ impl Noted {
     }
 }
 
-impl Plugin for Noted {
+impl Plugin for RecordingPlugin {
     const HOOKS: Hooks =
         Hooks::START.and(Hooks::STOP).and(Hooks::STATUS).and(Hooks::READY).and(Hooks::DRAINED);
 
@@ -103,8 +103,8 @@ async fn plugins_start_bottom_up_and_are_stopped_and_notified_top_down() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let notes = Notes::default();
-    let upper = Noted { child: true, ..Noted::new("upper", &notes) };
-    let service = Service::new(Plain::new()).plugin(upper).plugin(Noted::new("lower", &notes));
+    let upper = RecordingPlugin { child: true, ..RecordingPlugin::new("upper", &notes) };
+    let service = Service::new(Plain::new()).plugin(upper).plugin(RecordingPlugin::new("lower", &notes));
     let service = node.serve(service).await.unwrap();
     until("the child runs", || service.accepts_calls()).await;
     sleep(SECOND).await;
@@ -163,7 +163,7 @@ async fn service_reaches_the_requested_state() {
     let node = site.node("server").await;
     assert!(node.service("Sums").is_none(), "LC-16");
     let notes = Notes::default();
-    let plugin = Noted::new("p", &notes);
+    let plugin = RecordingPlugin::new("p", &notes);
     let service = node.serve(Service::new(Plain::new()).plugin(plugin).paused()).await.unwrap();
     let state = |service: &ServiceHandle| {
         let status = service.status();
@@ -201,9 +201,9 @@ async fn failed_start_stops_started_plugins_and_is_retried_for_a_launched_servic
     let node = site.node("server").await;
     let notes = Notes::default();
     let make = |fails: u32| {
-        let upper = Noted::new("upper", &notes);
+        let upper = RecordingPlugin::new("upper", &notes);
         upper.fails.store(fails, SeqCst);
-        let lower = Noted { child: true, ..Noted::new("lower", &notes) };
+        let lower = RecordingPlugin { child: true, ..RecordingPlugin::new("lower", &notes) };
         Service::new(Plain::new()).plugin(upper).plugin(lower)
     };
     let error = node.serve(make(1)).await.unwrap_err();
@@ -239,7 +239,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let notes = Notes::default();
-    let plugin = Noted::new("cache", &notes);
+    let plugin = RecordingPlugin::new("cache", &notes);
     let (ready, busy) = (plugin.ready.clone(), plugin.busy.clone());
     ready.store(false, SeqCst);
     let service = server.serve(Service::new(Plain::new()).plugin(plugin)).await.unwrap();
@@ -326,7 +326,7 @@ fn builders_and_services_are_send_and_sync() {
 /// A service accepts calls as soon as its start has returned. Runs in real time, with a plugin that
 /// has all hooks.
 #[tokio::test]
-async fn started_service_takes_calls_at_once() {
+async fn started_service_accepts_calls_immediately() {
     struct Any(bool);
     impl Plugin for Any {
         async fn ready(&self, _: &Host) -> Result<(), String> {

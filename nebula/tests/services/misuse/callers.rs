@@ -13,11 +13,11 @@ use crate::misuse::faulty_plugins::SharedRecords;
 pub(crate) const CALL: &str = "call";
 
 /// The duration of a job.
-const HELD: Duration = Duration::from_millis(30);
+const JOB_DURATION: Duration = Duration::from_millis(30);
 
 /// The pause of a caller between two calls. It is shorter than a job, so that one of two callers
 /// has to wait.
-const PAUSE: Duration = Duration::from_millis(20);
+const CALL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[service(global)]
 pub(crate) trait Jobs {
@@ -37,7 +37,7 @@ impl Jobs for Worker {
 
     async fn job(&self, _: &Context) {
         self.0.note();
-        sleep(HELD).await;
+        sleep(JOB_DURATION).await;
     }
 }
 
@@ -54,15 +54,15 @@ pub(crate) async fn call(
             return;
         }
         let (name, since) = (format!("{who} {number}"), world.note());
-        let ended = jobs.job().header(CALL, &name).timeout(40 * HELD).await;
-        judge(world, &name, since, ended, served);
-        sleep(PAUSE).await;
+        let ended = jobs.job().header(CALL, &name).timeout(40 * JOB_DURATION).await;
+        check_call(world, &name, since, ended, served);
+        sleep(CALL_INTERVAL).await;
     }
 }
 
 /// Checks that a call either went through exactly the plugins that the service had at some instant
 /// during the call, or was rejected and went through none.
-fn judge(
+fn check_call(
     world: &SharedRecords,
     name: &str,
     since: usize,

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::misuse::callers::CALL;
 
 /// The duration of a start and of a stop.
-const TAKES: Duration = Duration::from_millis(20);
+const HOOK_DURATION: Duration = Duration::from_millis(20);
 
 /// The behaviour of a plugin.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -67,7 +67,7 @@ impl SharedRecords {
         seen.lists.len() - 1
     }
 
-    fn of(host: &Host) -> Self {
+    fn from_host(host: &Host) -> Self {
         let extensions = host.extensions().expect("the service still exists");
         Self::clone(&extensions.get::<Self>().expect("the service has the shared records"))
     }
@@ -95,7 +95,7 @@ impl<const KIND: u8> TestPlugin<KIND> {
 
 impl<const KIND: u8> Default for TestPlugin<KIND> {
     fn default() -> Self {
-        Self::new(Behavior::Well)
+        Self::new(Behavior::Normal)
     }
 }
 
@@ -145,8 +145,8 @@ impl<const KIND: u8> Plugin for TestPlugin<KIND> {
     }
 
     async fn start(&self, host: &Host) -> nebula::Result<Children> {
-        let world = SharedRecords::of(host);
-        sleep(TAKES).await;
+        let world = SharedRecords::from_host(host);
+        sleep(HOOK_DURATION).await;
         let before = self.starts.load(SeqCst);
         let size = host.config::<Size>().map_or(0, |config| config.size);
         match self.behavior {
@@ -155,7 +155,7 @@ impl<const KIND: u8> Plugin for TestPlugin<KIND> {
             Behavior::Panics => std::panic::resume_unwind(Box::new("it never starts")),
             Behavior::Once if before > 0 => return Err(nebula::Error::msg("once is enough")),
             _ if size == 15 => return Err(nebula::Error::msg("not with 15")),
-            Behavior::Well | Behavior::Once => {}
+            Behavior::Normal | Behavior::Once => {}
         }
         self.starts.fetch_add(1, SeqCst);
         if self.is_up.swap(true, SeqCst) {
@@ -175,17 +175,17 @@ impl<const KIND: u8> Plugin for TestPlugin<KIND> {
     }
 
     async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        let world = SharedRecords::of(host);
+        let world = SharedRecords::from_host(host);
         if !self.is_up.swap(false, SeqCst) {
             world.seen().wrong.push(format!("{} was stopped twice", name(KIND)));
         }
         *world.seen().up.entry(name(KIND).to_owned()).or_default() -= 1;
-        sleep(TAKES).await;
+        sleep(HOOK_DURATION).await;
         Ok(())
     }
 
     async fn ready(&self, host: &Host) -> Result<(), String> {
-        if SharedRecords::of(host).seen().ready { Ok(()) } else { Err("cold".into()) }
+        if SharedRecords::from_host(host).seen().ready { Ok(()) } else { Err("cold".into()) }
     }
 
     async fn updated(&self, host: &Host) -> nebula::Result<Updated> {
@@ -197,7 +197,7 @@ impl<const KIND: u8> Plugin for TestPlugin<KIND> {
     }
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
-        let world = SharedRecords::of(call.host());
+        let world = SharedRecords::from_host(call.host());
         if !self.is_up.load(SeqCst) {
             world.seen().wrong.push(format!("a call passed {}, which is not started", name(KIND)));
         }

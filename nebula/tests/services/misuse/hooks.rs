@@ -28,19 +28,19 @@ enum Bad {
     SlowToStart,
 }
 
-struct Odd {
+struct FaultyPlugin {
     name: &'static str,
     bad: Bad,
     notes: Notes,
 }
 
-impl Odd {
+impl FaultyPlugin {
     fn new(name: &'static str, bad: Bad, notes: &Notes) -> Self {
         Self { name, bad, notes: notes.clone() }
     }
 }
 
-impl Plugin for Odd {
+impl Plugin for FaultyPlugin {
     const HOOKS: Hooks = Hooks::START.and(Hooks::STOP).and(Hooks::STATUS);
 
     fn name(&self) -> Cow<'static, str> {
@@ -90,9 +90,9 @@ async fn hanging_stop_hook_does_not_prevent_other_stops() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new())
-        .plugin(Odd::new("upper", Bad::HangsInStop, &notes))
-        .plugin(Odd::new("middle", Bad::HangsInStop, &notes))
-        .plugin(Odd::new("lower", Bad::Never, &notes));
+        .plugin(FaultyPlugin::new("upper", Bad::HangsInStop, &notes))
+        .plugin(FaultyPlugin::new("middle", Bad::HangsInStop, &notes))
+        .plugin(FaultyPlugin::new("lower", Bad::Never, &notes));
     let service = node.serve(service).await.unwrap();
     notes.take();
     service.deactivate("rest").await.unwrap();
@@ -107,14 +107,14 @@ async fn hanging_status_hook_does_not_block_other_status_hooks() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new())
-        .plugin(Odd::new("upper", Bad::HangsInStatus, &notes))
-        .plugin(Odd::new("lower", Bad::Never, &notes));
+        .plugin(FaultyPlugin::new("upper", Bad::HangsInStatus, &notes))
+        .plugin(FaultyPlugin::new("lower", Bad::Never, &notes));
     node.serve(service).await.unwrap();
     assert_eq!(notes.take(), ["lower starts", "upper starts", "lower hears"]);
 }
 
 /// Requires another plugin, which is created for it; both are slow.
-struct Above(Odd);
+struct Above(FaultyPlugin);
 
 #[derive(Default)]
 struct Below;
@@ -137,7 +137,7 @@ impl Plugin for Below {
 }
 
 impl Plugin for Above {
-    const HOOKS: Hooks = Odd::HOOKS;
+    const HOOKS: Hooks = FaultyPlugin::HOOKS;
 
     fn order(&self) -> Order {
         Order::new().after::<Below>()
@@ -157,11 +157,11 @@ impl Plugin for Above {
 async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
-    let service = Service::new(Plain::new()).plugin(Odd::new("first", Bad::Never, &notes));
+    let service = Service::new(Plain::new()).plugin(FaultyPlugin::new("first", Bad::Never, &notes));
     let service = node.serve(service).await.unwrap();
     let adding = tokio::spawn({
         let (service, notes) = (service.clone(), notes.clone());
-        async move { service.add_plugin(Above(Odd::new("above", Bad::SlowToStart, &notes))).await }
+        async move { service.add_plugin(Above(FaultyPlugin::new("above", Bad::SlowToStart, &notes))).await }
     });
     sleep(SECOND).await;
     service.deactivate("rest").await.unwrap();
@@ -176,7 +176,7 @@ async fn deactivation_also_stops_plugins_that_are_still_being_added() {
 
 /// Management operations do not panic, even if the name, order or configuration of a plugin does.
 #[tokio::test(start_paused = true)]
-async fn plugin_that_panics_in_name_order_or_config_is_refused() {
+async fn plugin_that_panics_in_name_order_or_config_is_rejected() {
     #[derive(Debug)]
     struct NoDefault;
     impl Default for NoDefault {
@@ -193,13 +193,13 @@ async fn plugin_that_panics_in_name_order_or_config_is_refused() {
     }
     let node = Site::new().node("server").await;
     let notes = Notes::default();
-    let service = Service::new(Plain::new()).plugin(Odd::new("first", Bad::Never, &notes));
+    let service = Service::new(Plain::new()).plugin(FaultyPlugin::new("first", Bad::Never, &notes));
     let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
     for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
-        let refused = service.add_plugin(Odd::new("odd", bad, &notes)).await.unwrap_err();
+        let refused = service.add_plugin(FaultyPlugin::new("odd", bad, &notes)).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
-        let refused = service.replace_plugin(Odd::new("first", bad, &notes)).await.unwrap_err();
+        let refused = service.replace_plugin(FaultyPlugin::new("first", bad, &notes)).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
         assert_eq!(service.plugins(), ["first"]);
         assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
@@ -208,7 +208,7 @@ async fn plugin_that_panics_in_name_order_or_config_is_refused() {
     assert!(refused.to_string().contains("there is no default"), "{refused}");
     for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
         let other = Site::new().node("other").await;
-        let made = Service::new(Plain::new()).plugin(Odd::new("odd", bad, &notes));
+        let made = Service::new(Plain::new()).plugin(FaultyPlugin::new("odd", bad, &notes));
         let refused = other.serve(made).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
         other.serve(Plain::new()).await.unwrap();

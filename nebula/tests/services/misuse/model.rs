@@ -43,7 +43,7 @@ impl Patch {
             Size::Text => "plugins.p1.size = \"much\"\n".to_owned(),
         };
         match self {
-            Self::Nonsense => "limit = ".to_owned(),
+            Self::Malformed => "limit = ".to_owned(),
             Self::Values(limit, said) => {
                 let limit = limit.map(|limit| format!("limit = {limit}\n"));
                 limit.unwrap_or_default() + &said.map(size).unwrap_or_default()
@@ -239,12 +239,12 @@ impl Model {
 
     fn add(&mut self, kind: u8, behavior: Behavior, size: Option<Size>) -> OpResult {
         if self.items.iter().any(|item| name(item.kind) == name(kind)) {
-            return OpResult::No;
+            return OpResult::AlreadyExists;
         }
         let mut next = self.clone();
         next.listed.push(Item { kind, behavior, started: false });
         if kind != 1 && size.is_some() {
-            return if next.resolve().is_some() { OpResult::Unknown } else { OpResult::Disordered };
+            return if next.resolve().is_some() { OpResult::Unknown } else { OpResult::Cyclic };
         }
         next.size = size.or(next.size);
         next.added = size.or(next.added);
@@ -303,7 +303,7 @@ impl Model {
 
     fn reconfigure(&mut self, patch: Patch) -> OpResult {
         match patch {
-            Patch::Nonsense => OpResult::Wrong,
+            Patch::Malformed => OpResult::InvalidConfig,
             Patch::Values(_, Some(_)) if !self.has(1) => OpResult::Unknown,
             Patch::Values(limit, size) => self.configure(limit.or(self.limit), size.or(self.size)),
         }
@@ -329,20 +329,20 @@ impl Model {
         if was_stopped && self.restart("p1") == OpResult::Failed {
             return OpResult::Failed;
         }
-        if is_valid { OpResult::Refused } else { OpResult::Wrong }
+        if is_valid { OpResult::Rejected } else { OpResult::InvalidConfig }
     }
 
     fn become_if(&mut self, mut next: Self) -> OpResult {
-        let Some(items) = next.resolve() else { return OpResult::Disordered };
+        let Some(items) = next.resolve() else { return OpResult::Cyclic };
         next.items = items;
         let wanted = next.wanted();
         if next.has(1) && wanted.is_none() {
-            return OpResult::Wrong;
+            return OpResult::InvalidConfig;
         }
         if next.up {
             for item in next.items.iter_mut().filter(|item| !item.started) {
                 if !starts(item, wanted) {
-                    return OpResult::Refused;
+                    return OpResult::Rejected;
                 }
                 item.started = true;
             }
@@ -364,7 +364,7 @@ impl Model {
         }
         if is_there(&all, 3) && !is_there(&all, 4) {
             let known = self.items.iter().find(|item| item.kind == 4).copied();
-            all.push(known.unwrap_or(Item { kind: 4, behavior: Behavior::Well, started: false }));
+            all.push(known.unwrap_or(Item { kind: 4, behavior: Behavior::Normal, started: false }));
         }
         let mut sorted = Vec::new();
         while !all.is_empty() {
@@ -386,6 +386,6 @@ fn starts(item: &Item, wanted: Option<u32>) -> bool {
     match item.behavior {
         Behavior::Fails | Behavior::Panics => false,
         Behavior::Once if item.started => false,
-        Behavior::Well | Behavior::Once => item.kind != 1 || wanted != Some(15),
+        Behavior::Normal | Behavior::Once => item.kind != 1 || wanted != Some(15),
     }
 }

@@ -18,7 +18,7 @@ use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The duration of a stop and of a start of a slow plugin.
-const TAKES: Duration = Duration::from_secs(10);
+const HOOK_DURATION: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Deserialize, Serialize)]
 struct Starts {
@@ -39,7 +39,7 @@ impl Plugin for Slow {
     }
 
     async fn start(&self, host: &Host) -> nebula::Result<Children> {
-        sleep(TAKES).await;
+        sleep(HOOK_DURATION).await;
         if host.config::<Starts>().is_some_and(|starts| !starts.well) {
             return Err(nebula::Error::msg("not well"));
         }
@@ -49,7 +49,7 @@ impl Plugin for Slow {
 
     async fn stop(&self, _: &Host) -> nebula::Result<()> {
         self.0.store(false, SeqCst);
-        sleep(TAKES).await;
+        sleep(HOOK_DURATION).await;
         Ok(())
     }
 
@@ -62,26 +62,26 @@ impl Plugin for Slow {
     }
 }
 
-type Asked = JoinHandle<Result<(), ServiceError>>;
+type PendingOp = JoinHandle<Result<(), ServiceError>>;
 
-fn restart(service: &ServiceHandle) -> Asked {
+fn restart(service: &ServiceHandle) -> PendingOp {
     let service = service.clone();
     tokio::spawn(async move { service.restart_plugin("Slow").await })
 }
 
-fn reconfigure(service: &ServiceHandle, said: &'static str) -> Asked {
+fn reconfigure(service: &ServiceHandle, said: &'static str) -> PendingOp {
     let service = service.clone();
     tokio::spawn(async move { service.reconfigure(said).await })
 }
 
-async fn is_refused(client: &SumsClient) {
+async fn assert_rejected(client: &SumsClient) {
     let refused = client.add(1.0, 2.0).no_wait().timeout(SECOND).await.unwrap_err();
     assert_eq!(refused.executed(), Executed::No);
     // Remote calls are retried with jittered backoff, possibly until their deadline.
     assert!(matches!(refused, CallError::NoProvider(_) | CallError::Deadline(_)), "{refused}");
 }
 
-async fn is_served(client: &SumsClient) {
+async fn assert_served(client: &SumsClient) {
     assert_eq!(client.add(1.0, 2.0).timeout(SECOND).await.unwrap(), 3.0);
 }
 
@@ -97,16 +97,16 @@ async fn no_call_runs_while_a_plugin_restarts() {
     until("the service is announced", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
     let both = async |serves: bool| {
         for client in [&near, &far] {
-            if serves { is_served(client).await } else { is_refused(client).await }
+            if serves { assert_served(client).await } else { assert_rejected(client).await }
         }
     };
     both(true).await;
 
     for asked in [restart(&service), reconfigure(&service, "plugins.Slow.size = 2")] {
         // The two operations run sequentially.
-        sleep(TAKES / 2).await;
+        sleep(HOOK_DURATION / 2).await;
         both(false).await;
-        sleep(TAKES).await;
+        sleep(HOOK_DURATION).await;
         both(false).await;
         asked.await.unwrap().unwrap();
     }
@@ -114,19 +114,19 @@ async fn no_call_runs_while_a_plugin_restarts() {
     assert_eq!(service.running(), ServiceState::Running);
 
     let asked = restart(&service);
-    sleep(TAKES / 2).await;
+    sleep(HOOK_DURATION / 2).await;
     service.pause("meanwhile").await.unwrap();
     asked.await.unwrap().unwrap();
     both(false).await;
     let asked = restart(&service);
-    sleep(TAKES / 2).await;
+    sleep(HOOK_DURATION / 2).await;
     service.activate("meanwhile").await.unwrap();
     both(false).await;
     asked.await.unwrap().unwrap();
     both(true).await;
 
     let asked = reconfigure(&service, "plugins.Slow.well = false");
-    sleep(5 * TAKES / 2).await;
+    sleep(5 * HOOK_DURATION / 2).await;
     // The old configuration is being restored.
     both(false).await;
     assert!(matches!(asked.await.unwrap(), Err(ServiceError::Plugin { .. })));
@@ -151,7 +151,7 @@ async fn calls_go_to_another_node_while_a_plugin_restarts() {
     let who = async || -> NodeId { client.whoami().await.unwrap() };
     assert_eq!(who().await, nodes[0].id());
     let asked = restart(&services[0]);
-    sleep(TAKES / 2).await;
+    sleep(HOOK_DURATION / 2).await;
     assert_eq!(who().await, nodes[1].id());
     asked.await.unwrap().unwrap();
     assert_eq!(who().await, nodes[0].id());
@@ -169,7 +169,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
         const HOOKS: Hooks = Hooks::START.and(Hooks::BEFORE);
 
         async fn start(&self, _: &Host) -> nebula::Result<Children> {
-            sleep(TAKES).await;
+            sleep(HOOK_DURATION).await;
             match self.0.swap(true, SeqCst) {
                 // The panic prints no message.
                 true => std::panic::resume_unwind(Box::new("once is enough")),
@@ -183,14 +183,14 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
     let near = SumsClient::new(&node);
     let once = Service::new(Plain::new()).plugin(Once::default());
     let service = node.serve(once).await.unwrap();
-    is_served(&near).await;
+    assert_served(&near).await;
     let (restarted, added) =
         tokio::join!(service.restart_plugin("Once"), service.add_plugin(Slow::default()));
     assert!(matches!(restarted, Err(ServiceError::NotRestarted { .. })), "{restarted:?}");
     assert!(added.unwrap());
-    is_refused(&near).await;
+    assert_rejected(&near).await;
     until("the service has failed", || service.running() == ServiceState::Failed).await;
-    is_refused(&near).await;
+    assert_rejected(&near).await;
 
     service.remove_plugin("Slow").await.unwrap();
     let (activated, added) = tokio::join!(
@@ -199,7 +199,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
             service.activate("again").await
         },
         async {
-            sleep(TAKES / 2).await;
+            sleep(HOOK_DURATION / 2).await;
             service.add_plugin(Slow::default()).await
         }
     );
@@ -265,16 +265,16 @@ async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
     let notes = Notes::default();
     let warm = || Warm { is_asked: AtomicBool::new(false), notes: notes.clone() };
     assert!(service.add_plugin(warm()).await.unwrap());
-    is_served(&near).await;
+    assert_served(&near).await;
     assert_eq!(notes.take(), ["starts"]);
     service.restart_plugin("Warm").await.unwrap();
-    is_served(&near).await;
+    assert_served(&near).await;
     assert_eq!(notes.take(), ["starts"]);
     service.reconfigure("plugins.Warm.size = 2").await.unwrap();
-    is_served(&near).await;
+    assert_served(&near).await;
     assert_eq!(notes.take(), ["starts"]);
     service.replace_plugin(warm()).await.unwrap();
-    is_served(&near).await;
+    assert_served(&near).await;
     assert_eq!(notes.take(), ["starts"]);
     // A plugin without hooks for calls does not interrupt the service.
     let asked = tokio::spawn({
@@ -331,7 +331,7 @@ async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
     let service = node.serve(crowd).await.unwrap();
     let restarted = service.restart_plugin("Crowd").await;
     assert!(matches!(restarted, Err(ServiceError::Panicked(_))), "{restarted:?}");
-    is_refused(&near).await;
+    assert_rejected(&near).await;
     until("the service accepts calls again", || service.accepts_calls()).await;
-    is_served(&near).await;
+    assert_served(&near).await;
 }

@@ -23,10 +23,10 @@ use crate::misuse::model::{Model, Op, OpResult, Patch, Size};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The maximum backoff before a failed service is retried, plus a margin.
-const RETRIED: Duration = Duration::from_secs(70);
+const RETRY_WAIT: Duration = Duration::from_secs(70);
 
 /// The interval at which the readiness of plugins is polled, plus a margin.
-const ASKED: Duration = Duration::from_secs(3);
+const READINESS_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -43,7 +43,7 @@ fn kinds() -> impl Strategy<Value = u8> {
 
 fn behaviors() -> impl Strategy<Value = Behavior> {
     prop_oneof![
-        8 => Just(Behavior::Well),
+        8 => Just(Behavior::Normal),
         1 => Just(Behavior::Fails),
         1 => Just(Behavior::Panics),
         1 => Just(Behavior::Once),
@@ -60,7 +60,7 @@ fn sizes() -> impl Strategy<Value = Size> {
 fn patches() -> impl Strategy<Value = Patch> {
     let limits = prop::sample::select(vec![2, 100, 101]);
     let values = (prop::option::of(limits), prop::option::of(sizes()));
-    prop_oneof![1 => Just(Patch::Nonsense), 8 => values.prop_map(|(l, s)| Patch::Values(l, s))]
+    prop_oneof![1 => Just(Patch::Malformed), 8 => values.prop_map(|(l, s)| Patch::Values(l, s))]
 }
 
 fn ops() -> impl Strategy<Value = Op> {
@@ -156,19 +156,19 @@ async fn ask(
     }
 }
 
-fn told(result: &Result<bool, ServiceError>) -> OpResult {
+fn to_op_result(result: &Result<bool, ServiceError>) -> OpResult {
     match result {
         Ok(true) => OpResult::Done,
-        Ok(false) => OpResult::No,
+        Ok(false) => OpResult::AlreadyExists,
         Err(ServiceError::Lifecycle(LifecycleError::Stopped)) => OpResult::Gone,
         Err(
             ServiceError::UnknownPlugin { .. }
             | ServiceError::Config(ConfigError::UnknownPlugin { .. }),
         ) => OpResult::Unknown,
         Err(ServiceError::Needed { .. }) => OpResult::Needed,
-        Err(ServiceError::Order(_)) => OpResult::Disordered,
-        Err(ServiceError::Config(_)) => OpResult::Wrong,
-        Err(ServiceError::Plugin { .. }) => OpResult::Refused,
+        Err(ServiceError::Order(_)) => OpResult::Cyclic,
+        Err(ServiceError::Config(_)) => OpResult::InvalidConfig,
+        Err(ServiceError::Plugin { .. }) => OpResult::Rejected,
         Err(_) => OpResult::Failed,
     }
 }
@@ -185,8 +185,8 @@ fn is_superseded(result: &Result<bool, ServiceError>) -> bool {
 fn agrees(op: &Op, other: &Op, result: &Result<bool, ServiceError>, expected: OpResult) -> bool {
     let supersedes = is_state(other) || matches!(other, Op::Stop);
     // Both operations wait for the same stop.
-    let both_stop = matches!((op, other), (Op::Stop, Op::Stop)) && told(result) == OpResult::Done;
-    both_stop || is_superseded(result) && is_state(op) && supersedes || told(result) == expected
+    let both_stop = matches!((op, other), (Op::Stop, Op::Stop)) && to_op_result(result) == OpResult::Done;
+    both_stop || is_superseded(result) && is_state(op) && supersedes || to_op_result(result) == expected
 }
 
 /// A service on one node, and its callers.
@@ -261,7 +261,7 @@ impl Case<'_> {
         match step {
             Step::One(op) => {
                 let result = ask(&self.service, &self.world, op).await;
-                self.models.retain_mut(|model| model.ask(op) == told(&result));
+                self.models.retain_mut(|model| model.ask(op) == to_op_result(&result));
                 let left = self.models.len();
                 prop_assert!(left > 0, "{op:?} gave {result:?}");
             }
@@ -295,7 +295,7 @@ impl Case<'_> {
                         let mut model = model.clone();
                         if matches!(a, Op::Deactivate)
                             && is_superseded(told_a)
-                            && model.ask(b) == told(told_b)
+                            && model.ask(b) == to_op_result(told_b)
                         {
                             next.push(model);
                         }
@@ -345,8 +345,8 @@ impl Case<'_> {
         }
         let is_active = self.models.iter().any(|model| model.admin == nebula::DesiredState::Active);
         let wait = match (is_active, failed || self.service.running() != ServiceState::Running) {
-            (true, true) => RETRIED,
-            (true, false) if self.models.iter().any(Model::is_asked) => ASKED,
+            (true, true) => RETRY_WAIT,
+            (true, false) if self.models.iter().any(Model::is_asked) => READINESS_WAIT,
             // The started plugins are being stopped.
             (false, true) => SECOND,
             (_, false) => Duration::ZERO,

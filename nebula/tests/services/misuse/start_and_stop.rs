@@ -65,7 +65,7 @@ async fn ticks(counts: &Counts) -> bool {
 }
 
 /// Calls all operations on a handle whose service is gone.
-async fn asked_in_vain(gone: &ServiceHandle) {
+async fn assert_all_operations_fail(gone: &ServiceHandle) {
     let stopped = |result: Result<(), ServiceError>| match result {
         Err(ServiceError::Lifecycle(LifecycleError::Stopped)) => {}
         other => panic!("{other:?}"),
@@ -93,9 +93,9 @@ async fn old_handle_does_not_affect_the_next_service() {
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let gone = server.serve(Plain::new()).await.unwrap();
     gone.stop().await.unwrap();
-    asked_in_vain(&gone).await;
+    assert_all_operations_fail(&gone).await;
     let next = server.serve(Plain::new()).await.unwrap();
-    asked_in_vain(&gone).await;
+    assert_all_operations_fail(&gone).await;
     let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
     assert_eq!(near.add(1.0, 1.0).await.unwrap(), 2.0);
     until("the service is announced", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;

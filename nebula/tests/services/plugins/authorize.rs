@@ -19,7 +19,7 @@ async fn denied(client: &SumsClient) -> Status {
 async fn authorize_plugin_applies_the_first_matching_rule() {
     let add = Rule::deny(Who::name("call*")).method("add");
     let authorize = Authorize::new().rule(add).allow_tag("web");
-    let both = Fixture::of(|service| service.plugin(authorize)).await;
+    let both = Fixture::start(|service| service.plugin(authorize)).await;
     assert_eq!(both.near.add(1.0, 2.0).await.unwrap(), 3.0, "local calls are not checked");
     assert_eq!(both.far.divide(1.0, 2.0).await.unwrap(), 0.5);
     both.notes.take();
@@ -35,7 +35,7 @@ async fn authorize_plugin_applies_the_first_matching_rule() {
 
 #[tokio::test(start_paused = true)]
 async fn authorize_rule_can_name_a_node_by_its_id() {
-    let both = Fixture::of(|service| service.plugin(Authorize::new())).await;
+    let both = Fixture::start(|service| service.plugin(Authorize::new())).await;
     assert!(denied(&both.far).await.message().ends_with("`Sums/add`: no rule allows it"));
     let allow = |node: &Node| {
         let rule = Rule::allow(Who::Node(node.id()));
@@ -51,16 +51,16 @@ async fn authorize_rule_can_name_a_node_by_its_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn authorize_rules_apply_to_the_own_node_if_configured() {
+async fn authorize_rules_apply_to_the_local_node_if_configured() {
     let authorize = Authorize::new().judge_this_node().deny_name("server").allow_others();
-    let both = Fixture::of(|service| service.plugin(authorize)).await;
+    let both = Fixture::start(|service| service.plugin(authorize)).await;
     assert!(denied(&both.near).await.message().ends_with("rule 1, `deny @server`"));
     assert_eq!(both.far.add(1.0, 2.0).await.unwrap(), 3.0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_authorize_rule_is_refused_and_changes_nothing() {
-    let both = Fixture::of(|service| service.plugin(Authorize::new().allow_name("caller"))).await;
+async fn invalid_authorize_rule_is_rejected_and_changes_nothing() {
+    let both = Fixture::start(|service| service.plugin(Authorize::new().allow_name("caller"))).await;
     for (rules, why) in [
         ("['allow web']", "`allow web` is no rule: who is `*`"),
         ("['allow *: ad']", "there is no method `ad` in `Sums`"),

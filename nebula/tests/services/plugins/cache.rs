@@ -16,7 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn cached_reply_is_reused_until_its_ttl_expires() {
-    let both = Fixture::of(|service| service.plugin(Cache::ttl(SECOND).method("add"))).await;
+    let both = Fixture::start(|service| service.plugin(Cache::ttl(SECOND).method("add"))).await;
     for client in both.each() {
         both.notes.take();
         for _ in 0..3 {
@@ -33,7 +33,7 @@ async fn cached_reply_is_reused_until_its_ttl_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn new_ttl_applies_to_cached_replies() {
-    let both = Fixture::of(|service| service.plugin(Cache::ttl(60 * SECOND).method("add"))).await;
+    let both = Fixture::start(|service| service.plugin(Cache::ttl(60 * SECOND).method("add"))).await;
     let add = async || {
         both.far.add(1.0, 2.0).await.unwrap();
         both.notes.take().len()
@@ -52,7 +52,7 @@ async fn new_ttl_applies_to_cached_replies() {
 async fn cache_drops_replies_on_clear_over_capacity_and_on_deactivation() {
     let cache = Cache::ttl(SECOND).method("add").capacity(2);
     let handle = cache.clone();
-    let both = Fixture::of(|service| service.plugin(cache)).await;
+    let both = Fixture::start(|service| service.plugin(cache)).await;
     let add = async |left| {
         both.far.add(left, 0.0).await.unwrap();
         both.notes.take().len()
@@ -74,7 +74,7 @@ async fn callers_share_cached_replies_unless_configured_per_caller() {
     for (cache, times) in
         [(Cache::ttl(SECOND).method("add"), 1), (Cache::ttl(SECOND).method("add").per_caller(), 2)]
     {
-        let both = Fixture::of(|service| service.plugin(cache)).await;
+        let both = Fixture::start(|service| service.plugin(cache)).await;
         for client in both.each() {
             client.add(1.0, 2.0).await.unwrap();
             client.add(1.0, 2.0).await.unwrap();
@@ -86,7 +86,7 @@ async fn callers_share_cached_replies_unless_configured_per_caller() {
 #[tokio::test(start_paused = true)]
 async fn cached_reply_is_reused_only_for_equal_vary_headers() {
     let cache = Cache::ttl(60 * SECOND).method("add").vary("tenant").vary("to");
-    let both = Fixture::of(|service| service.plugin(cache)).await;
+    let both = Fixture::start(|service| service.plugin(cache)).await;
     let headers: [&[(&str, &str)]; 7] = [
         &[],
         &[("tenant", "")],
@@ -118,7 +118,7 @@ async fn cached_reply_is_reused_only_for_equal_vary_headers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn invalid_cache_configuration_is_refused() {
+async fn invalid_cache_configuration_is_rejected() {
     let ttl = || Cache::ttl(SECOND);
     for (cache, why) in [
         (ttl(), "of no method: name those that only read"),
@@ -132,7 +132,7 @@ async fn invalid_cache_configuration_is_refused() {
         let refused = refused(|service| service.plugin(cache)).await;
         assert!(refused.contains(why), "{refused}");
     }
-    let both = Fixture::of(|service| service.plugin(ttl().all_idempotent())).await;
+    let both = Fixture::start(|service| service.plugin(ttl().all_idempotent())).await;
     let refused = both.service.reconfigure("plugins.cache.methods = ['divide']").await;
     assert!(refused.unwrap_err().to_string().contains("is not idempotent"));
     let config = both.service.plugin_config::<CacheConfig>("cache").unwrap();

@@ -35,8 +35,8 @@ async fn passes(client: &SumsClient) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_over_the_concurrency_limit_are_refused() {
-    let both = Fixture::of(|service| service.plugin(ConcurrencyLimit::new(2))).await;
+async fn calls_over_the_concurrency_limit_are_rejected() {
+    let both = Fixture::start(|service| service.plugin(ConcurrencyLimit::new(2))).await;
     for client in both.each() {
         let [first, second] = [begin(client).await, begin(client).await];
         let refused = client.add(1.0, 2.0).await;
@@ -51,7 +51,7 @@ async fn calls_over_the_concurrency_limit_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn method_can_have_its_own_concurrency_limit() {
     let limit = ConcurrencyLimit::by_method().method("wait", 1);
-    let both = Fixture::of(|service| service.plugin(limit)).await;
+    let both = Fixture::start(|service| service.plugin(limit)).await;
     for client in both.each() {
         let call = begin(client).await;
         retry_after(client.wait().timeout(SECOND).await);
@@ -79,7 +79,7 @@ impl Plugin for Below {
 
 #[tokio::test(start_paused = true)]
 async fn concurrency_limit_admits_the_next_call_after_a_success_error_panic_or_timeout() {
-    let both = Fixture::of(|service| service.plugin(ConcurrencyLimit::new(1)).plugin(Below)).await;
+    let both = Fixture::start(|service| service.plugin(ConcurrencyLimit::new(1)).plugin(Below)).await;
     for client in both.each() {
         client.add(1.0, 2.0).await.unwrap();
         assert!(client.divide(1.0, 0.0).await.is_err());
@@ -95,7 +95,7 @@ async fn concurrency_limit_admits_the_next_call_after_a_success_error_panic_or_t
 
 #[tokio::test(start_paused = true)]
 async fn concurrency_limit_can_change_while_calls_run() {
-    let both = Fixture::of(|service| service.plugin(ConcurrencyLimit::new(9))).await;
+    let both = Fixture::start(|service| service.plugin(ConcurrencyLimit::new(9))).await;
     for client in both.each() {
         let calls = [begin(client).await, begin(client).await];
         both.service.reconfigure("plugins.concurrency_limit.limit = 2").await.unwrap();

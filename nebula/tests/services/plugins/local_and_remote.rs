@@ -20,7 +20,7 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     /// Starts a service with these plugins.
-    pub(crate) async fn of(plugins: impl FnOnce(Service) -> Service) -> Self {
+    pub(crate) async fn start(plugins: impl FnOnce(Service) -> Service) -> Self {
         let mut site = Site::new();
         let server = site.node("server").await;
         let caller = site.builder("caller").tag("web").start().await.unwrap();

@@ -96,7 +96,7 @@ async fn metrics_plugin_counts_calls_by_method_and_outcome() {
     let recorded = RecordedValues::default();
     let _guard = metrics::set_default_local_recorder(&recorded);
     let rules = Authorize::new().allow_others();
-    let both = Fixture::of(|service| service.plugin(rules).plugin(Metrics::new())).await;
+    let both = Fixture::start(|service| service.plugin(rules).plugin(Metrics::new())).await;
     // The metrics of the node itself are recorded as well.
     let series = || {
         let recorded = recorded.0.lock().unwrap();

@@ -11,7 +11,7 @@ const MILLI: Duration = Duration::from_millis(1);
 
 #[tokio::test(start_paused = true)]
 async fn rate_limit_admits_a_burst_and_then_calls_at_the_rate() {
-    let both = Fixture::of(|service| service.plugin(RateLimit::per_second(4).burst(3))).await;
+    let both = Fixture::start(|service| service.plugin(RateLimit::per_second(4).burst(3))).await;
     for client in both.each() {
         tokio::time::sleep(Duration::from_secs(10)).await;
         for _ in 0..3 {
@@ -33,13 +33,13 @@ async fn rate_limit_admits_a_burst_and_then_calls_at_the_rate() {
 #[tokio::test(start_paused = true)]
 async fn rate_limit_is_shared_by_all_callers_unless_configured_per_caller() {
     let one = RateLimit::per_second(1);
-    let both = Fixture::of(|service| service.plugin(one)).await;
+    let both = Fixture::start(|service| service.plugin(one)).await;
     both.near.add(1.0, 2.0).await.unwrap();
     retry_after(both.far.add(1.0, 2.0).await);
 
     let each = RateLimit::per_second(1).per_caller();
     let all = RateLimit::per_second(1).burst(3).named("all");
-    let both = Fixture::of(|service| service.plugin(each).plugin(all)).await;
+    let both = Fixture::start(|service| service.plugin(each).plugin(all)).await;
     for client in both.each() {
         client.add(1.0, 2.0).await.unwrap();
         retry_after(client.add(1.0, 2.0).await);
@@ -48,7 +48,7 @@ async fn rate_limit_is_shared_by_all_callers_unless_configured_per_caller() {
 
 #[tokio::test(start_paused = true)]
 async fn rate_limit_can_change_while_the_service_runs() {
-    let both = Fixture::of(|service| service.plugin(RateLimit::per_second(1))).await;
+    let both = Fixture::start(|service| service.plugin(RateLimit::per_second(1))).await;
     both.near.add(1.0, 2.0).await.unwrap();
     retry_after(both.near.add(1.0, 2.0).await);
     both.service.reconfigure("plugins.rate_limit.per_second = 100").await.unwrap();

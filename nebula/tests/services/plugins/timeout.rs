@@ -13,7 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn timeout_plugin_stops_a_method_at_its_time_limit() {
-    let both = Fixture::of(|service| service.plugin(Timeout::new(2 * SECOND))).await;
+    let both = Fixture::start(|service| service.plugin(Timeout::new(2 * SECOND))).await;
     for client in both.each() {
         assert_eq!(client.add(1.0, 2.0).await.unwrap(), 3.0);
         let began = Instant::now();
@@ -36,7 +36,7 @@ async fn timeout_plugin_stops_a_method_at_its_time_limit() {
 #[tokio::test(start_paused = true)]
 async fn time_limit_of_a_single_method_can_be_set_and_reconfigured() {
     let timeout = Timeout::by_method().method("wait", 2 * SECOND);
-    let both = Fixture::of(|service| service.plugin(timeout)).await;
+    let both = Fixture::start(|service| service.plugin(timeout)).await;
     for client in both.each() {
         let took = async || {
             let began = Instant::now();

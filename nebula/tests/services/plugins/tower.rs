@@ -92,10 +92,10 @@ fn layer(count: Arc<AtomicU32>) -> impl Layer<TowerNext, Service = Odd<TowerNext
 }
 
 #[tokio::test(start_paused = true)]
-async fn tower_layer_can_observe_answer_refuse_and_time_out_calls() {
+async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
     let count = Arc::new(AtomicU32::new(0));
     let plugin = TowerPlugin::new("odd", layer(Arc::clone(&count))).with_args();
-    let both = Fixture::of(|service| service.plugin(plugin)).await;
+    let both = Fixture::start(|service| service.plugin(plugin)).await;
     for client in both.each() {
         count.store(0, SeqCst);
         both.notes.take();
@@ -129,7 +129,7 @@ async fn errors_of_a_tower_layer_are_converted_by_refuse_with() {
     let plugin = TowerPlugin::new("odd", layer(Arc::default()))
         .with_args()
         .refuse_with(|error| Refusal::denied(error.to_string()));
-    let both = Fixture::of(|service| service.plugin(plugin)).await;
+    let both = Fixture::start(|service| service.plugin(plugin)).await;
     for client in both.each() {
         let refused = client.add(7.0, 0.0).await.unwrap_err();
         assert_eq!(refused.denial().unwrap().message(), "no sevens");

@@ -123,7 +123,7 @@ async fn tracing_plugin_records_the_outcome_of_each_call() {
     let recorded = RecordedFields::default();
     let _guard = recorded.listen();
     let timeout = Timeout::new(Duration::from_secs(2));
-    let both = Fixture::of(|service| service.plugin(Tracing::new()).plugin(timeout)).await;
+    let both = Fixture::start(|service| service.plugin(Tracing::new()).plugin(timeout)).await;
     for (client, node) in both.each().into_iter().zip(&both.nodes) {
         recorded.take();
         let mut ends = Vec::new();
@@ -169,7 +169,7 @@ async fn tracing_plugin_records_the_trace_id_and_span_id_of_the_caller() {
     test_support::isolate!();
     let recorded = RecordedFields::default();
     let _guard = recorded.listen();
-    let both = Fixture::of(|service| service.plugin(Tracing::new())).await;
+    let both = Fixture::start(|service| service.plugin(Tracing::new())).await;
     let (trace, span) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
     for client in both.each() {
         recorded.take();
@@ -182,12 +182,12 @@ async fn tracing_plugin_records_the_trace_id_and_span_id_of_the_caller() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tracing_plugin_reports_refusals_as_events_at_a_configurable_level() {
+async fn tracing_plugin_reports_rejections_as_events_at_a_configurable_level() {
     test_support::isolate!();
     let recorded = RecordedFields::default();
     let _guard = recorded.listen();
     let authorize = Authorize::new().deny_name("caller");
-    let both = Fixture::of(|service| service.plugin(Tracing::new()).plugin(authorize)).await;
+    let both = Fixture::start(|service| service.plugin(Tracing::new()).plugin(authorize)).await;
     both.far.add(1.0, 2.0).await.unwrap_err();
     let [event] = &recorded.take()[..] else { panic!("expected one event") };
     assert_eq!((event.get("outcome"), event.get("error")), ("denied", "forbidden"));

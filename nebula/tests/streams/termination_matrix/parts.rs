@@ -200,13 +200,13 @@ macro_rules! service {
         /// Returns the number of items.
         pub(super) async fn $call(client: $client, index: usize, case: &Arc<Case>) -> Result<u64, CallError<String>> {
             let client = match case.end {
-                Cause::Silence => client.with(|options| options.timeout(TIMEOUT).idle(IDLE)),
-                _ => client.with(|options| options.timeout(PATIENCE)),
+                Cause::Stall => client.with(|options| options.timeout(TIMEOUT).idle(IDLE)),
+                _ => client.with(|options| options.timeout(LONG_TIMEOUT)),
             };
             let items = match case.kind {
                 Kind::Upload => return client.upload(index, source(case)).await,
                 Kind::Download => client.download(index).await?,
-                Kind::Conversation => client.talk(index, source(case)).await?,
+                Kind::Bidirectional => client.talk(index, source(case)).await?,
             };
             Ok(all(items).await.map_err(CallError::widen)?.len() as u64)
         }

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// How often the server reports its heap usage.
-const SAY_HEAP: Duration = Duration::from_secs(2);
+const HEAP_REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -76,7 +76,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let next = heap.with_extension("next");
             let _ = fs::write(&next, heap_kib(&HEAP.stats()).to_string());
             let _ = fs::rename(&next, &heap);
-            sleep(SAY_HEAP).await;
+            sleep(HEAP_REPORT_INTERVAL).await;
         }
     });
     tokio::select! {

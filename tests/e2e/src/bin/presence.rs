@@ -54,7 +54,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let dir = Path::new(dir);
     let process = format!("{name}.{}", process::id());
     let log = LogFile::begin(dir, &process)?;
-    tokio::spawn(write_standstills(log.clone()));
+    tokio::spawn(log_stalls(log.clone()));
     let node = Node::builder(name)
         .realm("test")
         .listen(addr.parse()?)
@@ -109,7 +109,7 @@ async fn write_changes(mut changes: Watch<Change<User, Vec<()>>>, log: LogFile) 
 }
 
 /// Logs long stalls of this process, such as on an overloaded machine.
-async fn write_standstills(log: LogFile) {
+async fn log_stalls(log: LogFile) {
     loop {
         let start = Instant::now();
         sleep(Duration::from_millis(100)).await;

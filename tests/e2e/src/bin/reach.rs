@@ -8,7 +8,7 @@
 //! | `proxy ADDRESS RELAY` | an HTTP proxy that requires a login, and allows only the relay's host name |
 //! | `serve SEEDS` | serves, until it is killed |
 //! | `lan COOKIE SECONDS` | discovers other nodes on the local network, and prints how long that took |
-//! | `call SEEDS SECONDS` | calls the server repeatedly, and prints one line of [statistics](Figures) |
+//! | `call SEEDS SECONDS` | calls the server repeatedly, and prints one line of [statistics](CallStats) |
 //!
 //! SEEDS is a comma-separated list of addresses.
 
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 
 const COOKIE: &str = "the cookie of this test";
 /// The delay between calls.
-const PAUSE: Duration = Duration::from_millis(2);
+const CALL_INTERVAL: Duration = Duration::from_millis(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of the large body, whose echo is timed on each path.
 const LARGE: usize = 1 << 20;
@@ -88,7 +88,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let name = format!("lan-{}", std::process::id());
             let node = builder(&name, "").cookie(cookie).lan(true).start().await?;
             while node.nodes().len() < 2 && began.elapsed() < limit {
-                sleep(PAUSE).await;
+                sleep(CALL_INTERVAL).await;
             }
             let (found, took) = (node.nodes().len() - 1, began.elapsed().as_secs_f64() * 1e3);
             println!("found={found} after={took:.1} refused={}", node.mesh().refusals().len());
@@ -108,7 +108,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// The caller's statistics. Times are relative to the start of its process.
 #[derive(Debug, Default)]
-struct Figures {
+struct CallStats {
     first_reply: Option<Duration>,
     /// When a direct path first existed.
     direct: Option<Duration>,
@@ -119,7 +119,7 @@ struct Figures {
     is_direct: bool,
 }
 
-impl std::fmt::Display for Figures {
+impl std::fmt::Display for CallStats {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ms = |time: Option<Duration>| {
             time.map_or_else(|| "-".to_owned(), |time| format!("{:.1}", time.as_secs_f64() * 1e3))
@@ -137,9 +137,9 @@ impl std::fmt::Display for Figures {
     }
 }
 
-async fn call(node: &Node, began: Instant, time: Duration) -> nebula::Result<Figures> {
+async fn call(node: &Node, began: Instant, time: Duration) -> nebula::Result<CallStats> {
     let client = EchoClient::new(node);
-    let (mut figures, mut last) = (Figures::default(), None::<Instant>);
+    let (mut figures, mut last) = (CallStats::default(), None::<Instant>);
     while began.elapsed() < time {
         let answer = client.echo(vec![7; 64]).timeout(CALL_TIMEOUT).await;
         match answer {
@@ -169,17 +169,17 @@ async fn call(node: &Node, began: Instant, time: Duration) -> nebula::Result<Fig
             }
             last = Some(Instant::now());
         }
-        sleep(PAUSE).await;
+        sleep(CALL_INTERVAL).await;
     }
     Ok(figures)
 }
 
 /// The path to the server.
 fn path(node: &Node) -> Option<Path> {
-    Some(if way_to(node, "server")? == "relayed" { Path::Relayed } else { Path::Direct })
+    Some(if path_to(node, "server")? == "relayed" { Path::Relayed } else { Path::Direct })
 }
 
-fn way_to(node: &Node, name: &str) -> Option<&'static str> {
+fn path_to(node: &Node, name: &str) -> Option<&'static str> {
     let view = node.mesh().view();
     let mut nodes = view.nodes().iter();
     let peer =
@@ -205,7 +205,7 @@ async fn member(node: &Node, name: &str, other: &str) -> Result<(), Box<dyn Erro
     let greet = async {
         while !greeted.contains(name) {
             node.publish(Greeting(name.to_owned())).await?;
-            sleep(50 * PAUSE).await;
+            sleep(50 * CALL_INTERVAL).await;
         }
         Ok::<_, nebula::Error>(())
     };
@@ -222,11 +222,11 @@ async fn member(node: &Node, name: &str, other: &str) -> Result<(), Box<dyn Erro
     let echo = || client.echo(vec![7; 64]).on(other_node.clone()).timeout(CALL_TIMEOUT * 4);
     echo().await?;
     lock.release().await;
-    let ways = || ["relay", other].map(|peer| way_to(node, peer).unwrap_or("none"));
+    let ways = || ["relay", other].map(|peer| path_to(node, peer).unwrap_or("none"));
     println!("token={token} relay={} other={}", ways()[0], ways()[1]);
     while ways() != ["udp"; 2] {
         echo().await?;
-        sleep(10 * PAUSE).await;
+        sleep(10 * CALL_INTERVAL).await;
     }
     println!("relay={} other={}", ways()[0], ways()[1]);
     std::future::pending().await

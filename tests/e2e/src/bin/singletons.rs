@@ -36,13 +36,13 @@ impl Billing for Accounts {
 }
 
 /// The background task of the service.
-struct Body {
+struct BackgroundTask {
     dir: PathBuf,
     name: String,
 }
 
 #[plugin]
-impl Plugin for Body {
+impl Plugin for BackgroundTask {
     async fn start(&self, host: &Host) -> nebula::Result<Children> {
         let asked = monotonic_us();
         let token = host.extensions().and_then(|extensions| extensions.get::<FencingToken>());
@@ -83,7 +83,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if VOTERS.contains(&&**name) {
         Voter::new(dir.join("votes").join(name)).among(VOTERS).start_on(&node).await?;
     }
-    let body = Body { dir: dir.to_owned(), name: name.clone() };
+    let body = BackgroundTask { dir: dir.to_owned(), name: name.clone() };
     node.serve(Service::new(Accounts).plugin(body)).await?;
     writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
     lifeline.closed().await;

@@ -13,8 +13,8 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{PATIENCE, Site, until};
-use crate::shop::{PLACES, SEATS, ShopClient};
+use crate::fixture::{WAIT_TIMEOUT, Site, until};
+use crate::shop::{MAX_CONCURRENT, MAX_QUEUED, ShopClient};
 
 const MS: Duration = Duration::from_millis(1);
 /// The number of concurrent callers.
@@ -41,7 +41,7 @@ impl<F: Future> Future for Polls<F> {
 }
 
 /// Waits for a call until it is cancelled at a random moment. Returns its result, if it had one.
-async fn given_up<C: IntoFuture>(call: C, draw: &mut Draw) -> Option<C::Output> {
+async fn cancel_randomly<C: IntoFuture>(call: C, draw: &mut Draw) -> Option<C::Output> {
     let call = call.into_future();
     match draw.below(8) {
         0 => Some(call.await),
@@ -52,20 +52,20 @@ async fn given_up<C: IntoFuture>(call: C, draw: &mut Draw) -> Option<C::Output> 
 
 /// Makes one call of any kind. Returns whether it finished before it was cancelled.
 async fn call(node: &Node, call: u64, draw: &mut Draw) -> bool {
-    let shop = ShopClient::new(node).with(|o| o.policy(Policy::Random).timeout(PATIENCE));
+    let shop = ShopClient::new(node).with(|o| o.policy(Policy::Random).timeout(WAIT_TIMEOUT));
     let wait = Duration::from_micros(draw.below(9_000));
     let twice = |answer: &u64| assert_eq!(*answer, call * 2, "got the reply to another call");
     match draw.below(8) {
-        0 => given_up(shop.write(call, wait).all(), draw).await.is_some(),
-        1 => given_up(shop.read(call, wait).first(), draw).await.is_some(),
-        2 => given_up(shop.write(call, wait).quorum(at_least(2)), draw).await.is_some(),
-        3 => given_up(shop.look(call, wait).hedge(), draw).await.is_some(),
+        0 => cancel_randomly(shop.write(call, wait).all(), draw).await.is_some(),
+        1 => cancel_randomly(shop.read(call, wait).first(), draw).await.is_some(),
+        2 => cancel_randomly(shop.write(call, wait).quorum(at_least(2)), draw).await.is_some(),
+        3 => cancel_randomly(shop.look(call, wait).hedge(), draw).await.is_some(),
         4 | 5 => {
-            let made = given_up(shop.read(call, wait), draw).await;
+            let made = cancel_randomly(shop.read(call, wait), draw).await;
             made.is_some_and(|answer| answer.inspect(twice).is_ok())
         }
         _ => {
-            let made = given_up(shop.write(call, wait), draw).await;
+            let made = cancel_randomly(shop.write(call, wait), draw).await;
             made.is_some_and(|answer| answer.inspect(twice).is_ok())
         }
     }
@@ -73,7 +73,7 @@ async fn call(node: &Node, call: u64, draw: &mut Draw) -> bool {
 
 /// Makes a call that occupies a slot on this server for a second.
 async fn hold(client: Node, server: Node, write: bool) -> Result<u64, CallError> {
-    let shop = ShopClient::new(&client).with(|o| o.timeout(PATIENCE));
+    let shop = ShopClient::new(&client).with(|o| o.timeout(WAIT_TIMEOUT));
     match write {
         true => shop.write(1, 1000 * MS).to(server.id()).await,
         false => shop.read(1, 1000 * MS).to(server.id()).await,
@@ -82,13 +82,13 @@ async fn hold(client: Node, server: Node, write: bool) -> Result<u64, CallError>
 
 /// Checks that for each method, on each server, exactly the configured numbers of running and
 /// queued calls are possible.
-async fn all_places_are_there(site: &Site) {
+async fn assert_all_slots_are_free(site: &Site) {
     for (server, keeper) in &site.servers {
         for write in [true, false] {
             let one = || hold(site.client.clone(), server.clone(), write);
-            let calls: JoinSet<_> = (0..PLACES + SEATS).map(|_| one()).collect();
-            until("all calls have arrived", || server.mesh().serving() == PLACES + SEATS).await;
-            assert_eq!(keeper.count().running, PLACES, "on {}", server.name());
+            let calls: JoinSet<_> = (0..MAX_CONCURRENT + MAX_QUEUED).map(|_| one()).collect();
+            until("all calls have arrived", || server.mesh().serving() == MAX_CONCURRENT + MAX_QUEUED).await;
+            assert_eq!(keeper.count().running, MAX_CONCURRENT, "on {}", server.name());
             let error = one().await.unwrap_err();
             assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");
             for answer in calls.join_all().await {
@@ -99,7 +99,7 @@ async fn all_places_are_there(site: &Site) {
 }
 
 /// Checks that no call runs, is queued or is awaited.
-async fn quiet(site: &Site) {
+async fn assert_idle(site: &Site) {
     until("no call is in flight", || {
         let peers = |node: &Node| {
             site.nodes().map(|peer| node.mesh().peer(&peer.id()).in_flight).sum::<usize>()
@@ -118,8 +118,8 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
     let cancels: u64 = by_profile(10_000, 10_000, 100_000);
     let site = Site::start(3).await;
     site.network.delay(MS);
-    all_places_are_there(&site).await;
-    quiet(&site).await;
+    assert_all_slots_are_free(&site).await;
+    assert_idle(&site).await;
     let tasks = Handle::current().metrics().num_alive_tasks();
 
     // Some calls are remote, and some come from a node that serves.
@@ -129,24 +129,24 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
             let nodes: Vec<_> = servers.chain([&site.client, &site.client]).cloned().collect();
             let node = nodes[caller as usize % nodes.len()].clone();
             async move {
-                let (mut draw, mut given_up) = (Draw(caller), 0_u64);
-                while given_up < cancels.div_ceil(CALLERS) {
+                let (mut draw, mut cancel_randomly) = (Draw(caller), 0_u64);
+                while cancel_randomly < cancels.div_ceil(CALLERS) {
                     let number = draw.below(1 << 30);
-                    given_up += u64::from(!call(&node, number, &mut draw).await);
+                    cancel_randomly += u64::from(!call(&node, number, &mut draw).await);
                     sleep(Duration::from_micros(draw.below(3_000))).await;
                 }
-                given_up
+                cancel_randomly
             }
         })
         .collect();
-    let given_up: u64 = callers.join_all().await.iter().sum();
-    quiet(&site).await;
+    let cancel_randomly: u64 = callers.join_all().await.iter().sum();
+    assert_idle(&site).await;
     until("all tasks have exited", || Handle::current().metrics().num_alive_tasks() <= tasks).await;
     let counts: Vec<_> = site.servers.iter().map(|(_, keeper)| keeper.count()).collect();
     let began: usize = counts.iter().map(|count| count.began).sum();
     let ended: usize = counts.iter().map(|count| count.ended).sum();
-    all_places_are_there(&site).await;
-    quiet(&site).await;
+    assert_all_slots_are_free(&site).await;
+    assert_idle(&site).await;
     row(
         19,
         "cancelled calls leak nothing",
@@ -160,18 +160,18 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
 /// Measures how long a handler keeps running after its call was cancelled.
 #[tokio::test(start_paused = true)]
 async fn handler_stops_soon_after_its_call_was_cancelled() {
-    const WAY: Duration = Duration::from_millis(50);
+    const ONE_WAY_DELAY: Duration = Duration::from_millis(50);
     let calls = by_profile(300, 300, 3000);
     let site = Site::start(1).await;
-    site.network.delay(WAY);
+    site.network.delay(ONE_WAY_DELAY);
     let (_, keeper) = &site.servers[0];
-    let shop = ShopClient::new(&site.client).with(|o| o.timeout(PATIENCE));
+    let shop = ShopClient::new(&site.client).with(|o| o.timeout(WAIT_TIMEOUT));
     let mut count = keeper.watch();
     let (mut draw, mut stops) = (Draw(19), Vec::new());
     for number in 0..calls {
-        let call = shop.write(number, PATIENCE / 2).into_future();
+        let call = shop.write(number, WAIT_TIMEOUT / 2).into_future();
         // The handler starts after 50 ms, and would run for half a minute.
-        let moment = 2 * WAY + Duration::from_micros(draw.below(1_000_000));
+        let moment = 2 * ONE_WAY_DELAY + Duration::from_micros(draw.below(1_000_000));
         assert!(timeout(moment, call).await.is_err());
         let gone = Instant::now();
         assert_eq!(count.borrow_and_update().running, 1);
@@ -186,6 +186,6 @@ async fn handler_stops_soon_after_its_call_was_cancelled() {
         &stops,
         format!("{calls} calls, RTT 100 ms (seed 19)"),
     );
-    assert!(stops.longest() <= 4 * WAY + 100 * MS, "{stops}");
-    quiet(&site).await;
+    assert!(stops.longest() <= 4 * ONE_WAY_DELAY + 100 * MS, "{stops}");
+    assert_idle(&site).await;
 }

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::shop::ShopHandler;
 
 /// Timeout for expected events, on the paused clock of a test.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Site {
     pub(crate) network: MemoryNetwork,
@@ -57,5 +57,5 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
+    timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
 }

@@ -30,7 +30,7 @@ fn in_use() -> isize {
 }
 
 /// Checks the heap growth over `calls` calls, after a warm-up of as many calls.
-async fn grows(name: &str, calls: usize, site: &Site, call: impl AsyncFn(ShopClient)) {
+async fn assert_no_leak(name: &str, calls: usize, site: &Site, call: impl AsyncFn(ShopClient)) {
     let shop =
         ShopClient::new(&site.client).with(|o| o.policy(Policy::RoundRobin).timeout(5000 * MS));
     let most = NOISE * calls as isize;
@@ -55,23 +55,23 @@ async fn calls_leave_nothing_on_the_heap() {
     test_support::isolate!();
     let site = Site::start(3).await;
     let now = Duration::ZERO;
-    grows("large", LARGE, &site, async |shop| drop(shop.carry(vec![7; 100_000]).await)).await;
-    grows("one", CALLS, &site, async |shop| drop(shop.look(1, now).await)).await;
-    grows("hedged", CALLS, &site, async |shop| drop(shop.look(1, MS).hedge().await)).await;
-    grows("all", CALLS, &site, async |shop| drop(shop.look(1, now).all().await)).await;
-    grows("first", CALLS, &site, async |shop| drop(shop.look(1, now).first().await)).await;
-    grows("quorum", CALLS, &site, async |shop| drop(shop.look(1, MS).quorum(majority()).await))
+    assert_no_leak("large", LARGE, &site, async |shop| drop(shop.carry(vec![7; 100_000]).await)).await;
+    assert_no_leak("one", CALLS, &site, async |shop| drop(shop.look(1, now).await)).await;
+    assert_no_leak("hedged", CALLS, &site, async |shop| drop(shop.look(1, MS).hedge().await)).await;
+    assert_no_leak("all", CALLS, &site, async |shop| drop(shop.look(1, now).all().await)).await;
+    assert_no_leak("first", CALLS, &site, async |shop| drop(shop.look(1, now).first().await)).await;
+    assert_no_leak("quorum", CALLS, &site, async |shop| drop(shop.look(1, MS).quorum(majority()).await))
         .await;
-    grows("finished", CALLS, &site, async |shop| drop(shop.write(1, MS).quorum(majority()).await))
+    assert_no_leak("finished", CALLS, &site, async |shop| drop(shop.write(1, MS).quorum(majority()).await))
         .await;
     let give_up = async |shop: ShopClient| {
         let given_up = timeout(MS, shop.write(1, 50 * MS).into_future()).await;
         assert!(given_up.is_err());
     };
-    grows("cancelled", CALLS, &site, give_up).await;
+    assert_no_leak("cancelled", CALLS, &site, give_up).await;
     let late = async |shop: ShopClient| {
         let late = shop.write(1, 50 * MS).timeout(10 * MS).await;
         assert!(matches!(late, Err(CallError::Deadline(_))));
     };
-    grows("late", CALLS, &site, late).await;
+    assert_no_leak("late", CALLS, &site, late).await;
 }

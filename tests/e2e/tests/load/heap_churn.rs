@@ -14,7 +14,7 @@ use crate::HEAP;
 const TIMES: usize = 4;
 /// Longer than a connection or a record of a dead node is kept. Tombstones last ten minutes, and
 /// foca's entries for nodes that left permanently last a day; both are small.
-const FORGOTTEN: Duration = Duration::from_secs(90);
+const RETENTION_TIME: Duration = Duration::from_secs(90);
 /// The normal variation of the heap, since nodes exchange messages all the time. A leaked
 /// connection takes 30 KiB.
 const NOISE: isize = 4 << 10;
@@ -28,7 +28,7 @@ fn in_use() -> isize {
 
 /// Returns the heap growth in bytes after a node has left and rejoined `TIMES` times, following a
 /// warm-up.
-async fn grows(
+async fn heap_growth(
     go: &mut TestNode,
     client: &TestNode,
     mut again: impl AsyncFnMut(&TestNode) -> TestNode,
@@ -41,7 +41,7 @@ async fn grows(
             let shop = ShopClient::new(client);
             assert_eq!(shop.look(4, Duration::ZERO).to(go.id()).await, Ok(8));
         }
-        sleep(FORGOTTEN).await;
+        sleep(RETENTION_TIME).await;
         growth = in_use() - before;
     }
     growth
@@ -59,7 +59,7 @@ async fn nodes_that_leave_and_return_leave_no_memory_behind() {
     let cluster = &cluster;
 
     let mut times = 0;
-    let back = grows(&mut go, &client, async |go| {
+    let back = heap_growth(&mut go, &client, async |go| {
         times += 1;
         if times % 2 == 0 {
             cluster.shutdown(go).await.expect("no call should be in flight");
@@ -70,7 +70,7 @@ async fn nodes_that_leave_and_return_leave_no_memory_behind() {
         back
     });
     let back = back.await;
-    let others = grows(&mut go, &client, async |go| {
+    let others = heap_growth(&mut go, &client, async |go| {
         let back = cluster.restart_as_new(go).await;
         cluster.settle().await;
         back

@@ -18,7 +18,7 @@ const CALLERS: u64 = 20;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A kind of link, in both directions.
-struct Step {
+struct LinkProfile {
     name: &'static str,
     faults: Faults,
     /// Whether the faults apply between all nodes, or only between the client and the other nodes.
@@ -30,7 +30,7 @@ struct Step {
 
 /// Returns the steps, starting with the best link. Bursts are defined by duration, not by packet
 /// count, because a count would last longer when less is sent.
-fn ladder() -> [Step; 7] {
+fn link_profiles() -> [LinkProfile; 7] {
     let step = |name, way: u64, jitter: u64| {
         let ms = Duration::from_millis;
         (name, Faults::none().delay(ms(way)).jitter(ms(jitter)))
@@ -50,7 +50,7 @@ fn ladder() -> [Step; 7] {
             0 => faults.loss(lost).reorder(lost, Duration::from_millis(30)),
             burst => faults.outages(lost, Duration::from_millis(burst)),
         };
-        Step { name, faults, everywhere, gives_up: burst > 0 }
+        LinkProfile { name, faults, everywhere, gives_up: burst > 0 }
     })
 }
 
@@ -58,7 +58,7 @@ fn ladder() -> [Step; 7] {
 type Outcome = (u64, Result<u64, CallError>, Duration);
 
 /// Makes calls over links of this kind. Half of the calls are idempotent.
-async fn climb(step: &Step, calls: u64) -> Vec<Outcome> {
+async fn run_calls(step: &LinkProfile, calls: u64) -> Vec<Outcome> {
     let site = Site::start(3).await;
     let client = site.client.local_addr();
     for (from, to) in site.nodes().flat_map(|a| site.nodes().map(move |b| (a, b))) {
@@ -74,7 +74,7 @@ async fn climb(step: &Step, calls: u64) -> Vec<Outcome> {
                 let mut outcomes = Vec::new();
                 for call in (caller..calls).step_by(CALLERS as usize) {
                     let start = Instant::now();
-                    let answer = match may_run_twice(call) {
+                    let answer = match is_idempotent(call) {
                         true => shop.look(call, Duration::ZERO).await,
                         false => shop.write(call, Duration::ZERO).await,
                     };
@@ -91,11 +91,11 @@ async fn climb(step: &Step, calls: u64) -> Vec<Outcome> {
 #[ignore = "slow"]
 async fn every_call_ends_by_its_deadline_on_links_from_good_to_very_bad() {
     let calls = by_profile(200, 200, 3000);
-    for step in ladder() {
-        let outcomes = climb(&step, calls).await;
+    for step in link_profiles() {
+        let outcomes = run_calls(&step, calls).await;
         let figures = Figures::of(outcomes.iter().map(|(_, _, elapsed)| *elapsed));
         let failed = outcomes.iter().filter(|(call, answer, _)| *answer != Ok(call * 2));
-        let (twice, once): (Vec<_>, Vec<_>) = failed.partition(|(call, ..)| may_run_twice(*call));
+        let (twice, once): (Vec<_>, Vec<_>) = failed.partition(|(call, ..)| is_idempotent(*call));
         row(
             21,
             step.name,
@@ -119,6 +119,6 @@ async fn every_call_ends_by_its_deadline_on_links_from_good_to_very_bad() {
     }
 }
 
-fn may_run_twice(call: u64) -> bool {
+fn is_idempotent(call: u64) -> bool {
     (call / CALLERS).is_multiple_of(2)
 }

@@ -9,19 +9,19 @@ use test_support::by_profile;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::fixture::{PATIENCE, Site};
-use crate::shop::{PLACES, SEATS, ShopClient};
+use crate::fixture::{WAIT_TIMEOUT, Site};
+use crate::shop::{MAX_CONCURRENT, MAX_QUEUED, ShopClient};
 
 const MS: Duration = Duration::from_millis(1);
 const WORK: Duration = Duration::from_millis(20);
 
 #[tokio::test(start_paused = true)]
-async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_once() {
+async fn service_under_double_load_keeps_its_throughput_and_sheds_the_rest_immediately() {
     let time = Duration::from_secs(by_profile(8, 8, 60));
     let site = Site::start(1).await;
     site.network.delay(MS);
     let (server, keeper) = &site.servers[0];
-    let shop = ShopClient::new(&site.client).with(|o| o.timeout(PATIENCE));
+    let shop = ShopClient::new(&site.client).with(|o| o.timeout(WAIT_TIMEOUT));
 
     // There is no other node.
     let mut idle = Vec::new();
@@ -35,7 +35,7 @@ async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_
     // There are as many callers as slots plus queue capacity, so that the service is always busy
     // and rejects no call.
     let end = Instant::now() + time;
-    let callers: JoinSet<_> = (0..PLACES + SEATS)
+    let callers: JoinSet<_> = (0..MAX_CONCURRENT + MAX_QUEUED)
         .map(|_| {
             let shop = shop.clone();
             async move {
@@ -99,8 +99,8 @@ async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_
         format!("{offered} calls in {} s, {} succeeded", time.as_secs(), done.len()),
     );
     assert_eq!(count.began - began, done.len(), "rejected calls must not run");
-    assert_eq!((count.most, count.running), (PLACES, 0));
-    assert!(queued <= SEATS, "{queued} calls were queued");
+    assert_eq!((count.most, count.running), (MAX_CONCURRENT, 0));
+    assert!(queued <= MAX_QUEUED, "{queued} calls were queued");
     assert!(share >= 90, "goodput is {share} % of the peak");
     // On the paused clock a rejection takes exactly one round trip.
     assert!(refusals.longest() < 5 * MS, "{refusals}");

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// The limits of each method for running and for queued calls.
-pub(crate) const PLACES: usize = 8;
-pub(crate) const SEATS: usize = 16;
+pub(crate) const MAX_CONCURRENT: usize = 8;
+pub(crate) const MAX_QUEUED: usize = 16;
 
 #[service(global)]
 pub trait Shop {
@@ -51,7 +51,7 @@ impl ShopHandler {
     }
 
     async fn work(&self, call: u64, wait: Duration) -> u64 {
-        let body = Body::begin(&self.0);
+        let body = HandlerGuard::begin(&self.0);
         if !wait.is_zero() {
             sleep(wait).await;
         }
@@ -79,9 +79,9 @@ impl Shop for ShopHandler {
 }
 
 /// A guard that counts a handler as running.
-struct Body<'k>(&'k watch::Sender<Count>);
+struct HandlerGuard<'k>(&'k watch::Sender<Count>);
 
-impl<'k> Body<'k> {
+impl<'k> HandlerGuard<'k> {
     fn begin(count: &'k watch::Sender<Count>) -> Self {
         count.send_modify(|count| {
             count.began += 1;
@@ -92,7 +92,7 @@ impl<'k> Body<'k> {
     }
 }
 
-impl Drop for Body<'_> {
+impl Drop for HandlerGuard<'_> {
     fn drop(&mut self) {
         self.0.send_modify(|count| count.running -= 1);
     }

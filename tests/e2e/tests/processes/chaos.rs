@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
 /// The time from one kill to the next.
-const EVERY: Duration = Duration::from_secs(2);
+const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 fn site() -> (TempDir, Site) {
     let dir = tempfile::tempdir().unwrap();
@@ -36,9 +36,9 @@ async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome
     let load = Load::start(site, &node, rate, work, timeout);
     let mut kills = 0;
     let start = Instant::now();
-    while EVERY * (kills + 1) <= Duration::from_secs(seconds) {
+    while KILL_INTERVAL * (kills + 1) <= Duration::from_secs(seconds) {
         kills += 1;
-        sleep_until(start + EVERY * kills).await;
+        sleep_until(start + KILL_INTERVAL * kills).await;
         let victim = servers.remove(0);
         let (name, addr) = (victim.name().to_owned(), victim.addr());
         victim.kill().await;
@@ -75,7 +75,7 @@ async fn idempotent_calls_succeed_while_servers_are_killed_and_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_calls_tell_truly_whether_they_ran_when_servers_are_killed() {
+async fn failed_calls_report_execution_correctly_when_servers_are_killed() {
     let (_dir, site) = site();
     let (outcomes, kills) = under_kills(&site, Work::AddSlowly(5 * MS), 3 * SECOND).await;
     site.judge(&outcomes);
@@ -106,14 +106,14 @@ async fn failed_calls_tell_truly_whether_they_ran_when_servers_are_killed() {
 }
 
 /// The datagram loss rate, in thousandths.
-const LOST: u64 = 50;
+const LOSS_PERMILLE: u64 = 50;
 const SEED: u64 = 17;
 
 /// All datagrams between three servers and a client pass through a lossy relay, and one of the
 /// servers is killed every two seconds. One call in five goes to a method that is loaded to 150% of
 /// its capacity, so that some calls are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload() {
+async fn failed_calls_report_execution_correctly_under_kills_loss_and_overload() {
     let (_dir, site) = site();
     let (calls, rate) = (by_profile(2000, 2000, 100_000), by_profile(500, 500, 1000));
     let names = ["s1", "s2", "s3"];
@@ -129,7 +129,7 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
     let node = site.node("client").listen(home).advertise(door).start().await.unwrap();
     site.sees(&node, &names).await;
 
-    relay.lose(LOST, SEED);
+    relay.lose(LOSS_PERMILLE, SEED);
     let narrow = (rate / 5).max(1);
     // 24 is three servers with eight slots each.
     let wait = Duration::from_secs(24 * 3 / 2) / narrow as u32;
@@ -139,9 +139,9 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
     ];
     let (start, mut kills) = (Instant::now(), 0);
     let time = Duration::from_millis(calls * 1000 / rate) + 100 * MS;
-    while EVERY * (kills + 1) <= time {
+    while KILL_INTERVAL * (kills + 1) <= time {
         kills += 1;
-        sleep_until(start + EVERY * kills).await;
+        sleep_until(start + KILL_INTERVAL * kills).await;
         let (victim, at) = servers.remove(0);
         let name = victim.name().to_owned();
         victim.kill().await;
@@ -188,7 +188,7 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
 
 /// Eight concurrent calls of 20 ms each are 400 per second; the load is twice that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_under_double_load_refuses_calls_as_overloaded_without_running_them() {
+async fn server_under_double_load_rejects_calls_as_overloaded_without_running_them() {
     const WORK: Work = Work::AddNarrowly(Duration::from_millis(20));
     let (_dir, site) = site();
     let time = Duration::from_secs(by_profile(2, 2, 15));

@@ -8,11 +8,11 @@ use test_support::by_profile;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The time from one kill to the next.
-const EVERY: Duration = Duration::from_secs(2);
+const KILL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn subscribers_get_events_once_in_order_or_are_told_when_nodes_are_killed() {
+async fn subscribers_get_events_once_in_order_or_are_notified_when_nodes_are_killed() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_events"));
     let seconds = by_profile(10, 10, 60);
@@ -26,9 +26,9 @@ async fn subscribers_get_events_once_in_order_or_are_told_when_nodes_are_killed(
     }
     let mut kills = 0;
     let start = Instant::now();
-    while EVERY * (kills + 1) <= Duration::from_secs(seconds) {
+    while KILL_INTERVAL * (kills + 1) <= Duration::from_secs(seconds) {
         kills += 1;
-        sleep_until(start + EVERY * kills).await;
+        sleep_until(start + KILL_INTERVAL * kills).await;
         for processes in &mut groups {
             let victim = processes.remove(0);
             let (name, addr) = (victim.name().to_owned(), victim.addr());
@@ -36,7 +36,7 @@ async fn subscribers_get_events_once_in_order_or_are_told_when_nodes_are_killed(
             processes.push(site.serve_at(&name, addr).await);
         }
     }
-    sleep(EVERY).await;
+    sleep(KILL_INTERVAL).await;
     for process in groups.into_iter().flatten() {
         process.kill().await;
     }
@@ -56,7 +56,7 @@ async fn subscribers_get_events_once_in_order_or_are_told_when_nodes_are_killed(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn memory_stays_flat_when_nobody_reads_a_subscription() {
+async fn memory_stays_flat_with_an_unread_subscription() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_events"));
     let idle = site.serve("idle").await;

@@ -243,7 +243,7 @@ async fn rolling_restart_fails_no_call() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaving_node_finishes_its_calls_and_takes_no_more() {
+async fn draining_node_finishes_in_flight_calls_and_rejects_new_calls() {
     let (_dir, site) = site();
     let [mut s1, s2] = site.serve_all(["s1", "s2"]).await;
     let node = site.node("client").start().await.unwrap();

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use e2e::{Draw, Five, Mark, PATIENCE, Relay, Site, row, until};
+use e2e::{Draw, Five, Mark, WAIT_TIMEOUT, Relay, Site, row, until};
 use nebula::call::{Entry, Executed, FirstError, NoTarget, QuorumError, Replies, Reply, Votes};
 use nebula::prelude::*;
 use tempfile::TempDir;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// The timeout of calls that must reach their deadline. A node that is unresponsive for this long
 /// is not yet declared dead.
-const SHORT: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The seed of the order of the pairs, which determines the pairs of the longer scenarios.
 const SEED: u64 = 5;
@@ -71,10 +71,10 @@ impl Calls {
             time,
             all: tokio::spawn(async move { for_all.put(all).timeout(time).all().await }),
             first: tokio::spawn(
-                async move { for_first.put(first).timeout(PATIENCE).first().await },
+                async move { for_first.put(first).timeout(WAIT_TIMEOUT).first().await },
             ),
             most: tokio::spawn(async move {
-                for_most.put(most).timeout(PATIENCE).quorum(majority()).await
+                for_most.put(most).timeout(WAIT_TIMEOUT).quorum(majority()).await
             }),
             four: tokio::spawn(async move {
                 for_four.put(four).timeout(time).quorum(at_least(4)).await
@@ -143,7 +143,7 @@ impl Calls {
 
     /// Checks the other calls when two servers stay unresponsive until the deadline. The `all` call
     /// completes at the deadline, and the quorum of four fails.
-    async fn expect_silent_pair(self, five: &Five, pair: Pair) {
+    async fn expect_unresponsive_pair(self, five: &Five, pair: Pair) {
         let [all, _, _, four] = self.numbers;
         let replies = self.all.await.unwrap().unwrap();
         expect_missing_replies(five, &replies, all, pair, self.time);
@@ -221,8 +221,8 @@ fn expect_missing_replies(
 
 /// The client knows that only these servers are available. Only they are called, and larger quorums
 /// are rejected before any request is sent. `most` is whether they are a majority of the five.
-async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
-    let replica = five.replica().with(|options| options.timeout(PATIENCE));
+async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], most: bool) {
+    let replica = five.replica().with(|options| options.timeout(WAIT_TIMEOUT));
 
     let mut refused = vec![five.site().call()];
     let start = Instant::now();
@@ -281,11 +281,11 @@ fn unreachable(result: Result<Votes<u64>, QuorumError<u64>>, live: usize, needed
 
 /// Checks that the five servers work as before: all reply to a call, and earlier calls had no other
 /// effects than those in their results.
-async fn as_before(five: &Five) {
+async fn assert_recovered(five: &Five) {
     five.converges().await;
     let call = five.site().call();
     five.gate().open(&Five::NAMES, call);
-    let replica = five.replica().with(|options| options.timeout(PATIENCE));
+    let replica = five.replica().with(|options| options.timeout(WAIT_TIMEOUT));
     answered(five, &replica.put(call).all().await.unwrap(), call, &Five::NAMES);
     for (name, call) in Five::NAMES.iter().flat_map(|name| (1..=call).map(move |call| (name, call)))
     {
@@ -297,43 +297,43 @@ async fn as_before(five: &Five) {
 
 async fn killed(pair: Pair) {
     let (_dir, mut five) = five(None).await;
-    let mut calls = Calls::begin(&five, SHORT).await;
+    let mut calls = Calls::begin(&five, SHORT_TIMEOUT).await;
     for name in pair {
         five.kill(name).await;
     }
     calls.without(&five, pair).await;
     calls.lost(&five, pair).await;
-    without_the_dead(&five, &Five::others(&pair), true).await;
+    assert_only_available_servers_are_called(&five, &Five::others(&pair), true).await;
     for name in pair {
         five.restart(name).await;
     }
-    as_before(&five).await;
+    assert_recovered(&five).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fan_out_calls_return_true_results_when_two_of_five_servers_are_killed() {
+async fn fan_out_results_are_correct_when_two_of_five_servers_are_killed() {
     let pairs = pairs();
     join!(killed(pairs[0]), killed(pairs[1]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_frozen() {
+async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_frozen() {
     let (_dir, five) = five(None).await;
     for (number, pair) in pairs().into_iter().enumerate() {
         // For two of the pairs, the calls finish before the suspended servers resume.
         let short = number < 2;
-        let mut calls = Calls::begin(&five, if short { SHORT } else { PATIENCE }).await;
+        let mut calls = Calls::begin(&five, if short { SHORT_TIMEOUT } else { WAIT_TIMEOUT }).await;
         let frozen = join!(five.server(pair[0]).freeze(), five.server(pair[1]).freeze());
         calls.without(&five, pair).await;
         if short {
-            calls.expect_silent_pair(&five, pair).await;
+            calls.expect_unresponsive_pair(&five, pair).await;
             join!(frozen.0.thaw(), frozen.1.thaw());
         } else {
             join!(frozen.0.thaw(), frozen.1.thaw());
             calls.expect_all_replies(&five).await;
         }
     }
-    as_before(&five).await;
+    assert_recovered(&five).await;
     let nodes = five.client().nodes();
     let late = nodes.iter().map(|node| five.client().mesh().peer(&node.id()).late_replies);
     row(
@@ -347,17 +347,17 @@ async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_froz
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_partitioned() {
+async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_partitioned() {
     let (_dir, five) = five(Some(Relay::new())).await;
     for (number, pair) in pairs().into_iter().enumerate() {
         let mut others = Five::others(&pair);
         others.push(Five::CLIENT);
         let short = number < 2;
-        let mut calls = Calls::begin(&five, if short { SHORT } else { PATIENCE }).await;
+        let mut calls = Calls::begin(&five, if short { SHORT_TIMEOUT } else { WAIT_TIMEOUT }).await;
         five.relay().part(&pair, &others);
         calls.without(&five, pair).await;
         if short {
-            calls.expect_silent_pair(&five, pair).await;
+            calls.expect_unresponsive_pair(&five, pair).await;
             five.relay().heal();
         } else {
             five.relay().heal();
@@ -365,20 +365,20 @@ async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_part
         }
 
         // The pair receives datagrams, but those that it sends are dropped.
-        let mut calls = Calls::begin(&five, PATIENCE).await;
+        let mut calls = Calls::begin(&five, WAIT_TIMEOUT).await;
         five.relay().cut(&pair, &others);
         calls.without(&five, pair).await;
         five.relay().heal();
         calls.expect_all_replies(&five).await;
 
         // The pair receives no datagrams, but those that it sends arrive.
-        let calls = Calls::begin(&five, PATIENCE).await;
+        let calls = Calls::begin(&five, WAIT_TIMEOUT).await;
         five.relay().cut(&others, &pair);
         calls.release(&five);
         calls.expect_all_replies(&five).await;
         five.relay().heal();
     }
-    as_before(&five).await;
+    assert_recovered(&five).await;
     row(
         15,
         "the same, while two of five processes are partitioned, in one or both directions",
@@ -391,14 +391,14 @@ async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_part
 }
 
 /// The client is on the side of the three servers, or of the two.
-async fn cut_off_for_long(pair: Pair, with_three: bool) {
+async fn long_partition(pair: Pair, with_three: bool) {
     let (_dir, five) = five(Some(Relay::new())).await;
     let three = Five::others(&pair);
     let (there, lost) = if with_three { (&three[..], &pair[..]) } else { (&pair[..], &three[..]) };
     five.relay().part(&[there, &[Five::CLIENT]].concat(), lost);
-    without_the_dead(&five, there, with_three).await;
+    assert_only_available_servers_are_called(&five, there, with_three).await;
     five.relay().heal();
-    as_before(&five).await;
+    assert_recovered(&five).await;
     assert_eq!(five.relay().strangers(), 0, "all datagrams must come from known nodes");
 }
 
@@ -406,7 +406,7 @@ async fn cut_off_for_long(pair: Pair, with_three: bool) {
 #[ignore = "slow"]
 async fn majority_is_reached_only_on_the_larger_side_of_a_partition() {
     let pairs = pairs();
-    join!(cut_off_for_long(pairs[2], true), cut_off_for_long(pairs[3], false));
+    join!(long_partition(pairs[2], true), long_partition(pairs[3], false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -415,7 +415,7 @@ async fn slow_replica_of_a_quorum_is_written_if_stragglers_finish() {
     for slow in Five::NAMES {
         for finish in [true, false] {
             let (replica, call) =
-                (five.replica().with(|o| o.timeout(PATIENCE)), five.site().call());
+                (five.replica().with(|o| o.timeout(WAIT_TIMEOUT)), five.site().call());
             let four = Five::others(&[slow]);
             let quorum = tokio::spawn(async move {
                 match finish {

@@ -15,10 +15,10 @@ sleep 1
 "#;
 
 /// The statistics that a caller has printed.
-type Figures = BTreeMap<String, String>;
+type CallStats = BTreeMap<String, String>;
 
 /// Runs a script between two NATs of these kinds, and returns its caller's statistics.
-fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> Figures {
+fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> CallStats {
     let script = format!("{START}\n{script}");
     let mut lines = run_script([a, b], seeds, &script);
     assert_eq!(lines.len(), 1, "{lines:?}");
@@ -26,7 +26,7 @@ fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> Figures {
 }
 
 /// Runs a script, and returns the statistics in each line that it prints.
-fn run_script([a, b]: [&str; 2], seeds: &str, script: &str) -> Vec<Figures> {
+fn run_script([a, b]: [&str; 2], seeds: &str, script: &str) -> Vec<CallStats> {
     let mut command = wide_network([a, b], script);
     command.env("REACH", env!("CARGO_BIN_EXE_reach")).env("SEEDS", seeds);
     for proxy in ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY", "NO_PROXY"] {
@@ -48,7 +48,7 @@ fn runs() -> usize {
 }
 
 /// The median of a measurement, in milliseconds.
-fn median(figures: &[Figures], name: &str) -> f64 {
+fn median(figures: &[CallStats], name: &str) -> f64 {
     let mut values: Vec<f64> = figures.iter().filter_map(|run| run[name].parse().ok()).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
@@ -56,7 +56,7 @@ fn median(figures: &[Figures], name: &str) -> f64 {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn machines_behind_nats_call_each_other_and_find_a_direct_way_if_there_is_one() {
+fn machines_behind_nats_call_each_other_and_find_a_direct_path_if_possible() {
     for kinds in [["easy", "easy"], ["hard", "easy"], ["hard", "hard"]] {
         let call = r#"on a "$REACH" call "$SEEDS" 3"#;
         let figures: Vec<_> = (0..runs()).map(|_| run(kinds, "10.99.0.1:9443", call)).collect();
@@ -79,7 +79,7 @@ fn machines_behind_nats_call_each_other_and_find_a_direct_way_if_there_is_one() 
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn calls_go_on_through_the_relay_when_the_direct_way_is_cut() {
+fn calls_fall_back_to_the_relay_when_the_direct_path_is_blocked() {
     let cut = r#"
         (sleep 3
          on na nft add rule ip filter cut ip daddr 10.99.0.12 drop
@@ -97,7 +97,7 @@ fn calls_go_on_through_the_relay_when_the_direct_way_is_cut() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn calls_go_on_through_another_relay_when_theirs_is_killed() {
+fn calls_fail_over_to_another_relay_when_their_relay_is_killed() {
     let kill = r#"
         on r2 "$REACH" relay 10.99.0.2:9443 &
         sleep 1
@@ -137,7 +137,7 @@ done
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn machines_with_only_tcp_use_all_parts_and_return_to_udp_when_it_passes() {
+fn tcp_only_machines_use_all_features_and_return_to_udp_when_unblocked() {
     let members = r#"
         on r "$REACH" tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
         exec 3< <(on a "$REACH" member a b "$SEEDS" & on b "$REACH" member b a "$SEEDS")
@@ -158,7 +158,7 @@ fn machines_with_only_tcp_use_all_parts_and_return_to_udp_when_it_passes() {
 
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
-fn calls_go_on_when_only_a_proxy_knows_the_relay_and_ends_each_connection() {
+fn calls_continue_through_an_http_proxy_that_closes_each_connection() {
     let script = r#"
         on na nft add rule ip filter cut drop
         on a ip route del default

@@ -21,9 +21,9 @@ const NAMES: [&str; 10] = ["s0", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "s8",
 const SLOW: usize = 7;
 
 /// Measures the delays of this process itself: if the machine stalls, all processes do.
-struct Lateness(JoinHandle<()>, Arc<Mutex<Duration>>);
+struct StallMonitor(JoinHandle<()>, Arc<Mutex<Duration>>);
 
-impl Lateness {
+impl StallMonitor {
     fn watch() -> Self {
         let longest = Arc::<Mutex<Duration>>::default();
         let of_it = longest.clone();
@@ -77,7 +77,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
 
     let before = seen(&site);
     let load = Load::start(&site, &node, 100, Work::Find, 15 * SECOND);
-    let (lateness, mut draw, mut blocks) = (Lateness::watch(), Draw(SEED), Vec::new());
+    let (lateness, mut draw, mut blocks) = (StallMonitor::watch(), Draw(SEED), Vec::new());
     let start = Instant::now();
     while start.elapsed() < time {
         let frozen = servers[SLOW].freeze().await;

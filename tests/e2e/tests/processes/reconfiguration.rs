@@ -12,7 +12,7 @@ use nebula::Node;
 use tokio::time::Instant;
 
 /// The timeout of a call, across all attempts.
-const LIMIT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The rate of idempotent calls per second.
 const RATE: u64 = 500;
@@ -30,8 +30,8 @@ impl Calls {
     fn start(site: &Site, node: &Node) -> Self {
         let once = [Work::Add, Work::AddSlowly(Duration::from_millis(20))];
         Self {
-            steady: Load::start(site, node, RATE, Work::Find, LIMIT),
-            once: once.map(|work| Traffic::start(site, node, 2, work, LIMIT)),
+            steady: Load::start(site, node, RATE, Work::Find, CALL_TIMEOUT),
+            once: once.map(|work| Traffic::start(site, node, 2, work, CALL_TIMEOUT)),
         }
     }
 
@@ -67,7 +67,7 @@ async fn offers(node: &Node, server: &Process, offered: bool) {
 /// Runs all management operations on a service, except stopping it.
 async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
     let at = nebula::nodes::node(server.name());
-    let ops = OpsClient::new(node).with(|options| options.on(at).timeout(e2e::PATIENCE));
+    let ops = OpsClient::new(node).with(|options| options.on(at).timeout(e2e::WAIT_TIMEOUT));
     ops.pause().await.unwrap();
     let before = begun(site, server);
     offers(node, server, false).await;

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use e2e::lock_log::{LOCKS, LockHistory, VOTERS};
 use e2e::lock_rules::check_grants;
-use e2e::{PATIENCE, Process, Registers, Site, home, row};
+use e2e::{WAIT_TIMEOUT, Process, Registers, Site, home, row};
 use test_support::by_profile;
 use tokio::time::{Instant, timeout};
 
 async fn next_token(registers: &Registers) {
-    timeout(PATIENCE, registers.next_token(LOCKS[0])).await.expect("timed out waiting for a grant");
+    timeout(WAIT_TIMEOUT, registers.next_token(LOCKS[0])).await.expect("timed out waiting for a grant");
 }
 
 /// Checks the logs of all processes. Returns the number of grants.
@@ -24,7 +24,7 @@ fn check_logs(dir: &Path) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn singleton_runs_in_one_process_when_that_one_is_killed_again_and_again() {
+async fn singleton_runs_in_one_process_when_its_host_is_killed_repeatedly() {
     let kills = by_profile(2, 5, 20);
     let dir = tempfile::tempdir().unwrap();
     let registers = Registers::serve(dir.path()).unwrap();
@@ -61,7 +61,7 @@ async fn singleton_runs_in_one_process_when_that_one_is_killed_again_and_again()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn tokens_grow_when_all_processes_are_killed_and_restarted_again_and_again() {
+async fn tokens_increase_when_all_processes_are_killed_and_restarted_repeatedly() {
     let restarts = by_profile(3, 10, 50);
     let dir = tempfile::tempdir().unwrap();
     let registers = Registers::serve(dir.path()).unwrap();

@@ -33,7 +33,7 @@ impl World {
     pub(super) fn send(&mut self, caller: usize) {
         let Caller { key, site, attempt, asked } = self.callers[caller];
         let is_candidate = |node: &usize| {
-            self.views[site][*node].serves && !asked[*node] && !self.is_silent(site, *node)
+            self.views[site][*node].serves && !asked[*node] && !self.is_unresponsive(site, *node)
         };
         let weight = |node: &usize| (*node as u8).weight(self.places[key]);
         let Some(node) = (0..NODES).filter(is_candidate).max_by_key(weight) else {
@@ -48,7 +48,7 @@ impl World {
 
     /// Whether a call can reach a node, or its reply the caller.
     pub(super) fn reaches(&self, call: Call, node: usize) -> bool {
-        self.cut_since(self.callers[call.caller].site, node).is_none()
+        self.partitioned_since(self.callers[call.caller].site, node).is_none()
     }
 
     pub(super) fn reply(&mut self, node: usize, call: Call, has_run: bool) {
@@ -63,7 +63,7 @@ impl World {
 
     /// Fails an attempt to an unresponsive node, once the connection is detected as unresponsive.
     pub(super) fn lose(&mut self, call: Call) {
-        self.after(self.silence_time(), Event::Reply { call, has_run: false });
+        self.after(self.detection_time(), Event::Reply { call, has_run: false });
     }
 
     pub(super) fn replied(&mut self, call: Call, has_run: bool) {
@@ -86,7 +86,7 @@ impl World {
     /// The longest time between two calls.
     fn pause(&self) -> u64 {
         match self.scenario {
-            Scenario::Orderly | Scenario::Kill => 100,
+            Scenario::Graceful | Scenario::Kill => 100,
             Scenario::Faults { .. } => 1500,
         }
     }

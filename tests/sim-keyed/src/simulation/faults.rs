@@ -11,7 +11,7 @@ impl World {
     /// The time of the last change.
     fn last_fault(&self) -> u64 {
         match self.scenario {
-            Scenario::Orderly => 8000,
+            Scenario::Graceful => 8000,
             Scenario::Kill => 2000,
             Scenario::Faults { .. } => 10_000,
         }
@@ -24,7 +24,7 @@ impl World {
 
     pub(super) fn end(&self) -> u64 {
         match self.scenario {
-            Scenario::Orderly | Scenario::Kill => self.quiet_from() + 4000,
+            Scenario::Graceful | Scenario::Kill => self.quiet_from() + 4000,
             // A lock of a killed node is free after 5.5 s.
             Scenario::Faults { .. } => self.quiet_from() + 9000,
         }
@@ -53,10 +53,10 @@ impl World {
             return self.kill(node);
         }
         let node = self.rng.random_range(0..NODES);
-        let kinds = if self.scenario == Scenario::Orderly { 2 } else { 5 };
+        let kinds = if self.scenario == Scenario::Graceful { 2 } else { 5 };
         let (kind, record) = (self.rng.random_range(0..kinds), self.nodes[node].record);
         match kind {
-            3 | 4 if self.cut.is_none() => self.cut_off(),
+            3 | 4 if self.cut.is_none() => self.partition(),
             3 => self.heal(),
             _ if !record.is_member => self.start(node),
             _ if self.nodes[node].is_shutting_down => {}
@@ -81,13 +81,13 @@ impl World {
         node.record.serves && (node.known_from == 0 || node.known_from + MAX_LAG < self.now)
     }
 
-    fn cut_off(&mut self) {
+    fn partition(&mut self) {
         let side: Vec<_> = (0..self.views.len()).map(|_| self.rng.random_bool(0.4)).collect();
         self.cut = Some((side.clone(), self.now));
         for (observer, of) in (0..side.len()).flat_map(|all| (0..NODES).map(move |of| (all, of))) {
             if side[observer] != side[of] {
                 let record = Record { is_member: false, serves: false, ..self.nodes[of].record };
-                self.after(DECLARED_DEAD, Event::News { observer, of, record });
+                self.after(DECLARED_DEAD, Event::RecordUpdate { observer, of, record });
             }
         }
         (0..NODES).filter(|node| side[*node]).for_each(|node| self.stop_renewing(node));
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// The time to detect that an active connection is unresponsive.
-    pub(super) fn silence_time(&self) -> u64 {
+    pub(super) fn detection_time(&self) -> u64 {
         match self.scenario {
             // The port of an exited process rejects packets.
             Scenario::Kill => 250,
@@ -115,8 +115,8 @@ impl World {
     }
 
     /// Whether the callers of a site know that a node is unresponsive.
-    pub(super) fn is_silent(&self, site: usize, node: usize) -> bool {
-        let since = self.nodes[node].ended_at.or(self.cut_since(site, node));
-        since.is_some_and(|since| self.now >= since + self.silence_time())
+    pub(super) fn is_unresponsive(&self, site: usize, node: usize) -> bool {
+        let since = self.nodes[node].ended_at.or(self.partitioned_since(site, node));
+        since.is_some_and(|since| self.now >= since + self.detection_time())
     }
 }

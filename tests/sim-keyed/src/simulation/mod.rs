@@ -36,8 +36,8 @@ fn schedules() -> u64 {
 /// A schedule has about a thousand calls.
 #[test]
 #[ignore = "slow"]
-fn calls_of_a_key_never_overlap_when_nodes_come_and_go_in_order() {
-    let outcome = run_all(Scenario::Orderly, (schedules() / 10).max(1200));
+fn calls_of_a_key_never_overlap_on_graceful_joins_and_leaves() {
+    let outcome = run_all(Scenario::Graceful, (schedules() / 10).max(1200));
     assert!(outcome.calls >= 1_000_000, "{outcome}");
     assert_eq!((outcome.overlaps, outcome.refused_writes), (0, 0), "{outcome}");
     assert_eq!((outcome.unserved_keys, outcome.stale_objects), (0, 0), "{outcome}");
@@ -48,20 +48,20 @@ fn calls_of_a_key_never_overlap_when_nodes_come_and_go_in_order() {
 fn keys_answer_again_within_a_second_when_a_node_is_killed() {
     let mut outcome = run_all(Scenario::Kill, 1000);
     assert_eq!((outcome.overlaps, outcome.refused_writes), (0, 0), "{outcome}");
-    assert!(outcome.silence_ms(0.99) <= 1000, "{outcome}");
+    assert!(outcome.outage_ms(0.99) <= 1000, "{outcome}");
     outcome.silences.retain(|silence| *silence > 200);
     assert!(outcome.silences.len() > 500, "too few keys were on the node that was killed");
 }
 
 #[test]
-fn each_key_has_one_object_again_when_kills_and_cuts_are_over() {
+fn each_key_has_one_actor_again_after_kills_and_partitions() {
     let outcome = run_all(Scenario::Faults { is_exclusive: false }, schedules());
     assert!(outcome.overlaps > 0 && outcome.refused_writes > 0, "the faults are too mild");
     assert_eq!((outcome.unserved_keys, outcome.stale_objects), (0, 0), "{outcome}");
 }
 
 #[test]
-fn exclusive_calls_never_overlap_when_nodes_are_killed_and_cut_off() {
+fn exclusive_calls_never_overlap_under_kills_and_partitions() {
     let outcome = run_all(Scenario::Faults { is_exclusive: true }, schedules());
     assert_eq!((outcome.overlaps, outcome.refused_writes), (0, 0), "{outcome}");
     assert_eq!((outcome.unserved_keys, outcome.stale_objects), (0, 0), "{outcome}");

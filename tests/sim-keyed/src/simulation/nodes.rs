@@ -9,7 +9,7 @@ use std::time::Duration;
 use nebula::lock::contract::{EXPIRES_AFTER, LEASE_DURATION};
 use rand::RngExt;
 
-use super::world::{Event, KEYS, Local, MAX_LAG, NODES, PARTS, Record, Scenario, World};
+use super::world::{Event, KEYS, Local, MAX_LAG, NODES, SHARDS, Record, Scenario, World};
 use crate::logic::claims::Question;
 use crate::logic::peers::Listing;
 use crate::logic::table::{Settings, TICK, Table, Waiter};
@@ -30,7 +30,7 @@ impl Waiter for Queued {
     }
 }
 
-struct Object {
+struct Actor {
     key: usize,
     version: u64,
     /// The grant of the lock on the actor's shard.
@@ -39,7 +39,7 @@ struct Object {
 
 /// The lock of a shard, as the Raft voters see it.
 #[derive(Default)]
-pub(super) struct PartLock {
+pub(super) struct ShardLock {
     token: u64,
     /// The node, its incarnation, and the grant, of which each actor and claim has a clone.
     holder: Option<(usize, u64, Arc<u64>)>,
@@ -62,7 +62,7 @@ struct Turn {
     key: usize,
     /// `None` if the task deactivates the actor.
     call: Option<Call>,
-    object: Option<Object>,
+    object: Option<Actor>,
     lock: Option<Arc<u64>>,
     /// When the actor's currently running code finishes.
     runs_until: Option<u64>,
@@ -76,7 +76,7 @@ struct Turn {
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) record: Record,
-    table: Option<Table<u8, Object, Queued>>,
+    table: Option<Table<u8, Actor, Queued>>,
     turns: Vec<Turn>,
     turns_taken: u64,
     queued: Vec<Arc<Call>>,
@@ -90,12 +90,12 @@ pub(super) struct Node {
 
 impl Node {
     /// Whether the node has an actor that is not being activated or deactivated.
-    pub(super) fn has_settled_object(&self, key: usize) -> bool {
+    pub(super) fn has_active_actor(&self, key: usize) -> bool {
         self.table.as_ref().is_some_and(|table| table.find(KEYS[key]).is_some())
             && self.turns.iter().all(|turn| turn.key != key)
     }
 
-    fn table(&mut self) -> &mut Table<u8, Object, Queued> {
+    fn table(&mut self) -> &mut Table<u8, Actor, Queued> {
         self.table.as_mut().unwrap()
     }
 }
@@ -119,7 +119,7 @@ impl World {
         self.announce(node, 0);
         for of in (0..NODES).filter(|of| *of != node) {
             let (record, lag) = (self.nodes[of].record, self.lag());
-            self.after(lag, Event::News { observer: node, of, record });
+            self.after(lag, Event::RecordUpdate { observer: node, of, record });
         }
         let refresh = 2 * self.delay();
         self.later(node, refresh, Local::Refreshed);
@@ -153,7 +153,7 @@ impl World {
     pub(super) fn stop_renewing(&mut self, node: usize) {
         let renewed = self.now.saturating_sub(self.rng.random_range(0..1000));
         let [lease, expiry] = [LEASE_DURATION, EXPIRES_AFTER].map(|it| it.as_millis() as u64);
-        for part in 0..PARTS {
+        for part in 0..SHARDS {
             let lock = &mut self.locks[part];
             if lock.holder.as_ref().is_some_and(|holder| holder.0 == node) && lock.ends.is_none() {
                 lock.ends = Some((renewed + lease, renewed + expiry));
@@ -183,7 +183,7 @@ impl World {
         match what {
             Local::Tick => {
                 self.nodes[node].table().tick(Duration::from_millis(self.now));
-                self.tell_heirs(node);
+                self.notify_successors(node);
                 self.later(node, TICK.as_millis() as u64, Local::Tick);
             }
             // The node queries the members that it knows, which may exclude nodes that have just
@@ -201,7 +201,7 @@ impl World {
                 self.answered(node, (task, round), by, question, &answer);
             }
             Local::GiveUp { keys } => self.nodes[node].table().give_up(&keys),
-            Local::LeaseEnds { part, token } => self.lease_ends(node, part, token),
+            Local::LeaseEnds { part, token } => self.lease_expires(node, part, token),
         }
         self.tidy(node);
     }
@@ -213,7 +213,7 @@ impl World {
         key: usize,
         question: Question,
     ) {
-        if self.cut_since(task.node, to).is_some() || self.nodes[to].table.is_none() {
+        if self.partitioned_since(task.node, to).is_some() || self.nodes[to].table.is_none() {
             return;
         }
         self.nodes[to].connected_from[task.node] = Some(self.now);
@@ -226,7 +226,7 @@ impl World {
     }
 
     pub(super) fn strays(&mut self, to: usize, (node, life): (usize, u64), keys: Vec<Arc<str>>) {
-        if self.cut_since(node, to).is_some() || self.nodes[to].table.is_none() {
+        if self.partitioned_since(node, to).is_some() || self.nodes[to].table.is_none() {
             return;
         }
         if self.nodes[to].table().had(node as u8, &keys) {
@@ -236,7 +236,7 @@ impl World {
         self.tidy(to);
     }
 
-    fn tell_heirs(&mut self, node: usize) {
+    fn notify_successors(&mut self, node: usize) {
         for heir in self.nodes[node].table().heirs().collect::<Vec<_>>() {
             let keys = self.nodes[node].table().strays(heir);
             if !keys.is_empty() {

@@ -10,24 +10,24 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::callers::Caller;
-use super::nodes::{Call, Node, PartLock, Task};
+use super::nodes::{Call, Node, ShardLock, Task};
 use crate::logic::claims::{Answer, Question};
 use crate::logic::peers::Member;
 
 pub(super) const NODES: usize = 5;
 pub(super) const KEYS: [&str; 4] = ["0", "1", "2", "3"];
 /// The number of locks of an exclusive service. Some keys must share one.
-pub(super) const PARTS: usize = 3;
+pub(super) const SHARDS: usize = 3;
 /// The longest time for a change to propagate everywhere, in milliseconds like all times here.
 pub(super) const MAX_LAG: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Scenario {
     /// Nodes start, pause, resume and shut down.
-    Orderly,
+    Graceful,
     /// One node of a quiet cluster in one data centre is killed.
     Kill,
-    /// Like `Orderly`, with kills and partitions.
+    /// Like `Graceful`, with kills and partitions.
     Faults { is_exclusive: bool },
 }
 
@@ -57,7 +57,7 @@ pub(super) enum Event {
     Fault,
     Heal,
     /// A record reaches a node, or the callers of a site, which are numbered after the nodes.
-    News {
+    RecordUpdate {
         observer: usize,
         of: usize,
         record: Record,
@@ -134,7 +134,7 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub(super) fn silence_ms(&self, share: f64) -> u64 {
+    pub(super) fn outage_ms(&self, share: f64) -> u64 {
         let mut sorted = self.silences.clone();
         sorted.sort_unstable();
         sorted[((sorted.len() - 1) as f64 * share) as usize]
@@ -167,7 +167,7 @@ impl fmt::Display for Outcome {
             "{calls} calls, {made} activations, {questions} queries, {overlaps} overlaps, \
              {refused_writes} rejected writes, {unserved_keys} unserved keys, \
              {stale_objects} stale actors, p99 outage {} ms, first seed {seed:?}",
-            self.silence_ms(0.99)
+            self.outage_ms(0.99)
         )
     }
 }
@@ -203,7 +203,7 @@ pub(super) struct World {
     pub(super) cut: Option<(Vec<bool>, u64)>,
     pub(super) places: [u64; KEYS.len()],
     pub(super) rows: [Row; KEYS.len()],
-    pub(super) locks: [PartLock; PARTS],
+    pub(super) locks: [ShardLock; SHARDS],
     pub(super) outcome: Outcome,
 }
 
@@ -212,7 +212,7 @@ impl World {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut places: [u64; KEYS.len()] = std::array::from_fn(|_| rng.random());
         if scenario == (Scenario::Faults { is_exclusive: true }) {
-            places = std::array::from_fn(|key| places[key % PARTS]);
+            places = std::array::from_fn(|key| places[key % SHARDS]);
         }
         let max_delay = match scenario {
             Scenario::Kill => 2,
@@ -251,7 +251,7 @@ impl World {
             match self.events[place as usize].take().unwrap() {
                 Event::Fault => self.fault(),
                 Event::Heal => self.heal(),
-                Event::News { observer, of, record } => self.learn(observer, of, record),
+                Event::RecordUpdate { observer, of, record } => self.learn(observer, of, record),
                 Event::Send { caller } => self.send(caller),
                 Event::Arrive { node, call } => self.arrive(node, call),
                 Event::Reply { call, has_run } => self.replied(call, has_run),
@@ -267,7 +267,7 @@ impl World {
 
     fn judge(mut self) -> Outcome {
         for (key, row) in self.rows.iter().enumerate() {
-            let objects = self.nodes.iter().filter(|node| node.has_settled_object(key)).count();
+            let objects = self.nodes.iter().filter(|node| node.has_active_actor(key)).count();
             self.outcome.stale_objects += u64::from(objects > 1);
             self.outcome.unserved_keys += u64::from(row.replied_at < self.quiet_from());
             self.outcome.silences.push(row.longest_silence.max(self.now - row.replied_at));
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Since when two nodes or sites have been partitioned from each other, if they are.
-    pub(super) fn cut_since(&self, one: usize, other: usize) -> Option<u64> {
+    pub(super) fn partitioned_since(&self, one: usize, other: usize) -> Option<u64> {
         self.cut.as_ref().filter(|(side, _)| side[one] != side[other]).map(|(_, since)| *since)
     }
 
@@ -304,7 +304,7 @@ impl World {
         let record = self.nodes[of].record;
         for observer in (0..self.views.len()).filter(|observer| *observer != of) {
             let lag = at_least + self.lag();
-            self.after(lag, Event::News { observer, of, record });
+            self.after(lag, Event::RecordUpdate { observer, of, record });
         }
     }
 
@@ -314,7 +314,7 @@ impl World {
 
     pub(super) fn learn(&mut self, observer: usize, of: usize, record: Record) {
         if record.version >= self.views[observer][of].version
-            && (self.cut_since(observer, of).is_none() || !record.is_member)
+            && (self.partitioned_since(observer, of).is_none() || !record.is_member)
         {
             self.views[observer][of] = record;
             if observer < NODES {

@@ -36,19 +36,19 @@ fn run_all(runs: u64, run: impl Fn(u64) -> Result<(), String> + Sync) {
 }
 
 #[test]
-fn no_node_counts_on_a_session_that_is_over() {
+fn no_node_relies_on_an_expired_session() {
     let runs = test_support::by_profile(1000, 1000, 100_000);
     run_all(runs, |seed| World::new(seed, Fault::None).run(RUN_SECONDS));
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_lock_and_no_run_is_lost_or_doubled_when_all_machines_are_restarted_one_by_one() {
+fn no_lock_or_run_is_lost_or_duplicated_in_a_rolling_restart() {
     run_all(1000, rolling::run);
 }
 
 #[test]
-fn simulation_finds_each_rule_that_is_left_out() {
+fn simulation_detects_each_disabled_rule() {
     // The first seed that detects each fault. With a different RNG, the search continues from
     // there.
     let seeds = [

@@ -125,7 +125,7 @@ impl World {
             }
             Step::Stopping(at) if jobs[at].state == NodeState::HasStopped => {
                 *step = Step::Down(at, now + pause);
-                self.hand_over(at);
+                self.transfer_leadership(at);
                 self.crash(at);
             }
             Step::Down(at, time) if now >= time => {

@@ -164,11 +164,11 @@ impl World {
             self.begin_round(at, true);
             self.expire_sessions(at);
         } else if self.now >= self.voters[at].elects_at {
-            self.stand_for_election(at);
+            self.start_election(at);
         }
     }
 
-    fn stand_for_election(&mut self, at: usize) {
+    fn start_election(&mut self, at: usize) {
         self.postpone_election(at);
         let voter = &mut self.voters[at];
         (voter.term, voter.voted_for, voter.votes) = (voter.term + 1, Some(at), 1);
@@ -187,11 +187,11 @@ impl World {
 
     /// Leadership transfer: a stopping leader has the voter with the longest log start an election
     /// immediately.
-    pub(super) fn hand_over(&mut self, at: usize) {
+    pub(super) fn transfer_leadership(&mut self, at: usize) {
         let others = (0..VOTERS).filter(|other| *other != at);
         let successor = others.max_by_key(|other| self.voters[*other].last_entry());
         if let Some(successor) = successor.filter(|_| self.voters[at].leads) {
-            self.stand_for_election(successor);
+            self.start_election(successor);
         }
     }
 
@@ -287,7 +287,7 @@ impl World {
                 if term == voter.term && voter.leads {
                     voter.lengths[from] = voter.lengths[from].max(length);
                     voter.answered[from] = voter.answered[from].max(round);
-                    self.agree(at);
+                    self.commit(at);
                 }
             }
             Message::Renew { node, session, sent } => self.renew(at, node, session, sent),
@@ -371,7 +371,7 @@ impl World {
     }
 
     /// Commits the entries that a majority has, if the last of them is from the leader's own term.
-    fn agree(&mut self, at: usize) {
+    fn commit(&mut self, at: usize) {
         let voter = &mut self.voters[at];
         let mut lengths = voter.lengths;
         lengths.sort_unstable();

@@ -45,7 +45,7 @@ pub(super) enum SimulatedEvent {
     Crash(usize),
     Restart(usize),
     /// A voter is partitioned from everything, or reconnected.
-    Cut(usize, bool),
+    Partition(usize, bool),
     /// Voters reply but accept no entries, because their disks stall.
     DisksStall(bool),
     ToVoter(usize, Message),
@@ -112,7 +112,7 @@ impl World {
                     (SimulatedEvent::Crash(voter), SimulatedEvent::Restart(voter))
                 }
                 1 | 2 => (SimulatedEvent::Crash(voter), SimulatedEvent::Restart(voter)),
-                _ => (SimulatedEvent::Cut(voter, true), SimulatedEvent::Cut(voter, false)),
+                _ => (SimulatedEvent::Partition(voter, true), SimulatedEvent::Partition(voter, false)),
             };
             world.schedule(begin, begins);
             let end = begin + world.below(10_000 * MS);
@@ -165,7 +165,7 @@ impl World {
             }
             self.now = time;
             let event = self.events[number].take().expect("each event happens once");
-            self.happen(event);
+            self.handle_event(event);
             self.check().map_err(|failure| format!("{failure} after {} ms", self.now / MS))?;
         }
         Ok(())
@@ -190,13 +190,13 @@ impl World {
         if holders > 1 { Err(format!("{holders} nodes hold the lock")) } else { Ok(()) }
     }
 
-    fn happen(&mut self, event: SimulatedEvent) {
+    fn handle_event(&mut self, event: SimulatedEvent) {
         match event {
             SimulatedEvent::VoterTimer(voter) => self.voter_timer(voter),
             SimulatedEvent::Propose(voter, command) => drop(self.propose(voter, command)),
             SimulatedEvent::Crash(voter) => self.crash(voter),
             SimulatedEvent::Restart(voter) => self.restart(voter),
-            SimulatedEvent::Cut(voter, is_cut) => self.voters[voter].is_cut = is_cut,
+            SimulatedEvent::Partition(voter, is_cut) => self.voters[voter].is_cut = is_cut,
             SimulatedEvent::DisksStall(stall) => self.disks_stall = stall,
             SimulatedEvent::ToVoter(voter, message) if self.voters[voter].is_up => {
                 self.receive(voter, message)

@@ -9,7 +9,7 @@ fn real() -> Table {
 }
 
 /// The error for a table whose third line is `row`.
-fn refused(row: &str) -> ParseError {
+fn parse_error(row: &str) -> ParseError {
     let error =
         Table::parse(&format!("# a comment\nAD\t+4230+00131\tEurope/Andorra\n{row}\n"), "table")
             .expect_err("the row must be rejected");
@@ -18,14 +18,14 @@ fn refused(row: &str) -> ParseError {
 }
 
 #[track_caller]
-fn assert_refused(row: &str, column: usize, expected: &str, found: &str) {
-    let error = refused(row);
+fn assert_rejected(row: &str, column: usize, expected: &str, found: &str) {
+    let error = parse_error(row);
     assert_eq!((error.column, error.found.as_str()), (column, found), "{error}");
     assert!(error.expected.contains(expected), "{error}");
 }
 
 #[test]
-fn the_real_table_is_read_whole() {
+fn bundled_table_is_parsed_completely() {
     let rows = REAL.lines().filter(|line| !line.starts_with('#')).count();
     assert!(rows > 300, "the bundled table is truncated: {rows} rows");
     assert_eq!(real().len(), rows);
@@ -45,7 +45,7 @@ fn a_row_becomes_a_zone() {
 }
 
 #[test]
-fn seconds_and_signs_count() {
+fn seconds_and_signs_are_parsed() {
     let text = "XX\t-012345-1234506\tNowhere/Deep\nYY\t+9000+18000\tNowhere/Edge";
     let table = Table::parse(text, "table").unwrap();
     let deep = table.zone("Nowhere/Deep").unwrap();
@@ -86,7 +86,7 @@ fn an_unknown_country_has_no_zones() {
 }
 
 #[test]
-fn a_correction_is_made_once() {
+fn correction_is_idempotent() {
     let mut table = real();
     assert_eq!(table.correct("Europe/Berlin", "all of Germany but Büsingen"), Ok(true));
     assert_eq!(table.correct("Europe/Berlin", "all of Germany but Büsingen"), Ok(false));
@@ -111,9 +111,9 @@ fn a_bad_correction_changes_nothing() {
 fn countries_are_two_capitals_each_once() {
     for countries in ["de", "D", "DEU", "DE,", ",DE", "D1", "DE, FR", "", "ÄÖ"] {
         let row = format!("{countries}\t+5230+01322\tEurope/Berlin");
-        assert_refused(&row, 1, "two capital letters", &excerpt(countries));
+        assert_rejected(&row, 1, "two capital letters", &excerpt(countries));
     }
-    assert_refused("DE,FR,DE\t+5230+01322\tEurope/Berlin", 1, "once", "`DE,FR,DE`");
+    assert_rejected("DE,FR,DE\t+5230+01322\tEurope/Berlin", 1, "once", "`DE,FR,DE`");
 }
 
 #[test]
@@ -134,43 +134,43 @@ fn coordinates_have_one_of_two_forms() {
         "++230+01322",
     ] {
         let row = format!("DE\t{text}\tEurope/Berlin");
-        assert_refused(&row, 2, "±DDMM±DDDMM", &excerpt(text));
+        assert_rejected(&row, 2, "±DDMM±DDDMM", &excerpt(text));
     }
 }
 
 #[test]
-fn coordinates_lie_on_earth() {
+fn out_of_range_coordinates_are_rejected() {
     for text in ["+9001+01322", "-9100+01322", "+5260+01322", "+900001+0132200", "+523060+0132200"]
     {
-        assert_refused(&format!("DE\t{text}\tA/B"), 2, "latitude", &excerpt(text));
+        assert_rejected(&format!("DE\t{text}\tA/B"), 2, "latitude", &excerpt(text));
     }
     for text in ["+5230+18001", "+5230-18100", "+5230+01360", "+523000+1800001", "+523000+0132299"]
     {
-        assert_refused(&format!("DE\t{text}\tA/B"), 2, "longitude", &excerpt(text));
+        assert_rejected(&format!("DE\t{text}\tA/B"), 2, "longitude", &excerpt(text));
     }
 }
 
 #[test]
 fn rows_have_three_or_four_columns() {
-    assert_refused("", 1, "country codes", "nothing");
-    assert_refused("DE", 2, "coordinates", "the end of the line");
-    assert_refused("DE +5230+01322 Europe/Berlin", 1, "country", "`DE +5230+01322 Europe/Berlin`");
-    assert_refused("DE\t+5230+01322", 3, "name", "the end of the line");
-    assert_refused("DE\t+5230+01322\tEurope/Berlin\t", 4, "comment", "nothing");
-    assert_refused("DE\t+5230+01322\tEurope/Berlin\tx\ty", 5, "four columns", "`y`");
+    assert_rejected("", 1, "country codes", "nothing");
+    assert_rejected("DE", 2, "coordinates", "the end of the line");
+    assert_rejected("DE +5230+01322 Europe/Berlin", 1, "country", "`DE +5230+01322 Europe/Berlin`");
+    assert_rejected("DE\t+5230+01322", 3, "name", "the end of the line");
+    assert_rejected("DE\t+5230+01322\tEurope/Berlin\t", 4, "comment", "nothing");
+    assert_rejected("DE\t+5230+01322\tEurope/Berlin\tx\ty", 5, "four columns", "`y`");
 }
 
 #[test]
-fn names_have_the_form_of_names() {
+fn malformed_names_are_rejected() {
     for name in ["", "/Berlin", "Europe/", "Europe//Berlin", "Europe/New Berlin", "Európa/Berlin"]
     {
-        assert_refused(&format!("DE\t+5230+01322\t{name}"), 3, "time zone name", &excerpt(name));
+        assert_rejected(&format!("DE\t+5230+01322\t{name}"), 3, "time zone name", &excerpt(name));
     }
 }
 
 #[test]
-fn a_name_stands_once() {
-    let error = refused("FR\t+4852+00220\tEurope/Andorra");
+fn duplicate_name_is_rejected() {
+    let error = parse_error("FR\t+4852+00220\tEurope/Andorra");
     assert_eq!(
         error.to_string(),
         "table line 3: expected a unique name in column 3, \
@@ -179,7 +179,7 @@ fn a_name_stands_once() {
 }
 
 #[test]
-fn a_table_has_a_row() {
+fn empty_table_is_rejected() {
     for (text, line) in [("", 1), ("# only\n# comments\n", 3)] {
         let error = Table::parse(text, "table").unwrap_err();
         assert_eq!((error.line, error.expected), (line, "at least one row"));
@@ -188,7 +188,7 @@ fn a_table_has_a_row() {
 
 #[test]
 fn quoted_text_is_shortened_and_escaped() {
-    let error = refused(&format!("\u{1b}[2J{}\t+5230+01322\tA/B", "x".repeat(10_000)));
+    let error = parse_error(&format!("\u{1b}[2J{}\t+5230+01322\tA/B", "x".repeat(10_000)));
     assert!(error.to_string().len() < 250, "{error}");
     assert!(error.to_string().chars().all(|c| !c.is_control()), "{error:?}");
 }
@@ -205,7 +205,7 @@ fn a_file_is_named_in_its_error() {
 }
 
 #[test]
-fn a_file_that_is_not_text_is_refused_at_its_line() {
+fn invalid_utf8_is_rejected_with_its_line() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data.tab");
     std::fs::write(&path, b"# one\nDE\t+5230+01322\tEurope/\xffBerlin\n").unwrap();
@@ -214,7 +214,7 @@ fn a_file_that_is_not_text_is_refused_at_its_line() {
 }
 
 #[test]
-fn files_that_are_absent_or_too_long_are_refused() {
+fn missing_or_oversized_files_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data.tab");
     assert!(matches!(Table::load(&path), Err(LoadError::Read { .. })));

@@ -36,14 +36,14 @@ impl Drop for NoteOnDrop {
 }
 
 /// The names of the children that must fail next.
-type Fails = Arc<Mutex<Vec<&'static str>>>;
+type PendingFailures = Arc<Mutex<Vec<&'static str>>>;
 
 /// Adds children that run until they are stopped or must fail, which they check every 10 ms.
 fn with(
     mut children: Children,
     journal: &Journal,
     names: &[(&'static str, Restart)],
-    fails: &Fails,
+    fails: &PendingFailures,
 ) -> Children {
     for &(name, restart) in names {
         let (journal, fails) = (journal.clone(), Arc::clone(fails));
@@ -73,7 +73,7 @@ fn start(children: Children) -> ChildrenHandle {
 #[tokio::test(start_paused = true)]
 async fn children_start_in_order_and_stop_in_reverse() {
     // LC-4
-    let (journal, fails) = (Journal::default(), Fails::default());
+    let (journal, fails) = (Journal::default(), PendingFailures::default());
     let names = [("a", Restart::Always), ("b", Restart::OnFailure), ("c", Restart::Never)];
     let running = start(with(Children::new(), &journal, &names, &fails));
     assert_eq!(journal.read(), "a+ b+ c+");
@@ -97,7 +97,7 @@ async fn failed_child_restarts_with_the_children_of_its_strategy() {
         (Strategy::OneForAll, "d- c- a- a+ b+ d+"),
         (Strategy::RestForOne, "d- c- b+ d+"),
     ] {
-        let (journal, fails) = (Journal::default(), Fails::default());
+        let (journal, fails) = (Journal::default(), PendingFailures::default());
         let children = Children::new().strategy(strategy);
         let running = start(with(children, &journal, &names, &fails));
         journal.read();
@@ -145,7 +145,7 @@ async fn on_failure_child_restarts_after_an_error_or_panic_but_not_after_success
 
 #[tokio::test(start_paused = true)]
 async fn exceeded_restart_limit_is_reported_once_and_other_children_keep_running() {
-    let (journal, fails) = (Journal::default(), Fails::default());
+    let (journal, fails) = (Journal::default(), PendingFailures::default());
     let children = with(Children::new(), &journal, &[("a", Restart::Always)], &fails);
     let runs = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&runs);
@@ -233,7 +233,7 @@ async fn dropping_the_stop_future_aborts_the_children() {
 
 #[tokio::test(start_paused = true)]
 async fn stop_cancels_the_pending_restart_of_a_child() {
-    let (journal, fails) = (Journal::default(), Fails::default());
+    let (journal, fails) = (Journal::default(), PendingFailures::default());
     let children = Children::new().intensity(3, 3600 * SECOND);
     let running = start(with(children, &journal, &[("a", Restart::Always)], &fails));
     *fails.lock().unwrap() = vec!["a", "a"];
@@ -249,7 +249,7 @@ async fn stop_cancels_the_pending_restart_of_a_child() {
 /// children are stopped concurrently.
 #[tokio::test(start_paused = true)]
 async fn children_share_one_grace_period_when_stopped_during_a_one_for_all_restart() {
-    let (journal, fails) = (Journal::default(), Fails::default());
+    let (journal, fails) = (Journal::default(), PendingFailures::default());
     let children = Children::new().strategy(Strategy::OneForAll).grace(10 * SECOND);
     let mut children = with(children, &journal, &[("a", Restart::Always)], &fails);
     for name in ["b", "c", "d", "e"] {

@@ -72,7 +72,7 @@ fn nodes_that_left_are_forgotten_in_minutes_and_lost_ones_in_a_day() {
     node.take(MembershipInput::Left(member(1)));
     // The second node reports that the third has left, and that the fourth does not answer.
     let said = vec![
-        MemberClaim::new(member(3), LEFT, foca::State::Down),
+        MemberClaim::new(member(3), LEFT_INCARNATION, foca::State::Down),
         MemberClaim::new(member(4), 0, foca::State::Down),
     ];
     let table = postcard::to_allocvec(&said).unwrap();
@@ -84,6 +84,6 @@ fn nodes_that_left_are_forgotten_in_minutes_and_lost_ones_in_a_day() {
         let due = node.machine.timers.range(..=(node.now + after, u64::MAX));
         due.filter(|(_, timer)| matches!(timer, Timer::RemoveDown(_))).count()
     };
-    assert_eq!(forgets(&node, FORGET_LEFT), 2);
+    assert_eq!(forgets(&node, DEPARTED_RETENTION), 2);
     assert_eq!(forgets(&node, Duration::from_secs(24 * 3600)), 3);
 }

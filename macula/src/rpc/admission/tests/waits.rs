@@ -14,7 +14,7 @@ async fn sample_hold_time(gate: &Arc<Gate>, held: Duration) {
 const MS: Duration = Duration::from_millis(1);
 
 #[tokio::test(start_paused = true)]
-async fn queue_refuses_calls_that_cannot_finish_in_time() {
+async fn queue_rejects_calls_that_cannot_finish_in_time() {
     let gate = Gate::new(1, 100);
     sample_hold_time(&gate, 100 * MS).await;
     // A call that finds a free slot is admitted, and its remaining time is not evaluated.
@@ -47,7 +47,7 @@ async fn queue_refuses_calls_that_cannot_finish_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_refuses_no_calls_when_samples_are_few_or_outdated() {
+async fn queue_rejects_no_calls_when_samples_are_few_or_stale() {
     let gate = Gate::new(1, 100);
     for calls in 0..8 {
         let running = admitted(&gate);
@@ -138,7 +138,7 @@ async fn nested_gates_add_their_expected_waits() {
 /// for the single slot finish in time. Rejected calls would not have, apart from the 25% margin on
 /// the wait. A call that finds a free slot is admitted without a check.
 #[tokio::test(start_paused = true)]
-async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_refused() {
+async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_rejected() {
     const HELD: Duration = MS.saturating_mul(10);
     let mut rng = rand::rngs::StdRng::seed_from_u64(21);
     let gate = Gate::new(1, 30);

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 const LOST: ArrivalDelays = [None, None];
-const AT_ONCE: ArrivalDelays = [Some(Duration::ZERO), None];
+const IMMEDIATE: ArrivalDelays = [Some(Duration::ZERO), None];
 
 fn addr(n: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n], 7000))
@@ -40,9 +40,9 @@ fn bursts(datagrams: &[ArrivalDelays]) -> Vec<usize> {
 }
 
 #[test]
-fn without_faults_everything_arrives_once_and_at_once() {
+fn without_faults_everything_arrives_once_and_immediately() {
     assert!(
-        send_many(&mut path(1), &Faults::none(), 1000).iter().all(|arrivals| *arrivals == AT_ONCE)
+        send_many(&mut path(1), &Faults::none(), 1000).iter().all(|arrivals| *arrivals == IMMEDIATE)
     );
 }
 
@@ -81,7 +81,7 @@ fn burst_loss_uses_longer_bursts_when_the_share_needs_them() {
 }
 
 #[test]
-fn a_burst_ends_when_the_fault_is_taken_back() {
+fn burst_stops_when_the_fault_is_removed() {
     let mut path = path(1);
     assert_eq!(lost(&send_many(&mut path, &Faults::none().burst_loss(1.0, 1.0), 10)), 10);
     assert_eq!(lost(&send_many(&mut path, &Faults::none(), 1)), 0);
@@ -183,7 +183,7 @@ fn bandwidth_limit_delays_datagrams_and_drops_those_that_would_wait_too_long() {
     assert_eq!(path.next(&faults, 1000, now + ms(150)), [Some(ms(555)), None]);
     // An idle path accepts a datagram of any length.
     assert_eq!(path.next(&faults, 20_000, now + ms(10_000)), [Some(ms(2005)), None]);
-    assert_eq!(path.next(&Faults::none(), 1000, now + ms(10_000)), AT_ONCE);
+    assert_eq!(path.next(&Faults::none(), 1000, now + ms(10_000)), IMMEDIATE);
 }
 
 #[test]
@@ -252,7 +252,7 @@ proptest! {
             prop_assert!(arrivals[0].is_some() || arrivals[1].is_none());
             let passing = match faults.bandwidth {
                 0 => Duration::ZERO,
-                rate => LONGEST_WAIT + Duration::from_secs_f64(bytes as f64 / rate as f64),
+                rate => MAX_QUEUE_DELAY + Duration::from_secs_f64(bytes as f64 / rate as f64),
             };
             let most = faults.delay + faults.jitter + faults.reorder.1 + passing + ms(1);
             for time in arrivals.into_iter().flatten() {

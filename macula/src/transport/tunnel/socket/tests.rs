@@ -68,7 +68,7 @@ async fn datagrams_arrive_whole_and_in_order_when_their_lengths_differ() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn udp_is_read_in_turn_when_a_tunnel_has_much() {
+async fn busy_tunnel_does_not_starve_udp() {
     let (relay, node) = pair(&MemoryNetwork::new(1));
     let addr = dial(&node).await.unwrap();
     send(&node, addr, &[1; 15_000], 3000);
@@ -89,7 +89,7 @@ async fn datagrams_are_lost_when_the_queue_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tunnel_ends_when_nobody_is_admitted_or_its_connection_has_ended() {
+async fn tunnel_closes_when_no_peer_is_admitted_or_its_connection_closes() {
     let (relay, node) = pair(&MemoryNetwork::new(1));
     let limits = Limits::default();
     let began = Instant::now();
@@ -109,7 +109,7 @@ async fn tunnel_ends_when_nobody_is_admitted_or_its_connection_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn relay_refuses_connections_above_its_limit_until_silent_ones_have_ended() {
+async fn relay_rejects_connections_above_its_limit_until_idle_ones_close() {
     let network = MemoryNetwork::new(1);
     let (_relay, node) = pair(&network);
     let mut silent = Vec::new();

@@ -11,9 +11,9 @@ use crate::client::sim::seeds;
 use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
 
-const HARM: Time = SECOND;
+const OVERLOAD_DURATION: Time = SECOND;
 /// All calls that are queued when the overload ends have finished or expired by then.
-const HEALS: Time = TIMEOUT + 100 * MS;
+const RECOVERY_TIME: Time = TIMEOUT + 100 * MS;
 const TIMEOUT: Time = 250 * MS;
 
 fn plan(seed: u64) -> Plan {
@@ -37,7 +37,7 @@ fn plan(seed: u64) -> Plan {
         // Only idempotent calls are hedged.
         idempotent: matches!(mode, CallMode::Hedged(_)) || !seed.is_multiple_of(3),
         budget: (200, if seed.is_multiple_of(7) { 1000 } else { 10 }),
-        ..Plan::usual(mode)
+        ..Plan::baseline(mode)
     }
 }
 
@@ -46,14 +46,14 @@ fn overload_ends_when_the_load_drops() {
     let name = "scenarios::overload::overload_ends_when_the_load_drops";
     let figures = seeds::each(name, 50, |seed| {
         let mut all = Cluster::new(seed, plan(seed));
-        all.run(HARM)?;
+        all.run(OVERLOAD_DURATION)?;
         all.plan.call_interval = 8333;
-        all.run(HEALS)?;
+        all.run(RECOVERY_TIME)?;
         let healed = all.world.now();
         all.run(SECOND)?;
         all.finish()?;
         // Without the time in which the queues fill.
-        let (done, _) = all.succeeded(HARM / 4, HARM);
+        let (done, _) = all.succeeded(OVERLOAD_DURATION / 4, OVERLOAD_DURATION);
         let (ok, calls) = all.succeeded(healed, Time::MAX);
         let (attempts, made) =
             all.callers.iter().fold((0, 0), |(a, c), one| (a + one.attempts, c + one.calls));
@@ -66,7 +66,7 @@ fn overload_ends_when_the_load_drops() {
         if lost * 5 > calls {
             return Err(format!("{lost} of {calls} calls still fail"));
         }
-        let all_done = all.runs.iter().filter(|run| (HARM / 4..HARM).contains(&run.at)).count();
+        let all_done = all.runs.iter().filter(|run| (OVERLOAD_DURATION / 4..OVERLOAD_DURATION).contains(&run.at)).count();
         Ok((all.plan.queue_size, [done, all_done, ok, calls, attempts as usize, made as usize]))
     });
     for queue_size in [12, 64, 1024] {

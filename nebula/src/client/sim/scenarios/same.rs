@@ -32,7 +32,7 @@ fn plan(seed: u64, traced: bool) -> Plan {
         callers_serve,
         twice: 50,
         traced,
-        ..Plan::usual(mode)
+        ..Plan::baseline(mode)
     }
 }
 

@@ -12,31 +12,31 @@ use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
 
 /// The start and the duration of the fault.
-const HURT: Time = SECOND;
-const HARM: Time = 5 * SECOND;
-const HEALED: Time = HURT + HARM;
+const FAULT_START: Time = SECOND;
+const FAULT_DURATION: Time = 5 * SECOND;
+const FAULT_END: Time = FAULT_START + FAULT_DURATION;
 /// The longest ejection after the fault. Each ejection lasts twice as long as the one before, ± 10
 /// %, so it is not longer than the time since the fault began plus the first ejection.
-const RETURNS: Time = HARM * 11 / 9 + 2200 * MS;
+const MAX_EJECTION_AFTER_FAULT: Time = FAULT_DURATION * 11 / 9 + 2200 * MS;
 /// The time in which each caller tries one of four servers again: of 80 calls, none does with a
 /// probability of 1 in 10^10.
-const COMES_BY: Time = 4 * SECOND;
+const REVISIT_TIME: Time = 4 * SECOND;
 
 /// A low load, so that only the fault has an effect.
 fn plan(seed: u64) -> Plan {
     let policies = [Policy::LeastLoaded, Policy::Random];
     let mode = CallMode::Unicast(policies[(seed % 2) as usize]);
-    Plan { call_interval: 50 * MS, idempotent: seed.is_multiple_of(3), ..Plan::usual(mode) }
+    Plan { call_interval: 50 * MS, idempotent: seed.is_multiple_of(3), ..Plan::baseline(mode) }
 }
 
 /// Runs a simulation in which server 0 has a fault for some time.
 fn run_with_fault(seed: u64, plan: Plan, health: Health) -> Result<Cluster, String> {
     let mut all = Cluster::new(seed, plan);
-    all.run(HURT)?;
+    all.run(FAULT_START)?;
     all.set_health(0, health)?;
-    all.run(HARM)?;
+    all.run(FAULT_DURATION)?;
     all.set_health(0, Health::Fine)?;
-    all.run(RETURNS + COMES_BY)?;
+    all.run(MAX_EJECTION_AFTER_FAULT + REVISIT_TIME)?;
     all.finish()?;
     for caller in 0..all.plan.callers {
         let back = |run: &&_| is_back(&all, run, caller);
@@ -48,7 +48,7 @@ fn run_with_fault(seed: u64, plan: Plan, health: Health) -> Result<Cluster, Stri
 }
 
 fn is_back(all: &Cluster, run: &super::super::cluster::Run, caller: usize) -> bool {
-    run.server == 0 && run.at >= HEALED && all.call_states[run.call].caller == caller
+    run.server == 0 && run.at >= FAULT_END && all.call_states[run.call].caller == caller
 }
 
 /// Attempts of a caller on server 0 that began in `[from, to)`.
@@ -77,14 +77,14 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
             for call in failed(&all) {
                 let may_have =
                     call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
-                if call.idempotent || call.began >= HURT || !may_have {
+                if call.idempotent || call.began >= FAULT_START || !may_have {
                     return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
                 }
             }
             for caller in 0..all.plan.callers {
                 // Two failures, a probe after two seconds, another after four more, and two attempts
                 // that began together with one of these.
-                let tries = attempts(&all, caller, HURT, HEALED);
+                let tries = attempts(&all, caller, FAULT_START, FAULT_END);
                 if tries > 6 {
                     return Err(format!("caller {caller} tried the faulty server {tries} times"));
                 }
@@ -97,19 +97,19 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
 /// Callers abandon an unresponsive server after half a second, or at the deadline if the call is
 /// not idempotent. After that the server gets no calls.
 #[test]
-fn silent_server_gets_no_calls_after_its_detection() {
-    const KNOWN: Time = HURT + 3500 * MS;
+fn frozen_server_gets_no_calls_after_its_detection() {
+    const DETECTED_AT: Time = FAULT_START + 3500 * MS;
     seeds::each("scenarios::sick::silent_server_gets_no_calls_after_its_detection", 50, |seed| {
         let all = run_with_fault(seed, plan(seed), Health::Silent)?;
         for call in failed(&all) {
             let may_have =
                 call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
-            if call.idempotent || call.began >= KNOWN || !may_have {
+            if call.idempotent || call.began >= DETECTED_AT || !may_have {
                 return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
             }
         }
         for caller in 0..all.plan.callers {
-            match attempts(&all, caller, KNOWN, HEALED) {
+            match attempts(&all, caller, DETECTED_AT, FAULT_END) {
                 0 => {}
                 tries => return Err(format!("caller {caller} tried the faulty server {tries} times")),
             }
@@ -132,19 +132,19 @@ fn unresponsive_server_gets_one_probe_per_caller_after_two_lost_calls() {
             let mut ends: Vec<_> = its.filter_map(|call| Some(call.outcome?.at)).collect();
             ends.sort_unstable();
             let Some(ejected) = ends.get(1) else { return Err("the caller did not lose two calls".into()) };
-            let tries = attempts(&all, caller, *ejected, HEALED);
+            let tries = attempts(&all, caller, *ejected, FAULT_END);
             if tries > 1 {
                 return Err(format!("caller {caller} tried the server {tries} times after {ejected}"));
             }
         }
         for call in failed(&all) {
-            if call.began >= HEALED
+            if call.began >= FAULT_END
                 || call.outcome.is_some_and(|outcome| outcome.executed == Executed::Yes)
             {
                 return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
             }
         }
-        Ok((failed(&all).count(), all.begun(HURT, HEALED).count()))
+        Ok((failed(&all).count(), all.begun(FAULT_START, FAULT_END).count()))
     });
     let (lost, calls) = lost.iter().fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
     println!("{lost} of {calls} calls were lost on the unresponsive server");

@@ -13,7 +13,7 @@ use crate::contract::policy::Policy;
 fn least_loaded_prefers_faster_servers() {
     let shares = seeds::each("scenarios::slow::least_loaded_prefers_faster_servers", 50, |seed| {
         let mode = CallMode::Unicast(Policy::LeastLoaded);
-        let mut all = Cluster::new(seed, Plan { call_interval: 6 * MS, ..Plan::usual(mode) });
+        let mut all = Cluster::new(seed, Plan { call_interval: 6 * MS, ..Plan::baseline(mode) });
         all.set_health(0, Health::Slow(10))?;
         all.run(SECOND)?;
         all.set_health(0, Health::Fine)?;
@@ -42,7 +42,7 @@ fn hedges_reduce_latency_within_their_budget() {
     let figures = seeds::each(name, 50, |seed| {
         let policy = if seed.is_multiple_of(2) { Policy::Random } else { Policy::LeastLoaded };
         let run = |mode| {
-            let plan = Plan { servers: 10, callers: 1, call_interval: 5 * MS, ..Plan::usual(mode) };
+            let plan = Plan { servers: 10, callers: 1, call_interval: 5 * MS, ..Plan::baseline(mode) };
             let mut all = Cluster::new(seed, plan);
             all.set_health(0, Health::Slow(20))?;
             all.run(3 * SECOND / 2)?;

@@ -21,7 +21,7 @@ fn steady(seed: u64, plan: Plan, time: Time) -> Result<Cluster, String> {
 #[test]
 fn round_robin_counts_differ_by_one_at_most() {
     seeds::each("scenarios::spread::round_robin_counts_differ_by_one_at_most", 50, |seed| {
-        let all = steady(seed, Plan::usual(CallMode::Unicast(Policy::RoundRobin)), SECOND / 2)?;
+        let all = steady(seed, Plan::baseline(CallMode::Unicast(Policy::RoundRobin)), SECOND / 2)?;
         for caller in 0..all.plan.callers {
             let mut firsts = all.firsts(0, Time::MAX, Some(caller));
             firsts.sort_unstable();
@@ -36,7 +36,7 @@ fn round_robin_counts_differ_by_one_at_most() {
 #[test]
 fn random_spreads_calls_evenly() {
     seeds::each("scenarios::spread::random_spreads_calls_evenly", 50, |seed| {
-        let all = steady(seed, Plan::usual(CallMode::Unicast(Policy::Random)), SECOND / 2)?;
+        let all = steady(seed, Plan::baseline(CallMode::Unicast(Policy::Random)), SECOND / 2)?;
         let firsts = all.firsts(0, Time::MAX, None);
         let most = at_most(all.call_states.len(), 0.25);
         // If one server gets too few calls, the others get too many, so the bound limits both.
@@ -55,13 +55,13 @@ fn local_first_and_closest_prefer_the_local_node() {
             let plan = Plan {
                 callers_serve: true,
                 call_interval: 8 * MS,
-                ..Plan::usual(CallMode::Unicast(policy))
+                ..Plan::baseline(CallMode::Unicast(policy))
             };
             let all = steady(seed, plan, SECOND / 2)?;
-            let elsewhere =
+            let not_hosted_here =
                 all.runs.iter().filter(|run| all.call_states[run.call].caller != run.server);
-            let elsewhere = elsewhere.count();
-            if elsewhere > 0 {
+            let not_hosted_here = not_hosted_here.count();
+            if not_hosted_here > 0 {
                 return Err(format!(
                     "{elsewhere} of {} calls went to a remote node",
                     all.call_states.len()
@@ -90,7 +90,7 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
     let figures = seeds::each(name, 50, |seed| {
         let mut figures = [LoadSpread { calls: 0, sum: 0, p99: 0, longest: 0 }; 4];
         for (figure, policy) in figures.iter_mut().zip(policies) {
-            let all = steady(seed, Plan::usual(CallMode::Unicast(policy)), SECOND / 2)?;
+            let all = steady(seed, Plan::baseline(CallMode::Unicast(policy)), SECOND / 2)?;
             // At first no loads are known.
             let times = all.times(SECOND / 5, Time::MAX);
             let longest = all.longest;
@@ -127,19 +127,19 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
 fn least_loaded_spreads_calls_when_loads_are_outdated() {
     let name = "scenarios::spread::least_loaded_spreads_calls_when_loads_are_outdated";
     let figures = seeds::each(name, 50, |seed| {
-        const PERIOD: Time = 250 * MS;
+        const LOAD_INTERVAL: Time = 250 * MS;
         let mode = CallMode::Unicast(Policy::LeastLoaded);
         let plan = Plan {
-            load_interval: Some(PERIOD),
+            load_interval: Some(LOAD_INTERVAL),
             call_interval: 12 * 1200,
             servers: 6,
             callers: 12,
-            ..Plan::usual(mode)
+            ..Plan::baseline(mode)
         };
-        let all = steady(seed, plan, 4 * PERIOD)?;
+        let all = steady(seed, plan, 4 * LOAD_INTERVAL)?;
         let mut worst = 0.0_f64;
         for period in 0..4 {
-            let (from, to) = (period * PERIOD, (period + 1) * PERIOD);
+            let (from, to) = (period * LOAD_INTERVAL, (period + 1) * LOAD_INTERVAL);
             let firsts = all.firsts(from, to, None);
             let calls = firsts.iter().sum();
             let most = firsts.iter().copied().max().unwrap_or_default();

@@ -13,7 +13,7 @@ const KEYS: u64 = 60;
 const SERVERS: usize = 5;
 /// The server is ejected for 2.2 seconds at most after its end; then each caller must make one call
 /// with one of its keys.
-const RETURNS: Time = 4 * SECOND;
+const RECOVERY_TIME: Time = 4 * SECOND;
 
 /// The servers that responded to calls for each key that began in `[from, to)`.
 fn owners(all: &Cluster, from: Time, to: Time) -> BTreeMap<u64, BTreeSet<usize>> {
@@ -36,7 +36,7 @@ fn sticky_key_moves_only_while_its_server_is_down() {
                 call_interval: 15 * MS,
                 body: 2 * MS,
                 concurrency: 8,
-                ..Plan::usual(CallMode::Keys(KEYS))
+                ..Plan::baseline(CallMode::Keys(KEYS))
             };
             let mut all = Cluster::new(seed, plan);
             let gone = (seed % SERVERS as u64) as usize;
@@ -44,11 +44,11 @@ fn sticky_key_moves_only_while_its_server_is_down() {
             all.set_health(gone, Health::Down)?;
             all.run(SECOND)?;
             all.set_health(gone, Health::Fine)?;
-            all.run(RETURNS + SECOND)?;
+            all.run(RECOVERY_TIME + SECOND)?;
             all.finish()?;
             let before = owners(&all, 0, SECOND - 50 * MS);
             let during = owners(&all, SECOND, 2 * SECOND);
-            let after = owners(&all, 2 * SECOND + RETURNS, Time::MAX);
+            let after = owners(&all, 2 * SECOND + RECOVERY_TIME, Time::MAX);
             let only =
                 |owners: &BTreeSet<usize>| owners.first().copied().filter(|_| owners.len() == 1);
             let mut moved = 0;

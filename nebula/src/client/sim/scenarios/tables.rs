@@ -33,7 +33,7 @@ fn name(known: &KnownNode) -> String {
     format!("{}{}", NAMES[known.name], HOSTS[known.host])
 }
 
-fn anew(rng: &mut SmallRng) -> KnownNode {
+fn random_node(rng: &mut SmallRng) -> KnownNode {
     let tags = (0..TAGS.len()).filter(|_| rng.random_range(0..2) == 0).collect();
     let (name, host) = (rng.random_range(0..NAMES.len()), rng.random_range(0..HOSTS.len()));
     KnownNode { name, host, tags, connected: rng.random_range(0..4) > 0 }
@@ -46,17 +46,17 @@ fn changes(table: &mut Table, next: &mut usize, rng: &mut SmallRng) {
         (2, Some(any)) => {
             // The node restarts with another key, and perhaps other tags.
             let former = table.remove(&any).unwrap();
-            let tags = anew(rng).tags;
+            let tags = random_node(rng).tags;
             table.insert(*next, KnownNode { tags, ..former });
             *next += 1;
         }
-        (3, Some(any)) => table.get_mut(&any).unwrap().tags = anew(rng).tags,
+        (3, Some(any)) => table.get_mut(&any).unwrap().tags = random_node(rng).tags,
         (4, Some(any)) => {
             let one = table.get_mut(&any).unwrap();
             one.connected = !one.connected;
         }
         _ => {
-            table.insert(*next, anew(rng));
+            table.insert(*next, random_node(rng));
             *next += 1;
         }
     }

@@ -26,7 +26,7 @@ pub(super) fn plan(seed: u64, idempotent: bool) -> Plan {
         timeout: 300 * MS,
         idempotent,
         twice: 100,
-        ..Plan::usual(mode)
+        ..Plan::baseline(mode)
     }
 }
 

@@ -72,7 +72,7 @@ fn all_without_a_target_is_an_error() {
 }
 
 #[test]
-fn all_asks_a_repeated_node_once() {
+fn all_calls_a_repeated_node_once() {
     let twice = vec![node(1), node(1)];
     let all = FanoutMachine::<(), ()>::all(twice, || unreachable!()).unwrap();
     assert_eq!(all.targets, [node(1)]);
@@ -90,7 +90,7 @@ fn all_is_decided_by_the_last_reply() {
 }
 
 #[test]
-fn all_lists_silent_nodes_after_the_deadline() {
+fn all_lists_unresponsive_nodes_after_the_deadline() {
     let mut all = all_of(3);
     assert_eq!(all.on_reply(1, Ok(2), MS, true), None);
     all.on_deadline();

@@ -27,7 +27,7 @@ fn busy(time: Duration) -> RetryFacts {
 }
 
 /// An attempt on a node that will reject the call again.
-fn refusing() -> RetryFacts {
+fn rejected() -> RetryFacts {
     RetryFacts {
         executed: Executed::No,
         again: false,
@@ -74,7 +74,7 @@ fn retry_follows_execution_and_idempotence() {
 }
 
 #[test]
-fn every_candidate_is_tried_before_starting_over() {
+fn every_candidate_is_tried_before_a_new_round() {
     let (mut call, budget, mut rng) = (FailoverMachine::new(3, false), large_budget(), rng());
     let mut step = || call.on_failure(failed(Executed::No), LONG, &budget, &mut rng);
     for round in 0..4 {
@@ -88,20 +88,20 @@ fn every_candidate_is_tried_before_starting_over() {
 }
 
 #[test]
-fn call_starts_over_only_when_a_node_neither_refused_it_nor_was_overloaded() {
+fn new_round_starts_only_when_a_node_neither_rejected_the_call_nor_was_overloaded() {
     let after = |first: RetryFacts, second: RetryFacts| {
         let (mut call, budget, mut rng) = (FailoverMachine::new(2, true), large_budget(), rng());
         assert_eq!(call.on_failure(first, LONG, &budget, &mut rng), RetryDecision::TryNext);
         call.on_failure(second, LONG, &budget, &mut rng)
     };
-    assert_eq!(after(refusing(), refusing()), RetryDecision::GiveUp);
+    assert_eq!(after(rejected(), rejected()), RetryDecision::GiveUp);
     let retry_after = Duration::from_secs(2);
     assert_eq!(
-        after(refusing(), busy(retry_after)),
+        after(rejected(), busy(retry_after)),
         RetryDecision::GiveUp,
         "the caller must get the error immediately"
     );
-    assert_waits(after(failed(Executed::No), refusing()), Duration::ZERO, 10);
+    assert_waits(after(failed(Executed::No), rejected()), Duration::ZERO, 10);
     // The requested time also applies if another node is the one that is worth a second attempt.
     assert_waits(after(failed(Executed::No), busy(retry_after)), retry_after, 10);
     assert_waits(after(busy(retry_after), failed(Executed::No)), retry_after, 10);
@@ -124,7 +124,7 @@ fn call_waits_for_the_shortest_retry_after_of_the_round() {
 }
 
 #[test]
-fn calls_with_the_same_retry_after_start_over_at_different_times() {
+fn calls_with_the_same_retry_after_retry_at_different_times() {
     let retry_after = Duration::from_secs(1);
     let (budget, mut rng) = (large_budget(), rng());
     let mut waits: Vec<_> = (0..100)
@@ -205,7 +205,7 @@ fn an_empty_budget_stops_retries_and_traffic_refills_it() {
 }
 
 #[test]
-fn next_node_takes_nothing_from_the_retry_budget_when_the_previous_one_refused() {
+fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     let (budget, mut rng) = (RetryBudget::new(0, 1), rng());
     let refused = RetryFacts { refused: true, ..failed(Executed::No) };
     let mut call = FailoverMachine::new(4, false);
@@ -251,7 +251,7 @@ fn giving_up_takes_nothing_from_the_retry_budget() {
         RetryDecision::GiveUp
     );
     let mut call = FailoverMachine::new(1, false);
-    assert_eq!(call.on_failure(refusing(), LONG, &budget, &mut rng), RetryDecision::GiveUp);
+    assert_eq!(call.on_failure(rejected(), LONG, &budget, &mut rng), RetryDecision::GiveUp);
     assert!(budget.withdraw());
     assert!(!budget.withdraw());
 }
@@ -406,7 +406,7 @@ fn call_is_sent_to_no_third_node_when_two_were_lost_with_it() {
 }
 
 #[test]
-fn call_may_lose_its_node_only_when_it_would_go_on_afterwards() {
+fn call_may_lose_its_node_only_when_it_would_continue_afterwards() {
     let lost = RetryFacts { lost: true, ..failed(Executed::Unknown) };
     for (earlier, reserve) in [(None, 1), (Some(lost), 2), (Some(failed(Executed::No)), 1)] {
         let (mut call, budget) = (FailoverMachine::new(1, true), RetryBudget::new(0, reserve));

@@ -28,7 +28,7 @@ pub(super) enum ReplyKind {
 }
 
 /// A rejected value is larger than a counted one by this number.
-const TURNED_DOWN: usize = 100;
+const REJECTED_OFFSET: usize = 100;
 /// The end of the whole call, in steps: after all results.
 const END: u32 = 99;
 
@@ -39,7 +39,7 @@ impl ReplyKind {
             Self::Success => (Ok(index), true),
             Self::App => (Err(CallError::App(index)), true),
             Self::Transport => (Err(CallError::Disconnected(AttemptLog::default())), true),
-            Self::TurnedDown => (Ok(index + TURNED_DOWN), false),
+            Self::TurnedDown => (Ok(index + REJECTED_OFFSET), false),
             Self::Late => (Err(CallError::Deadline(AttemptLog::default())), true),
         }
     }
@@ -93,7 +93,7 @@ impl Strategy {
     }
 
     pub(super) fn all(count: usize) -> Result<Self, NoTarget> {
-        let end = |all: Machine| listed(Kind::All, &all.into_replies(after(END), silent));
+        let end = |all: Machine| listed(Kind::All, &all.into_replies(after(END), unanswered_log));
         Ok(Self(Machine::all(nodes(count), why)?, end))
     }
 
@@ -122,7 +122,7 @@ pub(super) fn why() -> CandidateReport {
 }
 
 fn end_of_quorum(quorum: Machine) -> End {
-    match quorum.into_votes(after(END), silent) {
+    match quorum.into_votes(after(END), unanswered_log) {
         Ok(votes) => {
             assert_eq!(votes.successes().len(), votes.required());
             let said = |(index, shown)| match shown {
@@ -148,7 +148,7 @@ fn end_of_quorum(quorum: Machine) -> End {
 }
 
 fn end_of_first(first: Machine) -> End {
-    match first.into_first(after(END), silent) {
+    match first.into_first(after(END), unanswered_log) {
         Ok(reply) => match shown(&Entry::from(reply)) {
             (index, FinalResult::Received(ReplyKind::Success, step)) => End::First(index, step),
             other => panic!("unexpected first success: {other:?}"),
@@ -168,7 +168,7 @@ fn after(step: u32) -> Duration {
 }
 
 /// Returns a log that only that node can have.
-fn silent(index: usize, node: &NodeRef) -> AttemptLog {
+fn unanswered_log(index: usize, node: &NodeRef) -> AttemptLog {
     assert_eq!(usize::from(node.id.as_bytes()[0]), index);
     AttemptLog::from(attempt(&node.name, Executed::Unknown))
 }
@@ -182,7 +182,7 @@ fn shown(entry: &Entry<usize, usize>) -> (usize, FinalResult) {
     };
     let reply = match &entry.result {
         Ok(value) if *value == index => ReplyKind::Success,
-        Ok(value) if *value == index + TURNED_DOWN => ReplyKind::TurnedDown,
+        Ok(value) if *value == index + REJECTED_OFFSET => ReplyKind::TurnedDown,
         Err(CallError::App(error)) if *error == index => ReplyKind::App,
         Err(CallError::Disconnected(_)) => ReplyKind::Transport,
         Err(CallError::Deadline(log)) if log.attempts().is_empty() => ReplyKind::Late,

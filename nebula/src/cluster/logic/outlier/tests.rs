@@ -22,15 +22,15 @@ fn candidates(count: u8) -> Vec<Candidate> {
 }
 
 /// The random number that gives no jitter.
-fn exactly() -> u32 {
+fn no_jitter() -> u32 {
     JITTER
 }
 
 fn fails(outliers: &mut OutlierTable, node: u8, now: Instant) -> Option<Duration> {
-    outliers.failed(id(node), now, now, exactly)
+    outliers.failed(id(node), now, now, no_jitter)
 }
 
-fn passed_over(outliers: &OutlierTable, all: &[Candidate], now: Instant) -> Vec<u8> {
+fn ejected_nodes(outliers: &OutlierTable, all: &[Candidate], now: Instant) -> Vec<u8> {
     let mut all = all.to_vec();
     outliers.pass_over(&mut all, now);
     let suspects = all.iter().filter(|candidate| candidate.suspect);
@@ -44,13 +44,13 @@ fn node_is_ejected_after_two_failures_and_restored_by_a_success() {
     assert!(!outliers.succeeded(&id(1)));
     assert_eq!(outliers.len(), 0);
     assert_eq!(fails(&mut outliers, 1, now), None);
-    assert_eq!(passed_over(&outliers, &all, now), [0_u8; 0]);
+    assert_eq!(ejected_nodes(&outliers, &all, now), [0_u8; 0]);
     assert_eq!(fails(&mut outliers, 1, now), Some(2 * SECOND));
-    assert_eq!(passed_over(&outliers, &all, now), [1]);
-    assert_eq!(passed_over(&outliers, &all, now + 2 * SECOND - MS), [1]);
-    assert_eq!(passed_over(&outliers, &all, now + 2 * SECOND), [0_u8; 0]);
+    assert_eq!(ejected_nodes(&outliers, &all, now), [1]);
+    assert_eq!(ejected_nodes(&outliers, &all, now + 2 * SECOND - MS), [1]);
+    assert_eq!(ejected_nodes(&outliers, &all, now + 2 * SECOND), [0_u8; 0]);
     assert!(outliers.succeeded(&id(1)));
-    assert_eq!(passed_over(&outliers, &all, now), [0_u8; 0]);
+    assert_eq!(ejected_nodes(&outliers, &all, now), [0_u8; 0]);
     assert_eq!(outliers.len(), 0);
 }
 
@@ -95,15 +95,15 @@ fn ejected_node_is_probed_by_one_call_at_a_time() {
     let due = began + 2 * SECOND;
     assert!(outliers.begins(&id(1), due));
     assert!(!outliers.begins(&id(1), due));
-    assert_eq!(passed_over(&outliers, &all, due), [1]);
+    assert_eq!(ejected_nodes(&outliers, &all, due), [1]);
     // The probe was cancelled, which is no result.
     outliers.probe_ended(&id(1), due);
-    assert_eq!(passed_over(&outliers, &all, due), [0_u8; 0]);
+    assert_eq!(ejected_nodes(&outliers, &all, due), [0_u8; 0]);
     assert!(outliers.begins(&id(1), due));
     let failed = due + SECOND;
-    assert_eq!(outliers.failed(id(1), due, failed, exactly), Some(4 * SECOND));
+    assert_eq!(outliers.failed(id(1), due, failed, no_jitter), Some(4 * SECOND));
     outliers.probe_ended(&id(1), due);
-    assert_eq!(passed_over(&outliers, &all, failed + 4 * SECOND - MS), [1]);
+    assert_eq!(ejected_nodes(&outliers, &all, failed + 4 * SECOND - MS), [1]);
     assert!(outliers.begins(&id(1), failed + 4 * SECOND));
     assert!(outliers.succeeded(&id(1)));
     outliers.probe_ended(&id(1), failed + 4 * SECOND);
@@ -118,21 +118,21 @@ fn probe_blocks_other_probes_for_a_minute_at_most() {
     let first = began + 2 * SECOND;
     assert!(outliers.begins(&id(1), first));
     let second = first + MAX_EJECTION;
-    assert_eq!(passed_over(&outliers, &all, second - MS), [1]);
-    assert_eq!(passed_over(&outliers, &all, second), [0_u8; 0]);
+    assert_eq!(ejected_nodes(&outliers, &all, second - MS), [1]);
+    assert_eq!(ejected_nodes(&outliers, &all, second), [0_u8; 0]);
     assert!(outliers.begins(&id(1), second));
     // The end of the first probe does not end the second.
     outliers.probe_ended(&id(1), first);
-    assert_eq!(passed_over(&outliers, &all, second), [1]);
+    assert_eq!(ejected_nodes(&outliers, &all, second), [1]);
     outliers.probe_ended(&id(1), second);
-    assert_eq!(passed_over(&outliers, &all, second), [0_u8; 0]);
+    assert_eq!(ejected_nodes(&outliers, &all, second), [0_u8; 0]);
 }
 
 #[test]
 fn failures_of_calls_older_than_the_ejection_are_ignored() {
     let (mut outliers, began) = (OutlierTable::default(), start());
     let now = began + SECOND;
-    let mut fail = |began, now| outliers.failed(id(1), began, now, exactly);
+    let mut fail = |began, now| outliers.failed(id(1), began, now, no_jitter);
     assert_eq!(fail(began, now), None);
     assert_eq!(fail(began, now), Some(2 * SECOND));
     for later in [now, now + SECOND, now + 9 * SECOND] {
@@ -152,14 +152,14 @@ fn at_most_half_of_the_candidates_are_ejected() {
     let again = now + 2 * SECOND;
     assert!(fails(&mut outliers, 3, again).is_some());
     for (count, most) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
-        assert_eq!(passed_over(&outliers, &candidates(count), now).len(), most, "{count}");
+        assert_eq!(ejected_nodes(&outliers, &candidates(count), now).len(), most, "{count}");
     }
-    assert_eq!(passed_over(&outliers, &candidates(4), now), [0, 3]);
+    assert_eq!(ejected_nodes(&outliers, &candidates(4), now), [0, 3]);
     // This node is never marked, and a suspect candidate does not count against the limit.
     let mut all = candidates(4);
     all[3].itself = true;
     all[0].suspect = true;
-    assert_eq!(passed_over(&outliers, &all, now), [0, 1, 2]);
+    assert_eq!(ejected_nodes(&outliers, &all, now), [0, 1, 2]);
 }
 
 #[test]
@@ -196,11 +196,11 @@ proptest! {
                 }
                 _ => drop(outliers.failed(id(node), now, now, || drawn)),
             }
-            let over = passed_over(&outliers, &all, now);
+            let over = ejected_nodes(&outliers, &all, now);
             prop_assert!(over.len() <= usize::from(count / 2));
         }
         let later = now + Duration::from_secs(66);
-        prop_assert_eq!(passed_over(&outliers, &all, later), [0_u8; 0]);
+        prop_assert_eq!(ejected_nodes(&outliers, &all, later), [0_u8; 0]);
     }
 }
 
@@ -260,7 +260,7 @@ fn outliers_agree_with_a_simple_model() {
                     let seconds = 2_u64.pow(held.ejections.len().min(10) as u32 + 1).min(60);
                     let time = Duration::from_secs(seconds);
                     let expected = ejects.then_some(time);
-                    let ejection = outliers.failed(id(node), began, now, exactly);
+                    let ejection = outliers.failed(id(node), began, now, no_jitter);
                     assert_eq!(ejection, expected, "step {step}");
                     if ejects {
                         held.ejections.push((now, now + time));
@@ -273,7 +273,7 @@ fn outliers_agree_with_a_simple_model() {
                 held.probe = held.probe.filter(|other| *other != began);
             }
         }
-        let over = passed_over(&outliers, &candidates(NODES), now);
+        let over = ejected_nodes(&outliers, &candidates(NODES), now);
         let held: Vec<_> = (0..NODES).filter(|n| models[usize::from(*n)].is_active(now)).collect();
         assert!(over.iter().all(|node| held.contains(node)), "step {step}");
         assert_eq!(over.len(), held.len().min(usize::from(NODES) / 2), "step {step}");

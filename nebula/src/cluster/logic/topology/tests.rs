@@ -25,7 +25,7 @@ fn configured(selector: &str) -> Vec<String> {
     four().configured(&selector).into_iter().map(|name| name.replace("@host", "")).collect()
 }
 
-fn refused(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     Topology::from_toml(text).unwrap_err().to_string()
 }
 
@@ -72,24 +72,24 @@ fn check_accepts_known_names_and_tags() {
 
 /// CFG-25: unknown names and tags, each with and without negation.
 #[test]
-fn check_refuses_unknown_names_and_tags_anywhere_in_a_selector() {
+fn check_rejects_unknown_names_and_tags_anywhere_in_a_selector() {
     for selector in ["&x", "!&x", "&db !&x", "&db | &x", "!(&db &x)"] {
-        let refused = four().check(&parse(selector).unwrap()).unwrap_err();
-        let UnknownInSelector::Tag { tag, .. } = refused else { panic!("{selector}: {refused}") };
+        let parse_error = four().check(&parse(selector).unwrap()).unwrap_err();
+        let UnknownInSelector::Tag { tag, .. } = parse_error else { panic!("{selector}: {refused}") };
         assert_eq!(tag, "x");
     }
     for selector in ["@x", "!@x", "&db !@x", r#"@"nebula@x""#, r#"@db | @"nebula@x""#] {
-        let refused = four().check(&parse(selector).unwrap()).unwrap_err();
-        assert!(matches!(refused, UnknownInSelector::Node { .. }), "{selector}: {refused}");
+        let parse_error = four().check(&parse(selector).unwrap()).unwrap_err();
+        assert!(matches!(parse_error, UnknownInSelector::Node { .. }), "{selector}: {refused}");
     }
 }
 
 /// CFG-28, and other selectors that match no node.
 #[test]
-fn check_refuses_selectors_that_match_no_node() {
+fn check_rejects_selectors_that_match_no_node() {
     for selector in ["&db !&db", "@search @full", "@nebula &search", "!&db !&storage", "!*"] {
-        let refused = four().check(&parse(selector).unwrap());
-        assert_eq!(refused, Err(UnknownInSelector::NoMatch { selector: selector.into() }));
+        let parse_error = four().check(&parse(selector).unwrap());
+        assert_eq!(parse_error, Err(UnknownInSelector::NoMatch { selector: selector.into() }));
     }
     assert_eq!(four().check(&parse("&db !&db | &storage").unwrap()), Ok(()));
 }
@@ -128,7 +128,7 @@ fn topology_allows_several_nodes_with_one_short_name() {
 
 /// CFG-26: tags are a string or a list of strings; anything else is rejected.
 #[test]
-fn invalid_topology_file_is_refused_with_its_line() {
+fn invalid_topology_file_is_rejected_with_its_line() {
     let why = "white space, quotes, hidden characters and any of `&|!@(),;` are kept out";
     let tags = "must be a string or a list of strings, not";
     for (text, expected) in [
@@ -161,7 +161,7 @@ fn invalid_topology_file_is_refused_with_its_line() {
         ),
         ("[nodes]\na = '&x'", format!("line 2: the node `a` cannot have the tag `&x`: {why}")),
     ] {
-        assert_eq!(refused(text), expected, "{text}");
+        assert_eq!(parse_error(text), expected, "{text}");
     }
 }
 
@@ -177,7 +177,7 @@ fn topology_limits_names_and_tags() {
     assert_eq!(tag(MAX_TAG_BYTES).unwrap().len(), 1);
     let error = tag(MAX_TAG_BYTES + 2).unwrap_err().to_string();
     assert!(error.ends_with("`: it is longer than 64 bytes"), "{error}");
-    let error = refused(&format!("[nodes]\n\na = '{}'", "x".repeat(65)));
+    let error = parse_error(&format!("[nodes]\n\na = '{}'", "x".repeat(65)));
     assert!(error.starts_with("line 3: the node `a` cannot have the tag `xx"), "{error}");
 
     let tags = |count: usize| Topology::new().node("db", (0..count).map(|i| i.to_string()));
@@ -195,20 +195,20 @@ fn topology_and_mesh_agree_on_hidden_characters() {
 }
 
 #[test]
-fn topology_refuses_duplicate_nodes() {
+fn topology_rejects_duplicate_nodes() {
     let twice = Topology::new().node("a@h", ["x"]).unwrap().node("a@h", ["y"]).unwrap_err();
     assert_eq!(twice.to_string(), "the node `a@h` is declared twice");
-    let error = refused("[nodes]\n\"a@h\" = \"x\"\nb = []\n'a@h' = 'y'");
+    let error = parse_error("[nodes]\n\"a@h\" = \"x\"\nb = []\n'a@h' = 'y'");
     assert!(error.starts_with("line 4: duplicate key") && error.contains("a@h"), "{error}");
 }
 
 #[test]
-fn invalid_toml_is_refused_with_its_line() {
-    let error = refused("[nodes]\na = \n");
+fn invalid_toml_is_rejected_with_its_line() {
+    let error = parse_error("[nodes]\na = \n");
     assert!(error.starts_with("line 2: "), "{error}");
-    assert!(refused("[nodes\n").starts_with("line 1: "));
+    assert!(parse_error("[nodes\n").starts_with("line 1: "));
     let large = format!("[nodes]\n#{}", "x".repeat(MAX_FILE as usize));
-    assert_eq!(refused(&large), "a topology may be 1 MiB at most");
+    assert_eq!(parse_error(&large), "a topology may be 1 MiB at most");
 }
 
 #[test]

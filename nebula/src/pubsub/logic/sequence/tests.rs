@@ -98,7 +98,7 @@ impl SimulatedConnection {
 
     fn arrive(&mut self, batch: EventBatch, answered: bool) {
         match self.receive(&batch) {
-            _ if !answered => self.queue.send_again(batch),
+            _ if !answered => self.queue.retransmit(batch),
             Some(next) => self.queue.confirm(batch, next),
             None => self.queue.reopen(batch),
         }
@@ -135,7 +135,7 @@ proptest! {
                     if let Some(batch) = link.take(which) { link.arrive(batch, answered) }
                 }
                 Step::Lose { which } => {
-                    if let Some(batch) = link.take(which) { link.queue.send_again(batch) }
+                    if let Some(batch) = link.take(which) { link.queue.retransmit(batch) }
                 }
                 Step::Repeat { which } => {
                     if let Some(batch) = link.sent.iter().rev().nth(which).cloned() {
@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn repeated_batch_is_not_delivered_again() {
+fn duplicate_batch_is_not_delivered_again() {
     let mut queue = SimulatedConnection::session(1);
     let mut sequence = BatchSequencer::default();
     for number in 1..5 {

@@ -144,7 +144,7 @@ fn resolve_orders_optional_dependencies_without_adding_them() {
 
 /// ORD-10: the error names the plugin and its missing dependency.
 #[test]
-fn resolve_refuses_a_missing_required_plugin() {
+fn resolve_rejects_a_missing_required_plugin() {
     let refused = names(&[Arc::new(Strict)]).unwrap_err();
     assert_eq!(
         refused.to_string(),
@@ -163,7 +163,7 @@ fn resolve_reverses_the_listed_order_within_a_group() {
 }
 
 #[test]
-fn resolve_refuses_cycles_duplicates_and_too_many_plugins() {
+fn resolve_rejects_cycles_duplicates_and_too_many_plugins() {
     let circle = names(&[Arc::new(Yin)]).unwrap_err().to_string();
     assert_eq!(circle, "these plugins come after each other in a circle: Yin -> Yang -> Yin");
     let twice = names(&[Arc::new(Alone), Arc::new(Alone)]).unwrap_err();

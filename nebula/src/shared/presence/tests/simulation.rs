@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
-use crate::shared::presence::state::{EntryPlace, Message, PresenceState};
+use crate::shared::presence::state::{EntryLocation, Message, PresenceState};
 use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 
 const NODES: usize = 7;
@@ -19,11 +19,11 @@ const NAMES: [&str; 2] = ["online", "typing"];
 struct SimulatedNode {
     state: PresenceState,
     run: u64,
-    entries: Vec<EntryPlace>,
+    entries: Vec<EntryLocation>,
     /// The other nodes that this one knows of, with their runs.
     listed: BTreeMap<usize, u64>,
     /// The entries of each listed node that have been visible on this node.
-    shown: BTreeMap<usize, BTreeSet<EntryPlace>>,
+    shown: BTreeMap<usize, BTreeSet<EntryLocation>>,
 }
 
 struct World {
@@ -54,7 +54,7 @@ impl World {
             runs: 0,
         };
         world.nodes = (0..nodes).map(|index| world.start(index)).collect();
-        (0..nodes).for_each(|index| world.look(index));
+        (0..nodes).for_each(|index| world.refresh_view(index));
         world
     }
 
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Refreshes a node's membership view.
-    fn look(&mut self, at: usize) {
+    fn refresh_view(&mut self, at: usize) {
         let others =
             (0..self.nodes.len()).filter(|&other| other != at && self.is_connected[at][other]);
         let listed: BTreeMap<_, _> = others.map(|other| (other, self.nodes[other].run)).collect();
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// The entries of a node, as another one shows them.
-    fn entries_of(&self, node: usize, at: usize) -> BTreeMap<EntryPlace, Encoded> {
+    fn entries_of(&self, node: usize, at: usize) -> BTreeMap<EntryLocation, Encoded> {
         let id = node_ref(node).id;
         let table = &self.nodes[at].state.table;
         let objects = &table.objects;
@@ -125,7 +125,7 @@ impl World {
         let all = all.flat_map(|(name, (key, entries))| {
             let own = entries.iter().filter(|entry| entry.node.id == id);
             own.map(move |entry| {
-                let place = EntryPlace { id: entry.id, name: name.into(), key: key.clone() };
+                let place = EntryLocation { id: entry.id, name: name.into(), key: key.clone() };
                 (place, entry.value.clone())
             })
         });
@@ -137,7 +137,7 @@ impl World {
         for (other, run) in self.nodes[at].listed.clone() {
             let there = self.entries_of(other, at).into_keys().collect::<BTreeSet<_>>();
             if run == self.nodes[other].run {
-                let exists = |one: &&EntryPlace| self.nodes[other].entries.contains(one);
+                let exists = |one: &&EntryLocation| self.nodes[other].entries.contains(one);
                 let mut shown =
                     self.nodes[at].shown.get(&other).into_iter().flatten().filter(exists);
                 let vanished = shown.find(|one| !there.contains(one));
@@ -150,7 +150,7 @@ impl World {
     /// Delivers all messages until no node has anything to send.
     fn settle(&mut self) {
         self.is_connected = [[true; NODES]; NODES];
-        (0..self.nodes.len()).for_each(|index| self.look(index));
+        (0..self.nodes.len()).for_each(|index| self.refresh_view(index));
         for _ in 0..10 {
             for from in 0..self.nodes.len() {
                 (0..self.nodes.len())
@@ -183,10 +183,10 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
                 0 => {
                     // The node is killed and restarted.
                     world.nodes[at] = world.start(at);
-                    world.look(at);
+                    world.refresh_view(at);
                 }
                 1 => world.is_connected[at][to] ^= true,
-                2..6 => world.look(at),
+                2..6 => world.refresh_view(at),
                 6..20 => world.change(at),
                 20 => {
                     if let Some((from, to, message)) = world.late.pop() {
@@ -202,7 +202,7 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
         world.check_all_equal();
         let table = &world.nodes[0].state.table;
         let entries = (0..NODES).map(|node| world.entries_of(node, 0));
-        let bytes = entries.clone().flatten().map(|(EntryPlace { name, key, .. }, value)| {
+        let bytes = entries.clone().flatten().map(|(EntryLocation { name, key, .. }, value)| {
             crate::shared::presence::state::cost(&name, &key, &value)
         });
         assert_eq!(table.bytes(), bytes.sum::<usize>());

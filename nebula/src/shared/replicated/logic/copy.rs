@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::replica::Replica;
-use super::versions::{ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, ValuePlace, Version};
+use super::versions::{ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, ValueLocation, Version};
 
 /// A delta that is being copied.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl DeltaCopy {
         }
     }
 
-    fn add(&mut self, place: &ValuePlace, version: &Version) {
+    fn add(&mut self, place: &ValueLocation, version: &Version) {
         match &mut self.removed {
             Removed::AllBut(others) if self.since.contains(version.change) => {
                 others.push(version.change);

@@ -13,7 +13,7 @@ use super::versions::{Delta, Seen};
 use crate::client::reply::NodeRef;
 
 /// The maximum size of a pushed message once peers can no longer fetch, in bytes.
-const MAX_LAST_BYTES: usize = 8 << 20;
+const MAX_FINAL_PUSH_BYTES: usize = 8 << 20;
 
 /// A node's state when it began to stop.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub(crate) struct HandOverProgress {
 }
 
 /// After this many fetches without progress, a peer probably has no capacity for the state.
-const MAX_REPEATED: u32 = 3;
+const MAX_STALLED_FETCHES: u32 = 3;
 
 impl HandOverProgress {
     /// Records that the peer starts fetching what it has not `seen`, or continues a fetch. Returns
@@ -52,7 +52,7 @@ impl HandOverProgress {
             self.repeated = if self.seen.contains_all(seen) { self.repeated + 1 } else { 0 };
             self.seen.add_all(seen);
         }
-        self.repeated <= MAX_REPEATED
+        self.repeated <= MAX_STALLED_FETCHES
     }
 
     pub(crate) fn has(&self, all: &HandOverState) -> bool {
@@ -79,7 +79,7 @@ impl HandOverProgress {
             self.has_confirmed = true;
             return None;
         };
-        if delta.bytes() > MAX_LAST_BYTES {
+        if delta.bytes() > MAX_FINAL_PUSH_BYTES {
             return None;
         }
         self.unconfirmed = Some(delta.until.clone());

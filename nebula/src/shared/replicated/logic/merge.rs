@@ -11,7 +11,7 @@ use std::vec;
 
 use super::replica::Replica;
 use super::store::cost;
-use super::versions::{ChangeId, Delta, DeltaValue, Removal, Removed, Seen, ValuePlace, Version};
+use super::versions::{ChangeId, Delta, DeltaValue, Removal, Removed, Seen, ValueLocation, Version};
 use crate::shared::MAX_RECEIVED_BYTES;
 
 /// The limit on the number of values plus writers. It also covers what the byte limit does not
@@ -32,7 +32,7 @@ pub(crate) enum MergeError {
 pub(crate) struct Merge {
     until: Seen,
     /// The values that are new.
-    values: vec::IntoIter<(ValuePlace, Version)>,
+    values: vec::IntoIter<(ValueLocation, Version)>,
     /// The accounted size of the new values.
     bytes: usize,
     removals: Removals,
@@ -67,7 +67,7 @@ impl Merge {
         let values =
             values.into_iter().filter_map(|DeltaValue(object, key, change, time, value)| {
                 let object = Arc::clone(objects.get(object as usize)?);
-                Some((ValuePlace { object, key }, Version { change, time, value }))
+                Some((ValueLocation { object, key }, Version { change, time, value }))
             });
         let mut values: Vec<_> = values.collect();
         let removals = match removed {
@@ -110,9 +110,9 @@ impl Replica {
     /// Merges at most `count` values and as many removals. Returns whether the merge is complete.
     pub(crate) fn merge_more(&mut self, merge: &mut Merge, count: usize) -> bool {
         // Add the new values first, so that watchers never see a replaced key as removed.
-        for (ValuePlace { object, key }, version) in merge.values.by_ref().take(count) {
+        for (ValueLocation { object, key }, version) in merge.values.by_ref().take(count) {
             let object = self.store.objects.stored_id(&*object).unwrap_or(object);
-            self.store.add(ValuePlace { object, key }, version);
+            self.store.add(ValueLocation { object, key }, version);
         }
         let is_complete = merge.values.len() == 0 && self.remove_more(merge, count);
         if is_complete {

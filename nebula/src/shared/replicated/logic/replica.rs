@@ -12,7 +12,7 @@
 use super::removals::RemovalLog;
 use super::store::{VersionStore, cost};
 use super::versions::{
-    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_BYTES, ValuePlace, Version,
+    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, VALUE_BYTES, ValueLocation, Version,
 };
 use crate::shared::encoded::Encoded;
 use crate::shared::{MAX_BYTES, SharedError};
@@ -56,7 +56,7 @@ impl Replica {
     /// Sets the value of a key at the time `now`, in milliseconds since the Unix epoch.
     pub(crate) fn put(
         &mut self,
-        place: ValuePlace,
+        place: ValueLocation,
         now: u64,
         value: Encoded,
     ) -> Result<(), SharedError> {
@@ -71,7 +71,7 @@ impl Replica {
     }
 
     /// Sets the value of a key, ignoring the size limit.
-    pub(crate) fn put_unlimited(&mut self, place: ValuePlace, now: u64, value: Encoded) {
+    pub(crate) fn put_unlimited(&mut self, place: ValueLocation, now: u64, value: Encoded) {
         let change = self.begin_change();
         let replaced = self.changes_of(&place);
         // Add the new value first, so that watchers never see the key as removed.
@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// Removes a key. Returns whether it was there.
-    pub(crate) fn remove(&mut self, place: &ValuePlace) -> bool {
+    pub(crate) fn remove(&mut self, place: &ValueLocation) -> bool {
         let removed = self.changes_of(place);
         if removed.is_empty() {
             return false;
@@ -96,7 +96,7 @@ impl Replica {
         change
     }
 
-    fn changes_of(&self, place: &ValuePlace) -> Vec<ChangeId> {
+    fn changes_of(&self, place: &ValueLocation) -> Vec<ChangeId> {
         let versions = self.store.objects.get(&*place.object, &place.key);
         versions.iter().map(|version| version.change).collect()
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::versions::{ChangeId, Kind, ObjectId, ValuePlace, Version};
+use super::versions::{ChangeId, Kind, ObjectId, ValueLocation, Version};
 use crate::shared::encoded::Encoded;
 use crate::shared::objects::ObjectTable;
 
@@ -17,19 +17,19 @@ pub(crate) struct VersionStore {
     /// A key has several versions if they were written concurrently.
     pub(crate) objects: ObjectTable<Arc<ObjectId>, Vec<Version>>,
     /// The location of each change's live value.
-    by_change: BTreeMap<ChangeId, ValuePlace>,
+    by_change: BTreeMap<ChangeId, ValueLocation>,
     /// The sums of counters.
     sums: BTreeMap<Arc<ObjectId>, i64>,
     bytes: usize,
     /// The keys that have changed since the last [`take_unsaved`](Self::take_unsaved).
-    unsaved: Option<BTreeSet<ValuePlace>>,
+    unsaved: Option<BTreeSet<ValueLocation>>,
     /// While a [copy](super::copy) is made: the values that were removed since its last step.
-    pub(super) removed: Option<Vec<(ValuePlace, Version)>>,
+    pub(super) removed: Option<Vec<(ValueLocation, Version)>>,
 }
 
 /// The size of a value, as counted against the limit. Counters are exempt, because their entries
 /// cannot be removed.
-pub(crate) fn cost(place: &ValuePlace, value: &[u8]) -> usize {
+pub(crate) fn cost(place: &ValueLocation, value: &[u8]) -> usize {
     match place.object.kind {
         Kind::COUNTER => 0,
         _ => VALUE_BYTES + place.object.name.len() + place.key.len() + value.len(),
@@ -93,7 +93,7 @@ impl VersionStore {
         &self,
         writer: u64,
         number: u64,
-    ) -> impl Iterator<Item = (&ValuePlace, &Version)> {
+    ) -> impl Iterator<Item = (&ValueLocation, &Version)> {
         let least = ChangeId { writer, number: number.saturating_add(1) };
         let range = self.by_change.range(least..=ChangeId { writer, number: u64::MAX });
         range.filter_map(|(change, place)| {
@@ -103,7 +103,7 @@ impl VersionStore {
     }
 
     /// Adds a version.
-    pub(crate) fn add(&mut self, place: ValuePlace, version: Version) {
+    pub(crate) fn add(&mut self, place: ValueLocation, version: Version) {
         self.bytes += cost(&place, &version.value);
         self.by_change.insert(version.change, place.clone());
         self.edit(&place, |versions| {
@@ -129,8 +129,8 @@ impl VersionStore {
     }
 
     /// Changes the versions of a key. Notifies watchers if its value has changed.
-    fn edit(&mut self, place: &ValuePlace, edit: impl FnOnce(&mut Vec<Version>)) {
-        let ValuePlace { object, key } = place;
+    fn edit(&mut self, place: &ValueLocation, edit: impl FnOnce(&mut Vec<Version>)) {
+        let ValueLocation { object, key } = place;
         let value = |versions: &[Version]| winner(versions).map(|version| version.value.clone());
         let (mut before, mut after) = (None, None);
         self.objects.edit(object, key, |versions| {
@@ -170,10 +170,10 @@ impl VersionStore {
 
     /// Takes changed keys with their versions, until only `left` remain.
     #[cfg(feature = "persist")]
-    pub(crate) fn take_unsaved(&mut self, left: usize) -> Vec<(ValuePlace, Vec<Version>)> {
+    pub(crate) fn take_unsaved(&mut self, left: usize) -> Vec<(ValueLocation, Vec<Version>)> {
         let Some(unsaved) = &mut self.unsaved else { return Vec::new() };
         let count = unsaved.len().saturating_sub(left);
-        let read = |place: ValuePlace| {
+        let read = |place: ValueLocation| {
             let versions = self.objects.get(&*place.object, &place.key).to_vec();
             (place, versions)
         };

@@ -98,7 +98,7 @@ pub(crate) struct ObjectId {
 
 /// The location of a value.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct ValuePlace {
+pub(crate) struct ValueLocation {
     pub(crate) object: Arc<ObjectId>,
     pub(crate) key: Encoded,
 }
@@ -185,7 +185,7 @@ impl DeltaBuilder {
         self.values.reserve(values);
     }
 
-    pub(crate) fn add(&mut self, place: &ValuePlace, version: &Version) {
+    pub(crate) fn add(&mut self, place: &ValueLocation, version: &Version) {
         let next = self.positions.len() as u32;
         let object = *self.positions.entry(Arc::clone(&place.object)).or_insert(next);
         let Version { change, time, value } = version.clone();

@@ -11,7 +11,7 @@ use crate::client::reply::NodeRef;
 use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 use crate::shared::replicated::logic::exchange::{Answer, Message, ReplicatedState};
 use crate::shared::replicated::logic::replica::Replica;
-use crate::shared::replicated::logic::versions::{Kind, ObjectId, ValuePlace};
+use crate::shared::replicated::logic::versions::{Kind, ObjectId, ValueLocation};
 
 struct World {
     rng: SmallRng,
@@ -20,7 +20,7 @@ struct World {
     late: Vec<(usize, usize, Message)>,
     runs: u64,
     /// The keys that are never removed.
-    kept: Vec<ValuePlace>,
+    kept: Vec<ValueLocation>,
 }
 
 fn node_ref(index: usize) -> NodeRef {
@@ -42,7 +42,7 @@ impl World {
             Self { rng, nodes: Vec::new(), late: Vec::new(), runs: 0, kept: Vec::new() };
         world.nodes = (0..nodes).map(|_| world.start()).collect();
         for at in 0..nodes {
-            world.look(at);
+            world.refresh_view(at);
             world.nodes[at].is_synced = true;
         }
         world
@@ -63,7 +63,7 @@ impl World {
     }
 
     /// Refreshes a node's membership view. Some peers are unreachable.
-    fn look(&mut self, at: usize) {
+    fn refresh_view(&mut self, at: usize) {
         let mut listed = std::collections::BTreeMap::new();
         for other in self.others(at) {
             if self.rng.random_bool(0.9) {
@@ -76,7 +76,7 @@ impl World {
 
     fn write(&mut self, at: usize) {
         let key: u8 = self.rng.random_range(0..10);
-        let place = ValuePlace { object: flags(), key: [key][..].into() };
+        let place = ValueLocation { object: flags(), key: [key][..].into() };
         match self.rng.random_range(0..4) {
             0 => drop(self.nodes[at].replica.remove(&place)),
             1 => {
@@ -93,7 +93,7 @@ impl World {
     /// A node writes a value that is never removed.
     fn write_kept(&mut self, at: usize) {
         let key = (1000 + self.kept.len() as u64).to_le_bytes();
-        let place = ValuePlace { object: flags(), key: key[..].into() };
+        let place = ValueLocation { object: flags(), key: key[..].into() };
         self.nodes[at].replica.put(place.clone(), 0, [0; 100][..].into()).unwrap();
         self.kept.push(place);
     }
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Refreshes the membership view of all nodes.
-    fn look_at_all(&mut self) {
+    fn refresh_all_views(&mut self) {
         for at in 0..self.nodes.len() {
             let listed = self.others(at).map(|other| {
                 (node_ref(other).id, (node_ref(other), self.nodes[other].replica.writer()))
@@ -192,7 +192,7 @@ impl World {
 
     /// Delivers all messages, without unsolicited comparisons.
     fn settle(&mut self) {
-        self.look_at_all();
+        self.refresh_all_views();
         let nodes = self.nodes.len();
         for _ in 0..12 {
             for from in 0..nodes {
@@ -220,9 +220,9 @@ fn nodes_have_the_same_values_after_losses_and_restarts() {
             match world.rng.random_range(0..40) {
                 0 => {
                     world.nodes[at] = world.start();
-                    world.look(at);
+                    world.refresh_view(at);
                 }
-                1..4 => world.look(at),
+                1..4 => world.refresh_view(at),
                 4..12 => world.write(at),
                 12..15 if at != to => world.fetch(at, to),
                 15 => {
@@ -251,7 +251,7 @@ fn nodes_have_the_same_values_after_losses_and_restarts() {
 /// Each node stops as soon as the previous one has restarted, so it may be the only node with any
 /// state.
 #[test]
-fn nothing_is_lost_when_all_nodes_are_restarted_one_by_one() {
+fn nothing_is_lost_in_a_rolling_restart() {
     for seed in 0..1000 {
         let mut world = World::new(seed, 2 + seed as usize % 3);
         let mut order: Vec<_> = (0..world.nodes.len()).collect();
@@ -259,14 +259,14 @@ fn nothing_is_lost_when_all_nodes_are_restarted_one_by_one() {
         for at in order {
             let writer = world.pick();
             world.write_kept(writer);
-            world.look_at_all();
+            world.refresh_all_views();
             world.stop(at);
             world.nodes[at] = world.start();
         }
         world.settle();
         for node in &world.nodes {
             let has =
-                |place: &ValuePlace| node.replica.store.get(&place.object, &place.key).is_some();
+                |place: &ValueLocation| node.replica.store.get(&place.object, &place.key).is_some();
             let lost = world.kept.iter().filter(|place| !has(place)).count();
             assert_eq!(lost, 0, "values lost out of {} with seed {seed}", world.kept.len());
         }

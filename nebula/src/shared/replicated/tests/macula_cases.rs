@@ -12,7 +12,7 @@ use crate::shared::encoded::Encoded;
 use crate::shared::protocol::ExchangeProtocol as _;
 use crate::shared::replicated::logic::exchange::ReplicatedState;
 use crate::shared::replicated::logic::replica::Replica;
-use crate::shared::replicated::logic::versions::{Kind, ObjectId, Seen, ValuePlace};
+use crate::shared::replicated::logic::versions::{Kind, ObjectId, Seen, ValueLocation};
 
 /// The nodes. `A` has the smallest number.
 const A: usize = 0;
@@ -145,7 +145,7 @@ fn check(kind: Kind, cases: &[Case]) {
 }
 
 fn take(step: &Step, nodes: &mut [ReplicatedState; 3], object: &Arc<ObjectId>) {
-    let place = |key: &str| ValuePlace { object: Arc::clone(object), key: key.as_bytes().into() };
+    let place = |key: &str| ValueLocation { object: Arc::clone(object), key: key.as_bytes().into() };
     let mut put = |node: usize, time, key, value: &str| {
         nodes[node].replica.put(place(key), time, value.as_bytes().into()).unwrap();
     };

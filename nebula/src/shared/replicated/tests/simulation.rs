@@ -13,13 +13,13 @@ use crate::shared::replicated::logic::merge::{Merge, MergeError};
 use crate::shared::replicated::logic::replica::Replica;
 use crate::shared::replicated::logic::store::read_number;
 use crate::shared::replicated::logic::versions::{
-    ChangeId, Delta, DeltaBuilder, Kind, ObjectId, Removed, Seen, ValuePlace, Version,
+    ChangeId, Delta, DeltaBuilder, Kind, ObjectId, Removed, Seen, ValueLocation, Version,
 };
 
 const KINDS: [Kind; 4] = [Kind::COUNTER, Kind::REGISTER, Kind::SET, Kind::MAP];
 
 /// What a node has on its disk.
-type Stored = (Seen, Vec<(ValuePlace, Version)>);
+type Stored = (Seen, Vec<(ValueLocation, Version)>);
 
 struct World {
     rng: SmallRng,
@@ -29,7 +29,7 @@ struct World {
     delayed: Vec<(usize, Delta)>,
     writers: u64,
     /// All values that were ever written.
-    written: BTreeMap<ChangeId, (ValuePlace, Encoded)>,
+    written: BTreeMap<ChangeId, (ValueLocation, Encoded)>,
     /// The changes that replaced or removed each value.
     removed_by: BTreeMap<ChangeId, Vec<ChangeId>>,
 }
@@ -39,7 +39,7 @@ fn object(kind: Kind) -> Arc<ObjectId> {
 }
 
 /// All values of a node.
-fn versions(node: &Replica) -> Vec<(ValuePlace, Version)> {
+fn versions(node: &Replica) -> Vec<(ValueLocation, Version)> {
     let writers = node.seen().iter().map(|(writer, _)| writer);
     let written = writers.flat_map(|writer| node.store.written_after(writer, 0));
     written.map(|(place, version)| (place.clone(), version.clone())).collect()
@@ -71,7 +71,7 @@ impl World {
             Kind::COUNTER => *writer,
             _ => self.rng.random_range(0..3),
         };
-        let place = ValuePlace { object: object(kind), key: key.to_le_bytes()[..].into() };
+        let place = ValueLocation { object: object(kind), key: key.to_le_bytes()[..].into() };
         let before = node.store.objects.get(&*place.object, &place.key).iter();
         let before: Vec<_> = before.map(|version| version.change).collect();
         if self.rng.random_bool(0.7) {
@@ -262,7 +262,7 @@ fn replicas_agree_however_their_changes_are_exchanged() {
 fn each_step_of_a_fetch_copies_and_merges_a_bounded_number_of_values() {
     let (mut old, mut new) = (Replica::new(1), Replica::new(2));
     for key in 0..1000_u64 {
-        let place = ValuePlace { object: object(Kind::MAP), key: key.to_le_bytes()[..].into() };
+        let place = ValueLocation { object: object(Kind::MAP), key: key.to_le_bytes()[..].into() };
         old.put(place, 0, [][..].into()).unwrap();
     }
     let mut copy = old.begin_copy(new.seen()).unwrap();

@@ -47,26 +47,26 @@ impl LockCluster {
     }
 
     /// Injects faults, and returns when they are over. `holder` is a client that holds a lock.
-    pub(crate) async fn disturb(&mut self, round: &FaultRound, holder: &str) {
+    pub(crate) async fn inject_faults(&mut self, round: &FaultRound, holder: &str) {
         println!("{} µs: {round:?}, {holder} holds a lock", monotonic_us());
         let stop = round.stop_holder.map(|time| (holder, ProcessFault::Stop(time)));
         let faults = stop.into_iter().chain(round.processes.iter().copied());
         // Each process has one fault at a time.
         let take = |(name, fault)| Some((self.processes.remove_entry(name)?, fault));
         let victims: Vec<_> = faults.filter_map(take).collect();
-        let victims = victims.into_iter().map(|victim| self.disturb_process(victim));
+        let victims = victims.into_iter().map(|victim| self.inject_process_fault(victim));
         let keep = self.site.dir().join(KEEP);
         if round.keeps_locks {
             fs::write(&keep, "").expect("cannot create the marker file");
         }
-        let (victims, ()) = join!(join_all(victims), self.cut_off(round.cut.as_ref()));
+        let (victims, ()) = join!(join_all(victims), self.partition(round.cut.as_ref()));
         self.processes.extend(victims);
         if round.keeps_locks {
             fs::remove_file(keep).expect("cannot remove the marker file");
         }
     }
 
-    async fn disturb_process(
+    async fn inject_process_fault(
         &self,
         ((name, process), fault): ((&'static str, Process), ProcessFault),
     ) -> (&'static str, Process) {
@@ -85,7 +85,7 @@ impl LockCluster {
         }
     }
 
-    async fn cut_off(&self, cut: Option<&Cut>) {
+    async fn partition(&self, cut: Option<&Cut>) {
         let Some(cut) = cut else { return };
         let others = self.addresses.keys().filter(|name| !cut.names.contains(name));
         let others: Vec<_> = others.copied().collect();

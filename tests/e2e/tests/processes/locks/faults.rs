@@ -8,7 +8,7 @@ use e2e::lock_log::VOTERS;
 use crate::locks::cluster::CLIENTS;
 
 /// The longest time for which a process is suspended, down or partitioned.
-const LONGEST: Duration = Duration::from_secs(10);
+const MAX_FAULT_DURATION: Duration = Duration::from_secs(10);
 
 /// What happens to a process.
 #[derive(Clone, Copy, Debug)]
@@ -64,5 +64,5 @@ impl FaultRound {
 
 /// About half of the durations exceed the 4.5 s for which a partitioned node keeps its locks.
 fn duration(draw: &mut Draw) -> Duration {
-    draw.between(Duration::ZERO, LONGEST)
+    draw.between(Duration::ZERO, MAX_FAULT_DURATION)
 }

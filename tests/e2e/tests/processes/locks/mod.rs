@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use e2e::lock_log::{LOCKS, LockHistory};
 use e2e::lock_rules::check_grants;
-use e2e::{Draw, PATIENCE, Registers, monotonic_us, row};
+use e2e::{Draw, WAIT_TIMEOUT, Registers, monotonic_us, row};
 use test_support::{by_profile, env_number};
 use tokio::join;
 use tokio::time::{Instant, timeout};
@@ -27,7 +27,7 @@ const MIN_GRANTS: usize = 200;
 async fn recover(registers: &Registers) -> Duration {
     let start = Instant::now();
     let next = async { join!(registers.next_token(LOCKS[0]), registers.next_token(LOCKS[1])) };
-    timeout(PATIENCE, next).await.expect("each lock is granted again");
+    timeout(WAIT_TIMEOUT, next).await.expect("each lock is granted again");
     let recovered = start.elapsed();
     println!("{} µs: each lock was granted again after {recovered:?}", monotonic_us());
     wait_for_tokens(registers, registers.token_count() + CALM_GRANTS).await;
@@ -35,13 +35,13 @@ async fn recover(registers: &Registers) -> Duration {
 }
 
 async fn wait_for_tokens(registers: &Registers, count: usize) {
-    let granted = timeout(PATIENCE, registers.wait_for_tokens(count)).await;
+    let granted = timeout(WAIT_TIMEOUT, registers.wait_for_tokens(count)).await;
     granted.unwrap_or_else(|_| panic!("timed out after {} of {count} grants", registers.token_count()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn locks_have_one_holder_when_processes_are_killed_stopped_and_cut_off() {
+async fn locks_have_one_holder_when_processes_are_killed_suspended_and_partitioned() {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let seed = env_number("LOCKS_SEED").unwrap_or(now.as_secs());
     let time = Duration::from_secs(env_number("LOCKS_SECONDS").unwrap_or(by_profile(20, 120, 120)));
@@ -56,7 +56,7 @@ async fn locks_have_one_holder_when_processes_are_killed_stopped_and_cut_off() {
     let (mut draw, mut rounds, mut recoveries) = (Draw(seed), 0, Vec::new());
     let start = Instant::now();
     while start.elapsed() < time {
-        cluster.disturb(&FaultRound::draw(&mut draw), &registers.last_client()).await;
+        cluster.inject_faults(&FaultRound::draw(&mut draw), &registers.last_client()).await;
         rounds += 1;
         // Otherwise the next faults follow immediately.
         if draw.below(2) == 0 {

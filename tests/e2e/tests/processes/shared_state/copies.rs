@@ -81,7 +81,7 @@ impl Logs {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn shared_state_survives_when_all_processes_are_killed_at_once() {
+async fn shared_state_survives_when_all_processes_are_killed_simultaneously() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_copies"));
     let (rounds, mut logs, mut crashed_at) = (by_profile(2, 2, 30), Logs::default(), 0);

@@ -9,7 +9,7 @@ use test_support::by_profile;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The time from one kill to the next.
-const EVERY: Duration = Duration::from_secs(10);
+const KILL_INTERVAL: Duration = Duration::from_secs(10);
 const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
 /// A process, and what the test knows of it.
@@ -48,17 +48,17 @@ async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
     loop {
         let processes: Vec<_> = running.iter().map(|one| &*one.life.process).collect();
         until("all have seen all users", async || have_all_seen_all(dir.path(), &processes)).await;
-        if EVERY * kills + GONE > time {
+        if KILL_INTERVAL * kills + GONE > time {
             break;
         }
-        sleep_until(start + EVERY * kills).await;
+        sleep_until(start + KILL_INTERVAL * kills).await;
         let victim = running.remove(0);
         let (name, addr) = (victim.process.name().to_owned(), victim.process.addr());
         lives.push(victim.kill().await);
         // The other nodes notice a restart immediately. Every second killed node stays down for a
         // while, so that they must detect the failure themselves.
         if kills % 2 == 1 {
-            sleep(EVERY).await;
+            sleep(KILL_INTERVAL).await;
         }
         running.push(Running::start(&site, &name, addr).await);
         kills += 1;

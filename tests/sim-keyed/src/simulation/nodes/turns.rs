@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{Call, Object, Queued, Task, Turn};
+use super::{Call, Actor, Queued, Task, Turn};
 use crate::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question};
 use crate::logic::peers::PeerLiveness;
 use crate::logic::table::Arrival;
-use crate::simulation::world::{Event, KEYS, Local, PARTS, Scenario, World};
+use crate::simulation::world::{Event, KEYS, Local, SHARDS, Scenario, World};
 
 /// How often a claim polls its connections, or its lock.
-const LOOK: u64 = 50;
+const POLL_INTERVAL: u64 = 50;
 
 impl World {
     pub(in crate::simulation) fn arrive(&mut self, node: usize, call: Call) {
@@ -35,7 +35,7 @@ impl World {
         id: u32,
         key: usize,
         call: Option<Call>,
-        object: Option<Object>,
+        object: Option<Actor>,
     ) {
         let has_lost_lock = object.as_ref().is_some_and(|it| !self.holds(key, it.lock.as_ref()));
         if has_lost_lock {
@@ -71,7 +71,7 @@ impl World {
             Some(until) if until > self.now => {}
             Some(_) => {
                 let turn = turns.swap_remove(at);
-                self.code_has_ended(node, turn);
+                self.code_finished(node, turn);
             }
             None => {
                 let turn = turns.swap_remove(at);
@@ -98,9 +98,9 @@ impl World {
         own.table().answered(id, by as u8, question, answer);
     }
 
-    pub(super) fn lease_ends(&mut self, node: usize, part: usize, token: u64) {
+    pub(super) fn lease_expires(&mut self, node: usize, part: usize, token: u64) {
         let is_lost = |key: usize, lock: &Option<Arc<u64>>| {
-            key % PARTS == part && lock.as_deref() == Some(&token)
+            key % SHARDS == part && lock.as_deref() == Some(&token)
         };
         self.nodes[node].table().end_unlocked(|object| is_lost(object.key, &object.lock));
         while let Some(at) = self.nodes[node].turns.iter().position(|it| is_lost(it.key, &it.lock))
@@ -129,7 +129,7 @@ impl World {
                 }
                 Claim::Wait => {}
                 Claim::Lock => {
-                    turn.lock = self.try_lock(node, turn.key % PARTS);
+                    turn.lock = self.try_lock(node, turn.key % SHARDS);
                     if turn.lock.is_none() && waited >= ASK_AGAIN_AFTER {
                         self.nodes[node].table().begin_claim(id);
                         turn.asked_at = self.now;
@@ -144,7 +144,7 @@ impl World {
                 }
             }
         }
-        self.later(node, LOOK, Local::Wake { task: turn.number });
+        self.later(node, POLL_INTERVAL, Local::Wake { task: turn.number });
         self.nodes[node].turns.push(turn);
     }
 
@@ -162,12 +162,12 @@ impl World {
     }
 
     fn contact(&self, node: usize, peer: usize, asked_at: u64) -> PeerLiveness {
-        let gone = self.nodes[peer].ended_at.or(self.cut_since(node, peer));
+        let gone = self.nodes[peer].ended_at.or(self.partitioned_since(node, peer));
         let is_connected = self.nodes[node].connected_from[peer].is_some() && gone.is_none();
         match gone {
             _ if !self.views[node][peer].is_member && !is_connected => PeerLiveness::NoMember,
             // Only an active connection can be detected as unresponsive.
-            Some(since) if self.now >= since.max(asked_at) + self.silence_time() => {
+            Some(since) if self.now >= since.max(asked_at) + self.detection_time() => {
                 PeerLiveness::Silent
             }
             _ => PeerLiveness::Alive,
@@ -195,7 +195,7 @@ impl World {
     }
 
     fn holds(&self, key: usize, grant: Option<&Arc<u64>>) -> bool {
-        let lock = &self.locks[key % PARTS];
+        let lock = &self.locks[key % SHARDS];
         let is_running = lock.ends.is_none_or(|(lease, _)| self.now < lease);
         grant.is_none_or(|grant| **grant == lock.token && is_running)
     }
@@ -204,7 +204,7 @@ impl World {
         self.code_begins(turn.key);
         if turn.is_making {
             let version = self.rows[turn.key].version;
-            turn.object = Some(Object { key: turn.key, version, lock: turn.lock.clone() });
+            turn.object = Some(Actor { key: turn.key, version, lock: turn.lock.clone() });
             self.outcome.made += 1;
         }
         let is_slow = self.scenario != Scenario::Kill && self.rng.random_ratio(1, 50);
@@ -214,7 +214,7 @@ impl World {
         self.nodes[node].turns.push(turn);
     }
 
-    fn code_has_ended(&mut self, node: usize, mut turn: Turn) {
+    fn code_finished(&mut self, node: usize, mut turn: Turn) {
         let row = &mut self.rows[turn.key];
         row.running -= 1;
         if std::mem::take(&mut turn.is_making) {
@@ -246,7 +246,7 @@ impl World {
         self.finish(node, id, None);
     }
 
-    fn finish(&mut self, node: usize, id: u32, object: Option<Object>) {
+    fn finish(&mut self, node: usize, id: u32, object: Option<Actor>) {
         if let Some((Queued(call), object)) = self.nodes[node].table().finish(id, object) {
             self.nodes[node].queued.retain(|queued| !Arc::ptr_eq(queued, &call));
             self.take_turn(node, id, call.key, Some(*call), object);

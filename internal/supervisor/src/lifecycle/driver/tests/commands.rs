@@ -119,7 +119,7 @@ async fn dropped_caller_does_not_cancel_its_command() {
 async fn dropped_callers_free_their_waiter_slots() {
     let fake = Fake::starting([Start::Slow]);
     let users = service(&fake);
-    let gone = timeout(SECOND / 2, join_all((0..2 * WAITERS).map(|_| users.start()))).await;
+    let gone = timeout(SECOND / 2, join_all((0..2 * MAX_WAITERS).map(|_| users.start()))).await;
     assert!(gone.is_err());
     let drained = timeout(SECOND / 4, users.drain(SECOND)).await.expect("the driver should accept the command");
     assert_eq!(drained, Ok(()));
@@ -249,7 +249,7 @@ async fn waiting_drain_returns_superseded_when_the_service_is_activated() {
 async fn callers_beyond_the_waiter_limit_are_all_answered() {
     let fake = Fake::starting([Start::Slow]);
     let users = service(&fake);
-    let all = (0..3 * WAITERS).map(|_| users.start());
+    let all = (0..3 * MAX_WAITERS).map(|_| users.start());
     let all = join_all(all).await;
     assert!(all.iter().all(Result::is_ok));
     assert_eq!(fake.log(), "stopped>starting start starting>running advertise");

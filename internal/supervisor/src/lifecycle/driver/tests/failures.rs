@@ -44,7 +44,7 @@ async fn pausing_a_failed_service_returns_the_failure_and_ends_its_retries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn activation_restarts_a_failed_service_at_once() {
+async fn activation_restarts_a_failed_service_immediately() {
     let fake = Fake::starting([Start::Fails, Start::Fails, Start::Fails]);
     let users = service(&fake);
     users.start().await.unwrap_err();

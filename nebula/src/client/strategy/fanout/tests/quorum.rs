@@ -85,7 +85,7 @@ fn quorum_matches_the_definition_for_up_to_five_nodes_in_every_order() {
 
 /// QUO-10
 #[test]
-fn unreachable_quorum_is_refused_before_any_call() {
+fn unreachable_quorum_is_rejected_before_any_call() {
     for (nodes, required) in [(0, 1), (0, 2), (1, 2), (2, 3), (3, 0), (0, 0)] {
         let targets = (0..nodes).map(node).collect();
         match FanoutMachine::<(), ()>::quorum(targets, required).unwrap_err() {
