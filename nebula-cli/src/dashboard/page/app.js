@@ -1,7 +1,7 @@
-// Draws the header and the page that the address names, each second and after each change.
+// Renders the header and the page for the current URL, every second and after each change.
 
 import { forgetPointer } from "./charts.js";
-import { askSummary, dropUnwanted, keepLive, live, now } from "./data.js";
+import { pollSummary, dropUnwanted, keepLive, live, now } from "./data.js";
 import { h, onRedraw, patch, redraw, selectedRange } from "./dom.js";
 import { eventPage, follow } from "./event.js";
 import { duration, exactClock, plural } from "./format.js";
@@ -12,9 +12,9 @@ import { address, goBack, route, setSearch, startRoutes } from "./route.js";
 import { searchPage } from "./search.js";
 import { servicePage } from "./service.js";
 
-// Ages are counted on at least this often. The stream redraws the page each second.
+// Fallback redraw interval, so that ages advance even without live updates.
 const TICK = 1200;
-// A tab that was hidden has this time to get new data before it warns.
+// Time for a previously hidden tab to fetch new data before it warns of stale data.
 const GRACE = 2000;
 const PAGES = { "": overview, node: nodePage, service: servicePage, event: eventPage };
 
@@ -23,20 +23,20 @@ let shownKey = null;
 let tick = null;
 let seenSince = 0;
 
-// Why what the page shows may no longer be true.
-const doubt = (summary) => {
-  const since = live.at ? ` The figures are from ${exactClock(live.at)}.` : "";
-  if (live.isLost) return `The connection to the dashboard is lost; trying again.${since}`;
+// A warning if the page may be showing stale data.
+const staleReason = (summary) => {
+  const since = live.at ? ` Last update: ${exactClock(live.at)}.` : "";
+  if (live.isLost) return `The connection to the dashboard is lost; reconnecting.${since}`;
   if (performance.now() - seenSince < GRACE) return null;
-  if (live.isStale) return `The dashboard sends nothing.${since}`;
+  if (live.isStale) return `The dashboard has stopped sending updates.${since}`;
   if (!summary.isStale) return null;
-  return `Problems, calls and incidents are from ${exactClock(summary.at)}: ${summary.error ?? "the nodes are slow to answer"}.`;
+  return `Problems, calls and incidents are from ${exactClock(summary.at)}: ${summary.error ?? "the nodes are slow to respond"}.`;
 };
 
 const drawHeader = () => {
-  const summary = askSummary();
+  const summary = pollSummary();
   const problems = problemCount(summary.data?.findings ?? []);
-  const text = doubt(summary);
+  const text = staleReason(summary);
   const age = now() - (live.isLost || live.isStale ? live.at : summary.at);
   const state = !live.at ? "connecting …" : text ? `${duration(age)} old` : "live";
   const problemText = problems > 0 && plural(problems, "problem");
@@ -45,7 +45,7 @@ const drawHeader = () => {
     h("span.realm", summary.data?.realm),
     h("span", { id: "state", class: text ? "bad" : live.at ? "good" : null }, state),
     problemText && h("a.badge.bad", { href: address("") }, problemText),
-    selectedRange()?.intersectsNode(main) && h("span.held", "selected text stays as it is"));
+    selectedRange()?.intersectsNode(main) && h("span.held", "updates paused for selected text"));
   patch(warning, text && h("p", text));
   main.classList.toggle("stale", live.isLost || live.isStale);
   const name = route.kind === "node" ? findNode(route.name)?.name : route.name;
@@ -56,9 +56,9 @@ const page = (isSearch) => {
   try {
     return isSearch ? searchPage(route.search) : PAGES[route.kind](route.name);
   } catch (error) {
-    // The old page must not stay under the word "live".
+    // Stale content must not remain on screen while the header says "live".
     console.error(error);
-    return h("p.callout", `The answer cannot be shown (${error.message}). If another release runs now, reload the page.`);
+    return h("p.callout", `Cannot render the response: ${error.message}. If the dashboard was upgraded, reload the page.`);
   }
 };
 

@@ -1,6 +1,6 @@
 // Draws the history of the cluster or of one node. All charts share the time axis and the pointer.
 
-import { ask, askSummary, goneAt, isGone, live, now } from "./data.js";
+import { poll, pollSummary, goneAt, isGone, live, now } from "./data.js";
 import { h, redraw } from "./dom.js";
 import { clock, compact, count, duration, exactClock, latency, percent, rate } from "./format.js";
 import { linkList, nameLink } from "./links.js";
@@ -9,23 +9,24 @@ import { choice, section } from "./parts.js";
 const PERIOD = 15_000;
 const MINUTE = 60_000;
 const RANGES = [["15 min", 15 * MINUTE], ["1 h", 60 * MINUTE], ["4 h", 240 * MINUTE]];
-// The axis of a young cluster is shorter than the range, but not shorter than this.
+// Minimum span of the time axis, which is shorter than the range in a new cluster.
 const MIN_SPAN = 2 * MINUTE;
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60];
-// With so few values, each gets a dot.
+// Up to this many values, each is drawn with a dot.
 const FEW = 12;
 
 const sum = (values) => values.reduce((all, value) => all + value, 0);
 const highest = (values) => Math.max(0, ...values);
 
-// `least` is the lowest top of the y axis, `join` makes the present value from those of the nodes.
-// The y axis of one that `isNarrow` need not begin at zero, so that one node of hundreds shows.
+// `least` is the minimum upper bound of the y axis, and `join` aggregates the nodes' current
+// values. With `isNarrow`, the y axis need not start at zero, so that losing one node in hundreds
+// is visible.
 const SERIES = [
   { key: "failed_per_second", title: "Failed per second", write: rate, axis: compact, least: 2, join: sum, isBad: true },
   { key: "calls_per_second", title: "Calls per second", write: rate, axis: compact, least: 2, join: sum },
   { key: "p99_us", title: "Highest p99", own: "p99", write: latency, axis: latency, least: 1000, join: highest },
   { key: "cpu_permille", title: "Highest CPU", own: "CPU", write: percent, axis: percent, least: 1000, join: highest },
-  { key: "nodes", title: "Living nodes", write: count, axis: count, least: 2, isNarrow: true },
+  { key: "nodes", title: "Live nodes", write: count, axis: count, least: 2, isNarrow: true },
 ];
 
 let range = RANGES[1][1];
@@ -43,7 +44,7 @@ const roundUp = (value) => {
   return unit * [1, 2, 3, 4, 6, 8, 10].find((factor) => unit * factor >= value && (unit * factor) % 2 === 0);
 };
 
-// The ends of the steps within the range, and where a time is on the axis, in percent.
+// The end times of the steps in range, and `x`, which maps a time to a percentage of the axis.
 const timeAxis = (history) => {
   const step = 1000 * (history?.step_seconds ?? 15);
   const length = Math.min(history?.calls_per_second.length ?? 0, Math.floor(range / step) + 1);
@@ -61,9 +62,10 @@ const ticks = ({ start, end, span }) => {
   return times;
 };
 
-// The nodes that were lost within the axis, the newest first. One that is back is only an incident.
+// Node losses within the time axis, newest first. A node that has rejoined is known only from
+// incidents.
 const losses = (axis) => {
-  const summary = askSummary();
+  const summary = pollSummary();
   const all = (live.nodes ?? []).filter((node) => node.state === "lost").map((node) => ({ name: node.name, time: goneAt(node) }));
   for (const one of summary.data?.incidents.filter(({ kind }) => kind === "lost") ?? []) {
     for (const time of [summary.at - one.last_ms, summary.at - one.first_ms]) {
@@ -76,7 +78,7 @@ const losses = (axis) => {
 
 const stepAt = ({ times, step }, time) => Math.max(0, Math.min(times.length - 1, Math.round((time - times[0]) / step)));
 
-// The pointer and the arrow keys choose a step.
+// The pointer and the arrow keys select a time step.
 const handlers = (axis) => {
   const follow = ({ currentTarget, clientX }) => {
     const box = currentTarget.getBoundingClientRect();
@@ -94,9 +96,9 @@ const handlers = (axis) => {
 };
 
 const valueAxis = (series, values) => {
-  const most = Math.max(series.least, ...values);
-  const span = roundUp(Math.max(10, most - Math.min(...values) + 1));
-  return series.isNarrow && most > span ? [most - span, most] : [0, roundUp(most)];
+  const max = Math.max(series.least, ...values);
+  const span = roundUp(Math.max(10, max - Math.min(...values) + 1));
+  return series.isNarrow && max > span ? [max - span, max] : [0, roundUp(max)];
 };
 
 const plot = (series, values, axis, marks, chosen) => {
@@ -130,43 +132,43 @@ const plot = (series, values, axis, marks, chosen) => {
 
 const present = (series, node) => {
   if (node) return node[series.key];
-  const living = live.nodes?.filter((one) => !isGone(one));
-  return living && (series.join ? series.join(living.map((one) => one[series.key] ?? 0)) : living.length);
+  const liveNodes = live.nodes?.filter((one) => !isGone(one));
+  return liveNodes && (series.join ? series.join(liveNodes.map((one) => one[series.key] ?? 0)) : liveNodes.length);
 };
 
-const caption = (answer, axis, lost) => {
-  if (!answer.data) return answer.error ? `not known: ${answer.error}` : "loading …";
-  if (answer.isStale) return h("span.warn", `no answer since ${exactClock(answer.at)}`);
-  if (!axis.times.length) return "the first values come within a minute";
+const caption = (result, axis, lost) => {
+  if (!result.data) return result.error ? `unavailable: ${result.error}` : "loading …";
+  if (result.isStale) return h("span.warn", `no response since ${exactClock(result.at)}`);
+  if (!axis.times.length) return "the first samples arrive within a minute";
   // Near a mark, only its nodes are named.
   const near = lost.filter(({ time }) => pointed !== null && Math.abs(time - pointed) < axis.span / 30);
   const known = axis.times.length * axis.step;
   return [
-    known < range && h("span", `the nodes know only the last ${duration(known)}`),
+    known < range && h("span", `data covers only the last ${duration(known)}`),
     lost.length > 0 && h("span.losses", "lost: ",
       linkList(near.length ? near : lost, ({ name, time }) => [nameLink(name), ` ${clock(time)}`], 2, ({ name }) => name)),
   ];
 };
 
-// Without a node, it is that of the whole cluster.
+// The history of `node`, or of the whole cluster if `node` is omitted.
 export const historySection = (node) => {
-  const answer = ask(node ? `api/history/${encodeURIComponent(node.id)}` : "api/history", PERIOD);
-  const axis = timeAxis(answer.data);
+  const result = poll(node ? `api/history/${encodeURIComponent(node.id)}` : "api/history", PERIOD);
+  const axis = timeAxis(result.data);
   const lost = losses(axis);
-  // Many losses at once are one mark.
+  // Simultaneous losses share one mark.
   const marks = [...new Map(lost.map(({ time }) => [Math.round(axis.x(time)), time])).values()];
   const chosen = pointed !== null && axis.times.length ? stepAt(axis, pointed) : null;
   const charts = SERIES.filter((series) => !node || series.join).map((series) => {
-    const values = axis.times.length ? answer.data[series.key].slice(-axis.times.length) : [];
+    const values = axis.times.length ? result.data[series.key].slice(-axis.times.length) : [];
     const value = chosen === null ? present(series, node) : values[chosen];
     const time = chosen !== null ? exactClock(axis.times[chosen]) : live.isStale || live.isLost ? clock(live.at) : "now";
     return h("figure", { id: `chart-${series.key}`, class: series.isBad && highest(values) > 0 ? "failures" : null },
       h("figcaption", h("p.dim", (node && series.own) || series.title),
         h("p", h("strong", { class: series.isBad && value > 0 ? "bad" : null }, series.write(value)), " ", h("span.dim", time))),
-      answer.data ? plot(series, values, axis, marks, chosen) : h("div.plot.blank"));
+      result.data ? plot(series, values, axis, marks, chosen) : h("div.plot.blank"));
   });
   const controls = choice("Range", RANGES, range, (length) => (range = length));
-  return section({ id: "history", title: "History", aside: caption(answer, axis, lost), controls },
+  return section({ id: "history", title: "History", aside: caption(result, axis, lost), controls },
     h("div.charts", { class: node ? "four" : "five" }, charts));
 };
 

@@ -1,5 +1,5 @@
-// Describes elements, and changes the document only where it differs from the description.
-// Names and errors come from other nodes. They only ever become text nodes, never markup.
+// A minimal virtual DOM: patches the document only where it differs from the element descriptions.
+// Names and errors come from other nodes, so they are rendered as text nodes, never as markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 const REDRAW_DELAY = 25;
@@ -9,9 +9,9 @@ const drawn = new WeakMap();
 let draw = null;
 let timer = null;
 
-// Describes an element: `h("a.dim", { href }, "text")`. The attributes may be left out. `key` tells
-// it from its siblings, `on…` are handlers, and `style` is an object. Children that are `null`,
-// `undefined`, `false` or "" are left out.
+// Describes an element: `h("a.dim", { href }, "text")`. Attributes are optional. `key` identifies
+// the element among its siblings, `on…` are handlers, and `style` is an object. Children that are
+// `null`, `undefined`, `false` or "" are skipped.
 export const h = (selector, ...rest) => {
   const [tag, ...classes] = selector.split(".");
   const hasAttributes = rest[0]?.constructor === Object && !rest[0].tag;
@@ -53,7 +53,7 @@ const create = (parent, child) => {
 
 const identity = (child) => (child?.tag ? `${child.tag} ${child.key}` : "");
 
-// The node for each child: one that is there, or a new one. Those that are left over are removed.
+// Reuses or creates a DOM node for each child, and removes the unused nodes.
 const match = (parent, children) => {
   const present = [];
   for (let node = parent.firstChild; node; node = node.nextSibling) present.push(node);
@@ -82,7 +82,7 @@ const update = (parent, children, selected) => {
     }
   });
 
-  // Moving a node would end its focus or selection, so the others move around it.
+  // Moving a node would clear its focus or selection, so the other nodes move around it.
   let next = parent.firstChild;
   for (const node of nodes) {
     const stays = node === next || node.contains(document.activeElement) || selected?.intersectsNode(node);
@@ -91,21 +91,21 @@ const update = (parent, children, selected) => {
   }
 };
 
-// The range of the selected text, if there is one. That text is not changed.
+// The range of the selected text, if any. Selected text is not updated.
 export const selectedRange = () => {
   const selection = getSelection();
   const range = selection.rangeCount ? selection.getRangeAt(0) : null;
   return range?.collapsed === false ? range : null;
 };
 
-// Gives `parent` these children.
+// Updates the children of `parent` to match the descriptions.
 export const patch = (parent, ...children) => update(parent, flat(children), selectedRange());
 
 export const onRedraw = (given) => {
   draw = given;
 };
 
-// Draws the page soon, once for all changes until then.
+// Schedules a redraw, coalescing all changes until then.
 export const redraw = () => {
   timer ??= setTimeout(() => {
     timer = null;

@@ -1,4 +1,4 @@
-// Writes numbers, sizes and times. A figure that is not known is a dash.
+// Formats numbers, sizes and times. An unknown value is shown as a dash.
 
 const NONE = "–";
 const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -37,7 +37,7 @@ export const duration = (ms) => {
   return all < 172800 ? `${Math.floor(all / 3600)} h` : `${Math.floor(all / 86400)} d`;
 };
 
-// Times of the day are in the time zone of the browser.
+// Wall-clock times use the browser's time zone.
 export const clock = hours.format;
 export const exactClock = seconds.format;
 export const day = days.format;

@@ -1,10 +1,10 @@
-// Shows the stored jobs of each queue: how many are in which state, and those that have failed.
+// Shows the background jobs of each queue: counts by state, and the failed jobs.
 
-import { ask } from "./data.js";
+import { poll } from "./data.js";
 import { h } from "./dom.js";
 import { count, duration } from "./format.js";
 import { linkList, nameLink, sentence } from "./links.js";
-import { alarming, answered, answerWarning, section, table, when } from "./parts.js";
+import { failureCount, whenLoaded, staleWarning, section, table, when } from "./parts.js";
 
 const STATES = ["Due", "Running", "Scheduled", "Retrying", "Blocked", "Held"];
 
@@ -17,14 +17,14 @@ const countTable = ({ queue, counts }) => {
     columns: [
       ["Method", "text", (row) => row.method],
       ...STATES.map((state) => [state, "number", (row) => count(jobs(row, state))]),
-      ["Failed", "number", (row) => alarming(jobs(row, "Failed"))],
+      ["Failed", "number", (row) => failureCount(jobs(row, "Failed"))],
       ["Longest wait", "number", (row) => (row.due ? duration(row.due.late_ms) : "–")],
     ],
   });
 };
 
 const failedTable = ({ queue, failed }) => failed.length > 0 && table({
-  id: `failed jobs ${queue}`, rows: failed, key: (job) => job.id, most: 4, label: `Show the oldest ${count(failed.length)}`,
+  id: `failed jobs ${queue}`, rows: failed, key: (job) => job.id, limit: 4, label: `Show the oldest ${count(failed.length)}`,
   columns: [
     ["Failed job", "fact", (job) => `${job.id}`, "7rem"],
     ["Method and last error", "text", (job) => [h("p", job.method), h("p.small", job.error)]],
@@ -38,10 +38,10 @@ const queuePart = (one) =>
     h("p", h("strong", one.queue), ", run by ", linkList(one.runners, nameLink, 5)),
     one.error ? h("p.callout", sentence(one.error)) : [countTable(one), failedTable(one)]);
 
-// Nothing, unless the cluster has a runner.
+// Renders nothing unless the cluster has a job runner.
 export const jobsSection = (summary) => {
   if (!summary.data?.has_jobs) return null;
-  const answer = ask("api/jobs");
-  return section({ id: "jobs", title: "Stored jobs" },
-    answerWarning(answer, "the runners"), answered(answer, (queues) => queues.map(queuePart)));
+  const result = poll("api/jobs");
+  return section({ id: "jobs", title: "Background jobs" },
+    staleWarning(result, "the runners"), whenLoaded(result, (queues) => queues.map(queuePart)));
 };

@@ -1,6 +1,6 @@
 // Turns the names of nodes and services into links, also within sentences.
 
-import { askSummary, isGone, live, nodesCalled } from "./data.js";
+import { pollSummary, isGone, live, nodesNamed } from "./data.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
 import { address, searchAddress } from "./route.js";
@@ -9,24 +9,24 @@ export const nodeLink = (node) => h("a", { href: address("node", node.id) }, nod
 export const serviceLink = (name, text = name) => h("a", { href: address("service", name) }, text);
 export const methodLink = (method) => serviceLink(method.service, `${method.service}.${method.method}`);
 
-// A name that several living nodes have leads to all of them.
+// A name shared by several live nodes links to a search for all of them.
 export const nameLink = (name) => {
-  const [first, second] = nodesCalled(name);
+  const [first, second] = nodesNamed(name);
   if (second && !isGone(second)) return h("a", { href: searchAddress(name) }, name);
   return first ? nodeLink(first) : name;
 };
 
-// The first links with commas between them, and the number of the others.
-export const linkList = (items, link, most = Infinity, nameOf = String) => {
-  const rest = items.slice(most).map(nameOf);
+// The first `limit` links, separated by commas, and a count of the rest.
+export const linkList = (items, link, limit = Infinity, nameOf = String) => {
+  const rest = items.slice(limit).map(nameOf);
   return [
-    items.slice(0, most).map((item, at) => [at > 0 && ", ", link(item)]),
+    items.slice(0, limit).map((item, at) => [at > 0 && ", ", link(item)]),
     rest.length > 0 && [" ", h("span.dim.whole", { title: rest.join(", ") }, `and ${count(rest.length)} more`)],
   ];
 };
 
-// All services. Until the summary has come, they have no state and no rates.
-export const allServices = () => askSummary().data?.services ?? live.services;
+// All services. State and rates are missing until the summary has loaded.
+export const allServices = () => pollSummary().data?.services ?? live.services;
 
 let known = { rows: null, names: new Set() };
 
@@ -36,18 +36,18 @@ export const isService = (name) => {
   return known.names.has(name);
 };
 
-// The service that "Users" or "Users.find" means.
+// The service that "Users" or "Users.find" refers to.
 const serviceOf = (word) => [word, word.replace(/\.[^.]*$/, "")].find(isService);
 
 const linkWord = (word) => {
   // A node called "a" must not turn each article into a link.
   if (/^[a-z]{0,2}$/.test(word)) return null;
-  if (nodesCalled(word).length) return nameLink(word);
+  if (nodesNamed(word).length) return nameLink(word);
   const service = serviceOf(word);
   return service === undefined ? null : serviceLink(service, word);
 };
 
-// Words at the even places, and what separates them at the odd ones.
+// Splits text into words (even indices) and separators (odd indices).
 const words = (text) => text.split(/((?:[\s,;()`]|[.:](?=\s|$))+)/);
 
 const linkWords = (text) => {
@@ -60,7 +60,7 @@ const linkWords = (text) => {
   return parts;
 };
 
-// A sentence with links. What is between backticks is code.
+// Renders a message with links. Text between backticks becomes code.
 export const sentence = (text) =>
   text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", linkWord(part) ?? part) : linkWords(part)));
 

@@ -1,28 +1,28 @@
 // Shows nodes as tiles and as a table.
 
-import { goneAt, isGone, live, nodesCalled } from "./data.js";
+import { goneAt, isGone, live, nodesNamed } from "./data.js";
 import { h } from "./dom.js";
 import { count, latency, naturally, percent, rate } from "./format.js";
 import { linkList, nodeLink, serviceLink } from "./links.js";
-import { alarming, badge, choice, hint, loading, note, section, table, when } from "./parts.js";
+import { failureCount, badge, choice, hint, loading, note, section, table, when } from "./parts.js";
 import { address } from "./route.js";
 
-// With more tiles, they have no room for a name.
+// Above this count, tiles are too small to show a name.
 const MANY = 48;
-// With more, a phone shows only their names.
+// Above this count, tiles show only the name on a phone.
 const FEW = 8;
-const MOST_LOST_TILES = 24;
-const MOST_ROWS = 8;
-// A node that was lost so many seconds ago no longer comes before those that fail now.
+const MAX_LOST_TILES = 24;
+const MAX_ROWS = 8;
+// Seconds after which a lost node sorts below nodes that are currently failing.
 const LONG_AGO = 3600;
 
-// In the order of the table.
+// In the sort order of the table.
 const STATES = {
-  silent: { mark: "?", tone: "bad", meaning: "does not answer" },
-  lost: { mark: "✕", tone: "bad", meaning: "crashed or cut off" },
-  failing: { mark: "!", tone: "warn", meaning: "calls fail there" },
-  draining: { mark: "↓", tone: "warn", meaning: "shuts down" },
-  drained: { mark: "‖", tone: "quiet", meaning: "taken out of use" },
+  silent: { mark: "?", tone: "bad", meaning: "unresponsive" },
+  lost: { mark: "✕", tone: "bad", meaning: "crashed or partitioned" },
+  failing: { mark: "!", tone: "warn", meaning: "calls are failing" },
+  draining: { mark: "↓", tone: "warn", meaning: "shutting down" },
+  drained: { mark: "‖", tone: "quiet", meaning: "out of service" },
   left: { tone: "quiet" },
   up: { tone: "good" },
 };
@@ -39,12 +39,12 @@ let measure = MEASURES[0];
 const stateOf = (node) => (node.state === "up" && node.failed_per_second > 0 ? "failing" : node.state);
 export const stateBadge = (node) => badge(STATES[stateOf(node)]?.tone ?? "quiet", stateOf(node));
 
-// The living node that has the name of one that is gone.
-export const successor = (node) => (isGone(node) ? nodesCalled(node.name).find((one) => !isGone(one)) : undefined);
+// The live node that has the same name as a departed node.
+export const successor = (node) => (isGone(node) ? nodesNamed(node.name).find((one) => !isGone(one)) : undefined);
 
 export const addressOf = (node) => node?.address && [
   node.address,
-  node.reach === "relayed" && [" ", h("span.dim.small.whole", { title: "It is reached through a relay. The address is that in its own network." }, "behind a NAT")],
+  node.reach === "relayed" && [" ", h("span.dim.small.whole", { title: "Reached through a relay. This is its private address." }, "behind a NAT")],
 ];
 
 const rank = (node) => {
@@ -53,15 +53,15 @@ const rank = (node) => {
 };
 const byName = (a, b) => naturally(a.name, b.name) || naturally(a.id, b.id);
 
-// Those that need attention first, and of those that are gone the last first.
+// Sorts nodes that need attention first, and departed nodes by most recent departure.
 export const byAttention = (nodes) =>
   [...nodes].sort((a, b) => rank(a) - rank(b) || (a.gone_seconds ?? 0) - (b.gone_seconds ?? 0) || byName(a, b));
 
 const load = (node) => {
-  if (isGone(node)) return [when(goneAt(node)), successor(node) && [" ", hint("runs again")]];
-  if (node.calls_per_second === undefined) return h("span.dim", "no figures");
+  if (isGone(node)) return [when(goneAt(node)), successor(node) && [" ", hint("restarted")]];
+  if (node.calls_per_second === undefined) return h("span.dim", "no metrics");
   return [
-    node.failed_per_second > 0 && [alarming(node.failed_per_second, (value) => `${rate(value)} failed/s`), " · "],
+    node.failed_per_second > 0 && [failureCount(node.failed_per_second, (value) => `${rate(value)} failed/s`), " · "],
     h("span.whole", `${rate(node.calls_per_second)} calls/s`), " · ", h("span.whole", `CPU ${percent(node.cpu_permille)}`),
   ];
 };
@@ -72,7 +72,7 @@ export const nodeTable = (rows, options) => table({
   columns: [
     ["Node", "lead", (node) => [nodeLink(node), node.tags.map((tag) => [" ", h("span.tag", tag)])], "17%"],
     ["State", "plain", stateBadge, "6rem"],
-    ["Load, or gone since", "text", load, "23%"],
+    ["Load or departure", "text", load, "23%"],
     ["Machine", "fact", (node) => node.machine, "11%"],
     ["Address", "fact", addressOf, "18%"],
     ["Services", "fact", (node) => linkList(node.services, serviceLink, 3)],
@@ -113,16 +113,16 @@ const tally = (nodes) =>
 export const nodesSection = () => {
   const head = { id: "nodes", title: "Nodes" };
   if (!live.nodes) return section(head, loading());
-  if (!live.nodes.length) return section(head, note("no nodes are known"));
+  if (!live.nodes.length) return section(head, note("no nodes"));
   const rows = byAttention(live.nodes);
-  const lost = rows.filter((node) => node.state === "lost" && !successor(node)).slice(0, MOST_LOST_TILES);
+  const lost = rows.filter((node) => node.state === "lost" && !successor(node)).slice(0, MAX_LOST_TILES);
   const tiles = [...rows.filter((node) => !isGone(node)), ...lost].sort(byName);
   const top = measure.top ?? Math.max(1, ...tiles.map((node) => node[measure.key] ?? 0));
   const isSmall = tiles.length > MANY;
-  const most = Math.min(MOST_ROWS, rows.filter((node) => stateOf(node) !== "up").length);
-  const controls = choice("Colour of the tiles", MEASURES.map((one) => [one.title, one]), measure, (one) => (measure = one));
+  const limit = Math.min(MAX_ROWS, rows.filter((node) => stateOf(node) !== "up").length);
+  const controls = choice("Tile colour", MEASURES.map((one) => [one.title, one]), measure, (one) => (measure = one));
   return section({ ...head, aside: tally(rows), controls },
     h("div", { id: "map", class: isSmall ? "many" : tiles.length > FEW ? "some" : null }, tiles.map((node) => tile(node, top, isSmall))),
     legend(top),
-    nodeTable(rows, { most, label: `List all ${count(rows.length)}` }));
+    nodeTable(rows, { limit, label: `List all ${count(rows.length)}` }));
 };

@@ -1,35 +1,35 @@
 // The first page: what is wrong, since when, and where.
 
 import { historySection } from "./charts.js";
-import { askSummary } from "./data.js";
+import { pollSummary } from "./data.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
 import { jobsSection } from "./jobs.js";
 import { allServices, sentence } from "./links.js";
 import { nodesSection } from "./nodes.js";
-import { answered, choice, loading, pair, section } from "./parts.js";
+import { whenLoaded, choice, loading, pair, section } from "./parts.js";
 import { problemsSection } from "./problems.js";
 import { eventTable, failureTable, incidentTable, lockTable, methodTable, serviceTable, voterTable } from "./tables.js";
 
 let onlyWarnings = false;
 
 const incidentsSection = (summary) => {
-  const controls = choice("Which incidents", [["all", false], ["warnings", true]], onlyWarnings, (only) => (onlyWarnings = only));
-  return section({ id: "incidents", title: "What happened", controls }, answered(summary, ({ incidents }) =>
+  const controls = choice("Incident filter", [["all", false], ["warnings", true]], onlyWarnings, (only) => (onlyWarnings = only));
+  return section({ id: "incidents", title: "Incidents", controls }, whenLoaded(summary, ({ incidents }) =>
     onlyWarnings ? incidentTable(incidents.filter((one) => one.is_warning), summary.at, "no warnings") : incidentTable(incidents, summary.at)));
 };
 
 const servicesSection = () => {
   const rows = allServices();
   const number = (some) => new Set(some.map((row) => row.service)).size;
-  const troubled = number(rows?.filter((row) => row.state && row.state !== "ok") ?? []);
-  const aside = rows?.length > 0 && `${count(number(rows))}${troubled ? ` · ${count(troubled)} with a problem` : ""}`;
+  const unhealthy = number(rows?.filter((row) => row.state && row.state !== "ok") ?? []);
+  const aside = rows?.length > 0 && `${count(number(rows))}${unhealthy ? ` · ${count(unhealthy)} unhealthy` : ""}`;
   return section({ id: "services", title: "Services", aside }, rows ? serviceTable(rows) : loading());
 };
 
 export const overview = () => {
-  const summary = askSummary();
-  const part = (id, title, show) => section({ id, title }, answered(summary, show));
+  const summary = pollSummary();
+  const part = (id, title, show) => section({ id, title }, whenLoaded(summary, show));
   return [
     problemsSection(),
     historySection(),

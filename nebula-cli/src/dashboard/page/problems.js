@@ -1,20 +1,20 @@
 // Shows the findings of the checks, each with its remedy.
 
-import { askSummary, live } from "./data.js";
+import { pollSummary, live } from "./data.js";
 import { h } from "./dom.js";
 import { exactClock, plural } from "./format.js";
 import { linkList, mentions, nameLink, sentence } from "./links.js";
 import { badge, note, shorten } from "./parts.js";
 
-const MOST_PROBLEMS = 6;
-const MOST_FINDINGS = 3;
+const MAX_PROBLEMS = 6;
+const MAX_FINDINGS = 3;
 
 export const problemCount = (findings) => findings.filter((one) => one.is_problem).length;
 
 export const findingList = (findings) => {
-  const most = Math.max(MOST_FINDINGS, Math.min(MOST_PROBLEMS, problemCount(findings)));
-  const [shown, button] = shorten("findings", findings, most);
-  // The numbers in a text change from answer to answer.
+  const limit = Math.max(MAX_FINDINGS, Math.min(MAX_PROBLEMS, problemCount(findings)));
+  const [shown, button] = shorten("findings", findings, limit);
+  // The key omits numbers, because they change between responses.
   const items = shown.map((one) =>
     h("li", { key: `${one.check} ${one.text.replace(/\d+/g, "")}`, class: one.is_problem ? "problem" : "notice" },
       badge(one.is_problem ? "bad" : "quiet", one.check),
@@ -29,23 +29,23 @@ const box = (tone, title, aside, ...content) =>
 const findingBox = (findings, isStale, aside, more) => {
   const problems = problemCount(findings);
   const notices = findings.length - problems;
-  const title = problems ? plural(problems, "problem") : isStale ? "No problems were known" : "No problems";
+  const title = problems ? plural(problems, "problem") : isStale ? "No problems at the last update" : "No problems";
   const tone = problems ? "bad" : isStale ? "unknown" : "good";
   return box(tone, title, [notices > 0 && plural(notices, "notice"), aside].filter(Boolean).join(" · "), findingList(findings), more);
 };
 
 export const problemsSection = () => {
-  const { data, at, error, isStale } = askSummary();
-  if (!data) return box("unknown", "Problems", error ? `not known: ${error}` : "loading …");
+  const { data, at, error, isStale } = pollSummary();
+  if (!data) return box("unknown", "Problems", error ? `unavailable: ${error}` : "loading …");
   const isOld = isStale || live.isLost;
   const silent = data.silent.length > 0 &&
-    note("The calls and incidents of ", linkList(data.silent, nameLink, 5), " are missing on this page: no answer.");
+    note("The calls and incidents of ", linkList(data.silent, nameLink, 5), " are missing from this page: no response.");
   return findingBox(data.findings, isOld, isOld && `at ${exactClock(at)}`, silent);
 };
 
 // The findings that name a node or a service, if there are any.
 export const problemsAbout = (name) => {
-  const findings = askSummary().data?.findings.filter((one) => mentions(one.text, name)) ?? [];
+  const findings = pollSummary().data?.findings.filter((one) => mentions(one.text, name)) ?? [];
   if (!findings.length) return null;
   return problemCount(findings) ? findingBox(findings) : box("unknown", plural(findings.length, "notice"), null, findingList(findings));
 };

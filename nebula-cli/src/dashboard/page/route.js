@@ -1,5 +1,5 @@
-// Keeps the page and the search in the address, such as `#/service/Users?q=db`, and returns to the
-// same scroll position and link on the way back.
+// Hash router. Keeps the page and the search in the URL, such as `#/service/Users?q=db`, and
+// restores the scroll position and focused link on back navigation.
 
 // `kind` is "" for the overview.
 export const route = { kind: "", name: "", search: "" };
@@ -52,7 +52,7 @@ const arrive = () => {
   scrollTo(0, place?.top ?? 0);
 };
 
-// The search covers the present page, and is no step in the history.
+// The search overlays the current page and adds no history entry.
 export const setSearch = (text) => {
   remember();
   route.search = text;
@@ -62,7 +62,7 @@ export const setSearch = (text) => {
   history.replaceState({ depth }, "", address(route.kind, route.name) + query);
 };
 
-// Ends the search, or leaves the page of a node, a service or an event.
+// Closes the search, or leaves a node, service or event page.
 export const goBack = () => {
   if (route.search) setSearch("");
   else if (route.kind && depth > 0) history.back();
@@ -77,7 +77,7 @@ export const startRoutes = (given) => {
   Object.assign(route, read());
   addEventListener("hashchange", arrive);
   addEventListener("click", (event) => {
-    // A link to the present address would erase the depth of its entry.
+    // A link to the current URL would erase the depth of its history entry.
     if (event.target.closest("a")?.href !== location.href || event.ctrlKey || event.metaKey) return;
     event.preventDefault();
     scrollTo(0, 0);

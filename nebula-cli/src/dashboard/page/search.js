@@ -1,6 +1,6 @@
-// The page with everything that contains all words of the search.
+// The search page, which lists everything that matches all search terms.
 
-import { askSummary, live } from "./data.js";
+import { pollSummary, live } from "./data.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
 import { allServices } from "./links.js";
@@ -9,7 +9,7 @@ import { section } from "./parts.js";
 import { findingList } from "./problems.js";
 import { eventTable, failureTable, incidentTable, lockTable, methodTable, serviceTable, voterTable } from "./tables.js";
 
-// The busiest methods with their figures, then all others.
+// The busiest methods with their metrics, then all other methods.
 const allMethods = (busiest, services) => {
   const rest = services.flatMap(({ service, methods }) => methods.map((method) => ({ service, method })));
   const methods = new Map();
@@ -22,7 +22,7 @@ const allMethods = (busiest, services) => {
 
 export const searchPage = (text) => {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
-  const { data, at, error } = askSummary();
+  const { data, at, error } = pollSummary();
   const services = allServices() ?? [];
   const locks = Array.isArray(data?.locks) ? data.locks : [];
   // Short words would be found in every id.
@@ -37,7 +37,7 @@ export const searchPage = (text) => {
     ["methods", "Methods", allMethods(data?.methods ?? [], services), (one) => [`${one.service}.${one.method}`], methodTable],
     ["findings", "Problems and notices", data?.findings, (one) => [one.check, one.text], findingList],
     ["failures", "Failed calls", data?.failures, (one) => [one.method, one.cause, one.error, one.nodes], (rows) => failureTable(rows, at)],
-    ["incidents", "What happened", data?.incidents, (one) => [one.kind.replaceAll("_", " "), one.subject, one.text, one.nodes], (rows) => incidentTable(rows, at)],
+    ["incidents", "Incidents", data?.incidents, (one) => [one.kind.replaceAll("_", " "), one.subject, one.text, one.nodes], (rows) => incidentTable(rows, at)],
     ["voters", "Voters", data?.voters, (one) => [one.name, one.state, one.problem], voterTable],
     ["locks", "Locks", locks, (one) => [one.lock, one.node], lockTable],
     ["events", "Events", data?.events, (one) => [one.name], eventTable],
@@ -49,7 +49,7 @@ export const searchPage = (text) => {
     });
     return rows.length ? [section({ id: name, title, aside: count(rows.length) }, show(rows))] : [];
   });
-  const missing = data && live.nodes ? null : error ? "not everything is known: no answer" : "loading …";
-  const title = `${sections.length || missing ? "Search for" : "Nothing has"} “${text.trim()}”`;
-  return [h("div.heading", h("div.title", h("h1", title), h("p.dim", missing ?? "Escape ends the search"))), sections];
+  const missing = data && live.nodes ? null : error ? "incomplete results: no response" : "loading …";
+  const title = `${sections.length || missing ? "Search for" : "No results for"} “${text.trim()}”`;
+  return [h("div.heading", h("div.title", h("h1", title), h("p.dim", missing ?? "Press Escape to close the search"))), sections];
 };

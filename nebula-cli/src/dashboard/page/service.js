@@ -1,13 +1,13 @@
 // The page of one service.
 
-import { ask, askSummary, isGone, live } from "./data.js";
+import { poll, pollSummary, isGone, live } from "./data.js";
 import { h } from "./dom.js";
 import { duration, latency, plural, rate } from "./format.js";
 import { allServices, sentence } from "./links.js";
 import { byAttention, nodeTable, successor } from "./nodes.js";
-import { alarming, answerWarning, answered, facts, heading, section, table } from "./parts.js";
+import { failureCount, staleWarning, whenLoaded, facts, heading, section, table } from "./parts.js";
 import { problemsAbout } from "./problems.js";
-import { agedTo, failureTable, incidentTable, instanceTable, methodColumns, objectTable, serviceBadge } from "./tables.js";
+import { agedTo, failureTable, incidentTable, instanceTable, methodColumns, actorTable, serviceBadge } from "./tables.js";
 
 const about = (rows, description) => {
   const [first] = rows;
@@ -18,10 +18,10 @@ const about = (rows, description) => {
   return h("section", { id: "about", "aria-label": "About the service" },
     description?.docs && h("p.docs", sentence(description.docs)),
     facts(
-      ["Nodes", nodes === 1 ? "one node only" : `${nodes || "none"}`],
+      ["Nodes", nodes === 1 ? "single node" : `${nodes || "none"}`],
       [rows.length > 1 ? "Versions" : "Version", versions],
       ["Calls per second", rate(first.calls_per_second)],
-      ["Failed per second", alarming(first.failed_per_second, rate)],
+      ["Failed per second", failureCount(first.failed_per_second, rate)],
     ));
 };
 
@@ -49,42 +49,42 @@ const methods = (rows, report) => {
   const described = report.description?.methods ?? [];
   const names = new Set([...rows.flatMap((row) => row.methods), ...report.methods.map((one) => one.method)]);
   described.forEach(({ name }) => names.delete(name));
-  const figuresOf = ({ name }) => report.methods.find((one) => one.method === name);
-  const isFailing = (method) => Number(figuresOf(method)?.failed > 0);
+  const metricsOf = ({ name }) => report.methods.find((one) => one.method === name);
+  const isFailing = (method) => Number(metricsOf(method)?.failed > 0);
   return table({
-    id: "methods", most: 12, key: ({ name }) => name, empty: "no methods are known",
+    id: "methods", limit: 12, key: ({ name }) => name, empty: "no known methods",
     rows: [...described, ...[...names].map((name) => ({ name }))].sort((a, b) => isFailing(b) - isFailing(a)),
-    columns: [["Method", "text", signature], ...methodColumns(figuresOf)],
+    columns: [["Method", "text", signature], ...methodColumns(metricsOf)],
   });
 };
 
-// Its own incidents, and how its absent nodes went.
-const incidents = (answer, absent) => {
-  const summary = askSummary();
-  const own = answer.data.incidents;
+// The service's incidents, plus the departures of its former providers.
+const incidents = (result, absent) => {
+  const summary = pollSummary();
+  const own = result.data.incidents;
   const isEnd = ({ kind, subject }) =>
     absent.some((node) => node.name === subject && node.state === kind) && !own.some((one) => one.kind === kind && one.subject === subject);
-  const ends = agedTo(summary.data?.incidents.filter(isEnd) ?? [], summary.at, answer.at);
-  return incidentTable([...own, ...ends].sort((a, b) => a.last_ms - b.last_ms), answer.at);
+  const ends = agedTo(summary.data?.incidents.filter(isEnd) ?? [], summary.at, result.at);
+  return incidentTable([...own, ...ends].sort((a, b) => a.last_ms - b.last_ms), result.at);
 };
 
 export const servicePage = (name) => {
-  const answer = ask(`api/service/${encodeURIComponent(name)}`);
+  const result = poll(`api/service/${encodeURIComponent(name)}`);
   const rows = allServices()?.filter((row) => row.service === name) ?? [];
   const isAbsent = (node) => (isGone(node) ? !successor(node) : node.state === "silent");
   const absent = live.nodes?.filter((node) => isAbsent(node) && node.services.includes(name)) ?? [];
-  const noInstance = rows.some((row) => row.nodes.length) ? "none of its nodes answers" : "no node serves it";
-  const part = (id, title, show) => section({ id, title }, answered(answer, show));
+  const noInstance = rows.some((row) => row.nodes.length) ? "none of its nodes responds" : "no node serves it";
+  const part = (id, title, show) => section({ id, title }, whenLoaded(result, show));
   return [
     heading("Service", name, rows.length > 0 && serviceBadge(rows[0]), rows[0]?.problem && h("span", sentence(rows[0].problem))),
     problemsAbout(name),
-    rows.length > 0 && about(rows, answer.data?.description),
-    answerWarning(answer, "the service"),
+    rows.length > 0 && about(rows, result.data?.description),
+    staleWarning(result, "the service"),
     part("instances", "Nodes", ({ instances }) => instanceTable(instances, noInstance)),
-    absent.length > 0 && section({ id: "nodes", title: "Nodes that served it" }, nodeTable(byAttention(absent), { most: 4 })),
-    part("incidents", "What happened", () => incidents(answer, absent)),
-    part("failures", "Failed calls", ({ failures }) => failureTable(failures, answer.at)),
+    absent.length > 0 && section({ id: "nodes", title: "Former providers" }, nodeTable(byAttention(absent), { limit: 4 })),
+    part("incidents", "Incidents", () => incidents(result, absent)),
+    part("failures", "Failed calls", ({ failures }) => failureTable(failures, result.at)),
     part("methods", "Methods", (report) => methods(rows, report)),
-    answer.data?.description?.keyed && part("objects", "Busiest objects", ({ objects }) => objectTable(objects)),
+    result.data?.description?.keyed && part("objects", "Busiest actors", ({ objects }) => actorTable(objects)),
   ];
 };

@@ -1,5 +1,5 @@
-// Replaces `fetch` and `EventSource` by a made-up cluster of 300 nodes and 100 services. Two of
-// its three voters are lost, and with them the only node of a service. The test uses `made`.
+// Mocks `fetch` and `EventSource` with a cluster of 300 nodes and 100 services. Two of its three
+// voters are lost, including the only provider of a service. The test controls the mock via `made`.
 (() => {
   const ODD_SERVICE = "<img src=x>/#%?q=";
   const LOST_MS = 300_000;
