@@ -17,45 +17,46 @@ const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
 
 #[derive(Args, Debug)]
 pub(crate) struct BridgeCommand {
-    /// The name by which other clusters know this one, such as `hq`
+    /// Name under which other clusters see this cluster, such as `hq`
     cluster: String,
-    /// A service that other clusters may call, such as `Stock`
+    /// Service that other clusters may call, such as `Stock`
     #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
     export: Vec<String>,
-    /// A service of another cluster that this one may call: `Stock@hq`, or `Stock@*` for any cluster
+    /// Remote service that this cluster may call: `Stock@hq`, or `Stock@*` for any cluster
     #[arg(long, value_name = "SERVICE@CLUSTER", value_delimiter = ',')]
     import: Vec<String>,
-    /// A type of events that other clusters may get, such as `PriceChanged`
+    /// Event type that other clusters may receive, such as `PriceChanged`
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     export_events: Vec<String>,
-    /// A type of events of another cluster to publish in this one, such as `PriceChanged@hq`
+    /// Remote event type to republish in this cluster, such as `PriceChanged@hq`
     #[arg(long, value_name = "NAME@CLUSTER", value_delimiter = ',')]
     import_events: Vec<String>,
-    /// The realm that only bridges join
+    /// Outer realm, which only bridges join
     #[arg(long, value_name = "REALM", value_parser = cli::realm)]
     outer_realm: String,
-    /// A file with the cookie of that realm, in place of NEBULA_OUTER_COOKIE
+    /// Read the secret of the outer realm from this file instead of NEBULA_OUTER_COOKIE
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     outer_cookie_file: Option<PathBuf>,
-    /// An address of a bridge or a relay in that realm
+    /// Address of a bridge or relay in the outer realm (repeatable)
     #[arg(long, value_name = "HOST:PORT", value_parser = cli::seed)]
     outer_seed: Vec<String>,
-    /// The UDP address to listen on in that realm
+    /// UDP address to listen on in the outer realm
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9444")]
     #[arg(value_parser = macula::parse_listen)]
     outer_listen: SocketAddr,
-    /// The address at which other bridges reach it, if that is another one
+    /// Address at which other bridges reach this bridge, if it differs from `--outer-listen`
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
     outer_advertise: Option<SocketAddr>,
-    /// The UDP address to listen on in this cluster, if it must be a fixed one
+    /// Fixed UDP address to listen on in this cluster
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
     listen: Option<SocketAddr>,
-    /// The most calls that one other cluster may have under way
-    #[arg(long, value_name = "CALLS", default_value_t = Quota::default().calls)]
+    /// Maximum number of calls in flight for each remote cluster
+    #[arg(long, value_name = "N", default_value_t = Quota::default().calls)]
     max_calls: u32,
-    /// The most bytes per second that it passes on for one other cluster
-    #[arg(long, value_name = "BYTES", default_value_t = Quota::default().bytes_per_second)]
-    limit: u64,
+    /// Rate limit for the traffic forwarded for each remote cluster
+    #[arg(long, alias = "limit", value_name = "BYTES")]
+    #[arg(default_value_t = Quota::default().bytes_per_second)]
+    max_bytes_per_second: u64,
     #[command(flatten)]
     node: NodeOptions,
 }
@@ -63,13 +64,16 @@ pub(crate) struct BridgeCommand {
 pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> CommandResult {
     let lists = [&command.export, &command.import, &command.export_events, &command.import_events];
     if lists.iter().all(|list| list.is_empty()) {
-        return Err(usage("name what may cross: `--export Stock`, `--import Stock@hq`"));
+        return Err(usage(
+            "nothing to forward; add an option such as `--export Stock` or `--import Stock@hq`",
+        ));
     }
     let (target, cookie) = (TargetCluster::find(options)?, outer_cookie(command)?);
     let own_cookie = target.cookie.clone().or_else(|| std::env::var("MACULA_COOKIE").ok());
     if command.outer_realm == target.realm || own_cookie.as_ref() == Some(&cookie) {
         return Err(usage(
-            "the outer realm needs a name and a cookie of its own: other clusters get both",
+            "the name and secret of the outer realm must differ from this cluster's, \
+             because other clusters know both",
         ));
     }
     log_to_stderr();
@@ -85,30 +89,31 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     let outer = command.outer_seed.iter().fold(outer, NodeBuilder::seed);
     let outer = command.outer_advertise.into_iter().fold(outer, NodeBuilder::advertise);
     let mut quota = Quota::default();
-    (quota.calls, quota.bytes_per_second) = (command.max_calls, command.limit);
+    (quota.calls, quota.bytes_per_second) = (command.max_calls, command.max_bytes_per_second);
     let bridge = Bridge::builder(&command.cluster, inner, outer).quota(quota);
     let bridge = bridge.export(&command.export).import(&command.import);
     let bridge = bridge.export_events(&command.export_events).import_events(&command.import_events);
     let bridge = bridge.start().await.map_err(|error| match error {
-        BridgeError::Node(text) => CommandError::Alone(text),
+        BridgeError::Node(text) => CommandError::NoNodeFound(text),
         error => usage(error),
     })?;
     let (cluster, address) = (&command.cluster, bridge.outer().local_addr());
     // Install the signal handlers first: a reader of this line may send a signal immediately.
-    let say = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };
-    let (ended, ()) = tokio::join!(biased; bridge.run_until_signal(), say);
-    ended.map_err(|error| CommandError::NotRun(error.to_string()))
+    let announce = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };
+    let (result, ()) = tokio::join!(biased; bridge.run_until_signal(), announce);
+    result.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 fn outer_cookie(command: &BridgeCommand) -> Result<String, CommandError> {
     let text = match &command.outer_cookie_file {
         Some(file) => std::fs::read_to_string(file)
-            .map_err(|error| usage(format!("{} cannot be read: {error}", file.display())))?,
+            .map_err(|error| usage(format!("cannot read {}: {error}", file.display())))?,
         None => std::env::var(COOKIE_VARIABLE).unwrap_or_default(),
     };
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(usage(format!(
-            "give the cookie of the outer realm in {COOKIE_VARIABLE} or `--outer-cookie-file`"
+            "missing secret for the outer realm; set {COOKIE_VARIABLE} or \
+             `--outer-cookie-file`"
         ))),
         cookie => Ok(cookie.to_owned()),
     }

@@ -17,8 +17,8 @@ use crate::output::{self, Output};
 pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
     let name = &call.method;
     let service = match node.cluster().describe(&name.service).await {
-        Err(nobody @ CallError::NoProvider(_)) => {
-            return Err(not_served(node, &name.service, &nobody).await);
+        Err(error @ CallError::NoProvider(_)) => {
+            return Err(not_served(node, &name.service, &error).await);
         }
         // Nodes of the first release cannot describe their services.
         described => described.ok(),
@@ -30,19 +30,21 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let (is_keyed, name) = (service.as_ref().map(|service| service.keyed), &name.service);
     match (&call.key, is_keyed) {
         (None, Some(true)) => {
-            let advice = format!("`{name}` has one object for each key: name it with `--key KEY`");
+            let advice = format!("`{name}` is a keyed service; select an actor with `--key KEY`");
             return Err(CommandError::Usage(advice));
         }
         (Some(_), Some(false)) => {
-            return Err(CommandError::Usage(format!("`{name}` is not keyed: leave out `--key`")));
+            return Err(CommandError::Usage(format!(
+                "`{name}` is not a keyed service; omit `--key`"
+            )));
         }
         (Some(key), _) => request = request.header(KEY_HEADER, key),
         (None, _) => {}
     }
     if let Some(seconds) = call.timeout {
         let timeout = Duration::try_from_secs_f64(seconds);
-        let timeout =
-            timeout.map_err(|error| CommandError::NotRun(format!("--timeout: {error}")))?;
+        let timeout = timeout
+            .map_err(|error| CommandError::NotRun(format!("invalid `--timeout`: {error}")))?;
         request = request.timeout(timeout);
     }
     if let Some(selector) = &call.on {
@@ -84,14 +86,14 @@ pub(crate) fn parse(
         return to_raw_value(&Vec::from_iter(values)).map_err(|error| error.to_string());
     }
     if named.len() < written.len() {
-        return Err("write the names of all arguments or of none".to_owned());
+        return Err("cannot mix named and positional arguments".to_owned());
     }
     let mut all = BTreeMap::new();
     for (name, text) in named {
         let arguments = method.map(|method| &method.arguments);
         let known = arguments.and_then(|known| known.iter().find(|known| known.name == name));
         if all.insert(name.to_owned(), value(text, known.map(|known| &*known.ty))).is_some() {
-            return Err(format!("`{name}` is given twice"));
+            return Err(format!("argument `{name}` is given twice"));
         }
     }
     to_raw_value(&all).map_err(|error| error.to_string())
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn description_decides_what_is_text_and_what_is_a_name() {
+    fn description_disambiguates_strings_and_argument_names() {
         let say = described(&[("text", "String")]);
         assert_eq!(args(&["42"], Some(&say)), Ok(json!(["42"])));
         assert_eq!(args(&["a=b"], Some(&say)), Ok(json!(["a=b"])));
@@ -176,7 +178,11 @@ mod tests {
         assert_eq!(args(&[r#"{"id": 1}"#], Some(&put)), Ok(json!([{ "id": 1 }])));
         assert_eq!(args(&[r#"{"user": 1}"#], Some(&put)), Ok(json!({ "user": 1 })));
         let two = described(&[("id", "u64"), ("at", "u64")]);
-        assert!(args(&["id=1", "2"], Some(&two)).unwrap_err().contains("all arguments or of none"));
+        assert!(
+            args(&["id=1", "2"], Some(&two))
+                .unwrap_err()
+                .contains("cannot mix named and positional")
+        );
         assert!(args(&["id=1", "id=2"], Some(&two)).unwrap_err().contains("twice"));
     }
 }

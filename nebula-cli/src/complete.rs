@@ -17,7 +17,7 @@ use crate::locate::TargetCluster;
 use crate::locate::context::ContextDir;
 use crate::output;
 use crate::rows::{others, served_rows, voter_rows};
-use crate::survey::{ask_all, reports};
+use crate::survey::{query_all, reports};
 
 /// The environment variable that the completion script sets to request completions.
 const VARIABLE: &str = "NEBULA_COMPLETE";
@@ -25,7 +25,7 @@ const VARIABLE: &str = "NEBULA_COMPLETE";
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints completions and exits, if the process was invoked by a completion script.
-pub(crate) fn answer_shell() {
+pub(crate) fn complete_if_requested() {
     CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn print_script(shell: Shell) -> CommandResult {
     let (mut script, shells) = (Vec::new(), Shells::builtins());
     let completer = shells.completer(&shell.to_string());
     let completer =
-        completer.ok_or_else(|| CommandError::Usage(format!("{shell} is not known")))?;
+        completer.ok_or_else(|| CommandError::Usage(format!("unsupported shell `{shell}`")))?;
     let written = completer.write_registration(VARIABLE, "nebula", "nebula", "nebula", &mut script);
     written.map_err(|error| CommandError::NotRun(error.to_string()))?;
     output::line(String::from_utf8_lossy(&script).trim_end())
@@ -72,7 +72,10 @@ pub(crate) fn voters() -> Vec<CompletionCandidate> {
 
 pub(crate) fn events() -> Vec<CompletionCandidate> {
     from_cluster(async |node| {
-        event_rows(node, &reports(&ask_all(node).await)).into_keys().map(|(name, _)| name).collect()
+        event_rows(node, &reports(&query_all(node).await))
+            .into_keys()
+            .map(|(name, _)| name)
+            .collect()
     })
 }
 
@@ -82,7 +85,7 @@ pub(crate) fn contexts() -> Vec<CompletionCandidate> {
 
 /// Fetches names from the cluster that the command line selects. Returns none on any failure.
 fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<CompletionCandidate> {
-    let ask = async {
+    let query = async {
         let cli = Cli::try_parse_from(cluster_options(std::env::args())).ok()?;
         let node = connect(&TargetCluster::find(&cli.cluster).ok()?, "nebula-cli").await.ok()?;
         let names = names(&node).await;
@@ -90,7 +93,7 @@ fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<Completion
         Some(names)
     };
     let Ok(runtime) = tokio::runtime::Runtime::new() else { return Vec::new() };
-    let names = runtime.block_on(async { timeout(TIMEOUT, ask).await });
+    let names = runtime.block_on(async { timeout(TIMEOUT, query).await });
     runtime.shutdown_background();
     candidates(names.ok().flatten().unwrap_or_default())
 }
@@ -98,7 +101,7 @@ fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<Completion
 /// Builds a complete command line from a partial one, keeping only the options that select the
 /// cluster.
 fn cluster_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
-    let mut command = ["nebula", "nodes", "--wait=1"].map(str::to_owned).to_vec();
+    let mut command = ["nebula", "nodes", "--connect-timeout=1"].map(str::to_owned).to_vec();
     while let Some(word) = words.next() {
         let name = word.split('=').next().unwrap_or_default();
         if ["--realm", "--seed", "--context"].contains(&name) {

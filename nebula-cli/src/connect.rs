@@ -9,13 +9,13 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cli::NodeOptions;
 use crate::error::CommandError;
 use crate::locate::TargetCluster;
-use crate::output::some_of;
+use crate::output::join_limited;
 use crate::rows::others;
 
 /// How long to wait for the service announcements of all nodes, after the first node has responded.
-const RECORDS_TIME: Duration = Duration::from_secs(2);
-/// How long `gateway` and `relay` probe whether their cluster has other machines.
-const LOOK_TIME: Duration = Duration::from_secs(1);
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `gateway` and `bridge` probe whether their cluster spans other machines.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects as a hidden node, which is invisible to the cluster.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
@@ -25,41 +25,45 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
     let left = until.map_or(target.wait, |until| until.saturating_duration_since(Instant::now()));
     let is_found = || !node.mesh().view().nodes().is_empty();
     if node.wait_for_nodes(1, left).await.is_ok() || is_found() {
-        let _ = timeout(RECORDS_TIME, wait_for_snapshot(&node)).await;
+        let _ = timeout(ANNOUNCEMENT_TIMEOUT, wait_for_snapshot(&node)).await;
         return Ok(node);
     }
     let tried = node.mesh().joining().borrow().tried.clone();
     let tried = Vec::from_iter(tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
     let _ = node.shutdown().await;
-    let mut text = format!("no node of the realm `{}` was found", target.realm);
+    let mut text = format!("cannot find a node of realm `{}`", target.realm);
     if !tried.is_empty() {
-        text += &format!(" ({})", some_of(&tried, 3));
+        text += &format!(" ({})", join_limited(&tried, 3));
     }
     Err(no_node(target, &text))
 }
 
 fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
-    let seeds = some_of(&target.seeds, 3);
-    CommandError::Alone(match (&target.context, target.is_named, target.has_seeds()) {
+    let seeds = join_limited(&target.seeds, 3);
+    CommandError::NoNodeFound(match (&target.context, target.is_named, target.has_seeds()) {
         (Some(name), _, true) => {
-            format!("{reason}. The context `{name}` names {seeds}: see `nebula context`")
+            format!("{reason}; context `{name}` has the seeds {seeds}, see `nebula context`")
         }
         (Some(name), _, false) => {
-            format!("{reason}. The context `{name}` has no seed: see `nebula context`")
+            format!("{reason}; context `{name}` has no seeds, see `nebula context`")
         }
         (None, true, true) => {
-            format!("{reason}. Check the seed, its UDP port, the realm and the cookie")
+            format!(
+                "{reason}; check the seed address, its UDP port, the realm and the cluster \
+                 secret"
+            )
         }
         (None, false, true) => format!(
-            "{reason}. Check the seed, its UDP port and the cookie, and name the realm with `--realm`"
+            "{reason}; check the seed address, its UDP port and the cluster secret, and set \
+             `--realm`"
         ),
         (None, true, false) => {
-            format!("{reason}. Name a node of another machine with `--seed host:port`")
+            format!("{reason}; for a cluster on other machines, set `--seed HOST:PORT`")
         }
         // The reason refers to a realm that the user did not ask for.
         (None, false, false) => {
-            "no node runs on this machine, or only as another user, whose nodes root can find. \
-                                 For another machine, name `--realm` and `--seed host:port`"
+            "no node runs on this machine as this user; run as root to find the nodes of \
+             other users, or set `--realm` and `--seed HOST:PORT` for a remote cluster"
                 .to_owned()
         }
     })
@@ -80,7 +84,7 @@ pub(crate) async fn join(
     change: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> Result<Node, CommandError> {
     let builder = member(default_name, target, own);
-    change(builder).start().await.map_err(|error| CommandError::Alone(error.to_string()))
+    change(builder).start().await.map_err(|error| CommandError::NoNodeFound(error.to_string()))
 }
 
 /// Returns the builder for a visible member.
@@ -92,15 +96,15 @@ pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptio
 /// The listen address that a node needs to reach all other nodes, if the cluster extends beyond the
 /// loopback interface. By default, a node decides this from its seeds alone.
 pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
-    let target = TargetCluster { wait: target.wait.min(LOOK_TIME), ..target.clone() };
+    let target = TargetCluster { wait: target.wait.min(PROBE_TIMEOUT), ..target.clone() };
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
         return None;
     }
     let node = connect(&target, "nebula-cli").await.ok()?;
-    let is_far = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
-    let has_far_nodes = others(&node).iter().any(|other| is_far(other.addr()));
+    let is_remote = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
+    let has_remote_nodes = others(&node).iter().any(|other| is_remote(other.addr()));
     let _ = node.shutdown().await;
-    has_far_nodes.then_some((Ipv6Addr::UNSPECIFIED, 0).into())
+    has_remote_nodes.then_some((Ipv6Addr::UNSPECIFIED, 0).into())
 }
 
 fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {

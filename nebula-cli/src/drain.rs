@@ -9,9 +9,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::cli;
 use crate::error::{CommandError, CommandResult, command_error};
-use crate::output::{self, Output, some_of};
+use crate::output::{self, Output, join_limited};
 use crate::rows::others;
-use crate::survey::{ask_all, reports};
+use crate::survey::{query_all, reports};
 
 pub(crate) async fn drain(
     node: &Node,
@@ -22,19 +22,19 @@ pub(crate) async fn drain(
     if !options.force {
         let only_here = only_served_by(node, &other).await;
         if !only_here.is_empty() {
-            let (name, services) = (other.name(), some_of(&only_here, 8));
-            let text =
-                format!("only {name} serves {services}: add `--force` to drain it all the same");
+            let (name, services) = (other.name(), join_limited(&only_here, 8));
+            let text = format!("only {name} serves {services}; add `--force` to drain it anyway");
             return Err(CommandError::NotRun(text));
         }
     }
-    let busy = node.cluster().drain(other.id(), options.timeout).await.map_err(not_done)?;
+    let busy = node.cluster().drain(other.id(), options.timeout).await.map_err(admin_error)?;
     if !busy.is_empty() {
-        let (name, busy) = (other.name(), some_of(&busy, 8));
+        let (name, busy) = (other.name(), join_limited(&busy, 8));
         let text = format!(
-            "{name} takes no new calls, and {busy} still has work: repeat this to wait longer"
+            "{name} accepts no new calls, but {busy} still has work in flight; run the \
+             command again to keep waiting"
         );
-        return Err(CommandError::Own(text));
+        return Err(CommandError::Failed(text));
     }
     wait_until_shown(node, &other, true).await;
     print(other.name(), "drained", output)
@@ -59,8 +59,8 @@ async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
     let services = other.services().filter(|name| !is_internal_service(name));
     let mut services: Vec<_> = services.filter(is_alone).map(str::to_owned).collect();
     if !services.is_empty() {
-        let answers = ask_all(node).await;
-        let all = reports(&answers).into_iter().flat_map(|(_, report)| &report.services);
+        let responses = query_all(node).await;
+        let all = reports(&responses).into_iter().flat_map(|(_, report)| &report.services);
         let standing_by: Vec<_> = all.filter(|service| service.state == "stands by").collect();
         services.retain(|name| standing_by.iter().all(|service| service.name != *name));
     }
@@ -69,12 +69,12 @@ async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
 
 pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandResult {
     let other = find(node, name)?;
-    let failures = node.cluster().resume(other.id()).await.map_err(not_done)?;
+    let failures = node.cluster().resume(other.id()).await.map_err(admin_error)?;
     wait_until_shown(node, &other, false).await;
     match failures.is_empty() {
         true => print(other.name(), "up", output),
-        false => Err(CommandError::Own(format!(
-            "{} is resumed, but {}",
+        false => Err(CommandError::Failed(format!(
+            "{} was resumed with errors: {}",
             other.name(),
             failures.join("; ")
         ))),
@@ -85,16 +85,16 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
     let departures = node.cluster().history().await.departures;
     for name in names {
         if node.nodes().by_name(name).is_some() {
-            return Err(CommandError::NotRun(format!("{name} is not lost: it runs")));
+            return Err(CommandError::NotRun(format!("cannot forget {name}: the node is running")));
         }
         if !node.cluster().forget(name).await {
             return Err(CommandError::NotRun(format!(
-                "no node called {name} was lost: see `nebula nodes`"
+                "cannot forget {name}: no lost node has this name; see `nebula nodes`"
             )));
         }
         print(name, "forgotten", output)?;
         if departures.iter().any(|gone| gone.name == *name && gone.was_voter) {
-            eprintln!("nebula: that does not take its vote: see `nebula voters`");
+            eprintln!("nebula: forgetting a node does not remove its voter; see `nebula voters`");
         }
     }
     Ok(())
@@ -118,26 +118,22 @@ fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
     match found[..] {
         [only] => Ok(only.clone()),
         [] => {
-            let names = some_of(&Vec::from_iter(all.iter().map(NodeInfo::name)), 20);
-            Err(CommandError::NotRun(format!(
-                "no living node is called {name}, but these: {names}"
-            )))
+            let names = join_limited(&Vec::from_iter(all.iter().map(NodeInfo::name)), 20);
+            Err(CommandError::NotRun(format!("unknown node {name}; live nodes: {names}")))
         }
         _ => {
             let ids = found.iter().map(|other| format!("{} ({})", other.id(), other.name()));
-            let ids = some_of(&Vec::from_iter(ids), 8);
-            Err(CommandError::NotRun(format!(
-                "several nodes are called {name}; name one by its id: {ids}"
-            )))
+            let ids = join_limited(&Vec::from_iter(ids), 8);
+            Err(CommandError::NotRun(format!("ambiguous node name {name}; use a node id: {ids}")))
         }
     }
 }
 
-fn not_done(error: CallError) -> CommandError {
+fn admin_error(error: CallError) -> CommandError {
     match error {
-        CallError::NoProvider(_) => {
-            CommandError::NotRun(format!("the node is gone, or has an older release: {error}"))
-        }
+        CallError::NoProvider(_) => CommandError::NotRun(format!(
+            "the node is unreachable or runs an older release: {error}"
+        )),
         _ => command_error(error.widen()),
     }
 }

@@ -6,11 +6,11 @@ use serde_json::value::RawValue;
 /// Why a command failed.
 pub(crate) enum CommandError {
     /// The method returned an application error, or a check found a problem.
-    Own(String),
+    Failed(String),
     /// The options are inconsistent.
     Usage(String),
     /// No node was found.
-    Alone(String),
+    NoNodeFound(String),
     /// The command failed, and no method ran.
     NotRun(String),
     /// The method ran, or may have run.
@@ -18,7 +18,7 @@ pub(crate) enum CommandError {
     /// `lock` did not acquire its lock, or its child process exited with this status.
     Status(u8),
     /// The reader of stdout is gone (broken pipe).
-    Unread,
+    BrokenPipe,
 }
 
 /// The result of a command.
@@ -27,10 +27,10 @@ pub(crate) type CommandResult = Result<(), CommandError>;
 impl CommandError {
     pub(crate) fn status(&self) -> u8 {
         match self {
-            Self::Unread => 0,
-            Self::Own(_) => 1,
+            Self::BrokenPipe => 0,
+            Self::Failed(_) => 1,
             Self::Usage(_) => 2,
-            Self::Alone(_) => 3,
+            Self::NoNodeFound(_) => 3,
             Self::NotRun(_) => 4,
             Self::MayHaveRun(_) => 5,
             Self::Status(status) => *status,
@@ -39,12 +39,12 @@ impl CommandError {
 
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
-            Self::Own(text)
+            Self::Failed(text)
             | Self::Usage(text)
-            | Self::Alone(text)
+            | Self::NoNodeFound(text)
             | Self::NotRun(text)
             | Self::MayHaveRun(text) => Some(text),
-            Self::Status(_) | Self::Unread => None,
+            Self::Status(_) | Self::BrokenPipe => None,
         }
     }
 }
@@ -52,7 +52,7 @@ impl CommandError {
 /// Converts a call error into a command error.
 pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
     if let CallError::App(own) = &error {
-        return CommandError::Own(format!("the method returned an error: {own}"));
+        return CommandError::Failed(format!("the method returned an error: {own}"));
     }
     match error.executed() {
         Executed::No => CommandError::NotRun(error.to_string()),

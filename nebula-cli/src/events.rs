@@ -8,9 +8,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, cut, some_of};
+use crate::output::{self, Output, join_limited, truncate};
 use crate::rows::NamedReport;
-use crate::survey::{ask_all, reports};
+use crate::survey::{query_all, reports};
 
 /// An event type with its publishing and subscribing nodes.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -49,7 +49,7 @@ pub(crate) fn event_rows(
 }
 
 pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
-    let rows = event_rows(node, &reports(&ask_all(node).await));
+    let rows = event_rows(node, &reports(&query_all(node).await));
     if output == Output::Json {
         let rows = rows.into_iter().map(|((name, version), row)| {
             json!({ "event": name, "version": version, "published": row.published,
@@ -58,16 +58,20 @@ pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
         return output::json(&rows.collect(), output);
     }
     let rows = rows.into_iter().map(|((name, version), row)| {
-        let publishers = some_of(&row.publishers, 4);
-        let subscribers = some_of(&row.subscribers, 4);
+        let publishers = join_limited(&row.publishers, 4);
+        let subscribers = join_limited(&row.subscribers, 4);
         vec![name, version.to_string(), row.published.to_string(), publishers, subscribers]
     });
-    output::table(&["EVENT", "VERSION", "PUBLISHED", "BY", "SUBSCRIBERS"], &["VERSION"], rows)
+    output::table(
+        &["EVENT", "VERSION", "PUBLISHED", "PUBLISHERS", "SUBSCRIBERS"],
+        &["VERSION"],
+        rows,
+    )
 }
 
 /// Whether a node has published events of this name.
 pub(crate) async fn is_published(node: &Node, name: &str) -> bool {
-    event_rows(node, &reports(&ask_all(node).await)).keys().any(|(known, _)| known == name)
+    event_rows(node, &reports(&query_all(node).await)).keys().any(|(known, _)| known == name)
 }
 
 /// Prints one line per event until interrupted.
@@ -78,7 +82,7 @@ pub(crate) async fn follow(
     output: Output,
 ) -> CommandResult {
     if let Some(Err(error)) = key.map(str::parse::<Pattern>) {
-        return Err(CommandError::Usage(format!("--key: {error}")));
+        return Err(CommandError::Usage(format!("invalid `--key`: {error}")));
     }
     let mut events = node.cluster().watch_events(name, key);
     if !is_published(node, name).await {
@@ -89,13 +93,13 @@ pub(crate) async fn follow(
             eprintln!(
                 "nebula: {} events of {} were missed",
                 event.missed,
-                cut(&event.publisher, 60)
+                truncate(&event.publisher, 60)
             );
         }
         match output {
             Output::Table => {
                 let value = output::escaped(&event.json);
-                output::line(&format!("{}  {value}", cut(&event.publisher, 60)))?;
+                output::line(&format!("{}  {value}", truncate(&event.publisher, 60)))?;
             }
             Output::Json => {
                 let (key, publisher, value) = (event.key, json!(event.publisher), event.json);

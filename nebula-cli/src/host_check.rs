@@ -12,7 +12,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 /// Whether the `Host` header is one of this machine's own names.
-pub(crate) fn is_own_host(headers: &HeaderMap, address: SocketAddr) -> bool {
+pub(crate) fn is_local_host(headers: &HeaderMap, address: SocketAddr) -> bool {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|c| c.is_ascii_digit()) => name,
@@ -28,9 +28,10 @@ pub(crate) async fn check_host(
     request: Request,
     next: Next,
 ) -> Response {
-    match is_own_host(request.headers(), address) {
+    match is_local_host(request.headers(), address) {
         true => next.run(request).await,
-        false => (StatusCode::FORBIDDEN, "the host must be `localhost`").into_response(),
+        false => (StatusCode::FORBIDDEN, "invalid Host header: the host must be `localhost`")
+            .into_response(),
     }
 }
 
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn host_is_one_of_this_machine() {
+    fn only_local_host_headers_are_accepted() {
         let address = "127.0.0.1:7070".parse().unwrap();
         for (host, is_own) in [
             ("localhost:7070", true),
@@ -49,7 +50,7 @@ mod tests {
             ("", false),
         ] {
             let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
-            assert_eq!(is_own_host(&headers, address), is_own, "{host}");
+            assert_eq!(is_local_host(&headers, address), is_own, "{host}");
         }
     }
 }

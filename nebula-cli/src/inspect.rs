@@ -6,11 +6,11 @@ use nebula::{CallError, Node};
 use serde_json::json;
 
 use crate::error::{CommandError, CommandResult, command_error};
-use crate::output::{self, Output, age, count_of, some_of};
+use crate::output::{self, Output, age, count_of, join_limited};
 use crate::rows::{
-    MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_figures,
+    MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
 };
-use crate::survey::{ask_all, reports};
+use crate::survey::{query_all, reports};
 
 /// Maximum number of lost nodes whose services are listed below the table.
 const MAX_NOTES: usize = 10;
@@ -36,9 +36,9 @@ impl ListScope {
 }
 
 pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> CommandResult {
-    wait_for_figures(node).await;
+    wait_for_metrics(node).await;
     let mut nodes = node_rows(node, &node.cluster().history().await.departures);
-    nodes.retain(|node| scope != ListScope::Live || node.is_living());
+    nodes.retain(|node| scope != ListScope::Live || node.is_live());
     let (mut left, nodes): (Vec<_>, Vec<_>) = nodes
         .into_iter()
         .partition(|node| node.state == MemberState::Left && scope != ListScope::All);
@@ -53,21 +53,21 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
         ["VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "CALLS/S", "FAILED/S"];
     let cells = |node: &NodeRow| headings.map(|heading| node.cell(heading)).to_vec();
     output::table(&headings, &optional, nodes.iter().map(cells))?;
-    let gone = nodes.iter().filter(|node| !node.is_living() && !node.services.is_empty());
+    let gone = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
     for node in gone.take(MAX_NOTES) {
-        output::text(&format!("{} served {}", node.name, some_of(&node.services, 8)))?;
+        output::text(&format!("{} served {}", node.name, join_limited(&node.services, 8)))?;
     }
     if left.is_empty() {
         return Ok(());
     }
     left.sort_by_key(|node| node.gone_seconds);
     let names = left.iter().map(|node| format!("{} {}", node.name, node.state_text()));
-    output::text(&format!("{} (`--all` lists them)", some_of(&Vec::from_iter(names), 2)))
+    output::text(&format!("{} (`--all` lists them)", join_limited(&Vec::from_iter(names), 2)))
 }
 
 pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> CommandResult {
-    let (answers, history) = tokio::join!(ask_all(node), node.cluster().history());
-    let mut services = service_rows(served_rows(node), &reports(&answers), &history.departures);
+    let (responses, history) = tokio::join!(query_all(node), node.cluster().history());
+    let mut services = service_rows(served_rows(node), &reports(&responses), &history.departures);
     services.retain(|row| match scope {
         ListScope::Live => !row.nodes.is_empty(),
         ListScope::LiveAndLost => !row.is_retired,
@@ -77,7 +77,7 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
         return output::json(&json!(services), output);
     }
     let rows = services.into_iter().map(|row| {
-        let nodes = match (some_of(&row.nodes, 8), row.problem) {
+        let nodes = match (join_limited(&row.nodes, 8), row.problem) {
             (nodes, None) => nodes,
             (nodes, Some(problem)) if nodes.is_empty() => problem,
             (nodes, Some(problem)) => format!("{nodes} ({problem})"),
@@ -94,23 +94,23 @@ pub(crate) async fn history(
     since: Duration,
     output: Output,
 ) -> CommandResult {
-    let (answers, history) = tokio::join!(ask_all(node), node.cluster().history());
-    let reports = reports(&answers);
+    let (responses, history) = tokio::join!(query_all(node), node.cluster().history());
+    let reports = reports(&responses);
     let mut incidents = incident_rows(&reports, &history);
     incidents.retain(|it| {
         let is_about = |name| it.is_about(name) || it.nodes.iter().any(|node| node == name);
         u128::from(it.last_ms) <= since.as_millis() && about.is_none_or(is_about)
     });
     incidents.reverse();
-    if reports.len() < answers.len() {
-        eprintln!("nebula: no answer from {}", count_of(answers.len() - reports.len(), "node"));
+    if reports.len() < responses.len() {
+        eprintln!("nebula: no response from {}", count_of(responses.len() - reports.len(), "node"));
     }
     if output == Output::Json {
         return output::json(&json!(incidents), output);
     }
     if incidents.is_empty() {
-        let about = about.map(|name| format!(" to a node or service called {name}"));
-        return output::text(&format!("nothing has happened{}", about.unwrap_or_default()));
+        let about = about.map(|name| format!(" for a node or service named {name}"));
+        return output::text(&format!("no incidents{}", about.unwrap_or_default()));
     }
     let rows = incidents.into_iter().map(|incident| {
         let lasted = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {
@@ -120,7 +120,7 @@ pub(crate) async fn history(
         let kind = incident.kind.name().replace('_', " ");
         vec![age(incident.last_ms / 1000), lasted, kind, incident.text]
     });
-    output::table(&["AGO", "FOR", "KIND", "WHAT"], &["KIND"], rows)
+    output::table(&["AGE", "DURATION", "KIND", "MESSAGE"], &["KIND"], rows)
 }
 
 pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> CommandResult {
@@ -147,7 +147,7 @@ pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) ->
     CommandError::NotRun(match served.min_by_key(|gone| gone.ago).map(NodeRow::gone) {
         Some(last) => {
             let (name, state, place) = (&last.name, last.state_text(), last.place());
-            format!("`{service}` has no node. The last one was {name} at {place}: {state}")
+            format!("`{service}` has no node; its last provider was {name} at {place} ({state})")
         }
         None => error.to_string(),
     })

@@ -8,55 +8,57 @@ use serde_json::json;
 use crate::cli::KeysCommand;
 use crate::error::{CommandError, CommandResult};
 use crate::inspect::not_served;
-use crate::output::{self, Output, age, count_of, cut};
-use crate::rows::{ObjectRow, sort_objects};
-use crate::survey::AT_ONCE;
+use crate::output::{self, Output, age, count_of, truncate};
+use crate::rows::{ActorRow, sort_actors};
+use crate::survey::MAX_CONCURRENT_QUERIES;
 
 pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> CommandResult {
-    let KeysCommand { service, key, most } = command;
+    let KeysCommand { service, key, limit } = command;
     match node.cluster().describe(service).await {
-        Err(nobody @ CallError::NoProvider(_)) => {
-            return Err(not_served(node, service, &nobody).await);
+        Err(error @ CallError::NoProvider(_)) => {
+            return Err(not_served(node, service, &error).await);
         }
         Ok(described) if !described.keyed => {
             return Err(CommandError::NotRun(format!(
-                "`{service}` is not keyed, so it has no objects"
+                "cannot list actors: `{service}` is not keyed"
             )));
         }
         _ => {}
     }
-    if let Some(clusters) = far_clusters(node, service) {
+    if let Some(clusters) = remote_clusters(node, service) {
         return Err(CommandError::NotRun(format!(
-            "the objects of `{service}` are behind a bridge: run `nebula keys` in the cluster {clusters}"
+            "cannot list actors: `{service}` is behind a bridge; run `nebula keys` in the \
+             cluster {clusters}"
         )));
     }
-    let ask = |instance: nebula::ServiceInstance| async move {
-        let report = node.cluster().objects(instance.node, service, key.as_deref(), *most).await;
+    let query = |instance: nebula::ServiceInstance| async move {
+        let report = node.cluster().objects(instance.node, service, key.as_deref(), *limit).await;
         (instance.node_name, report)
     };
-    let mut answers = stream::iter(node.cluster().instances(service)).map(ask).buffered(AT_ONCE);
+    let mut responses =
+        stream::iter(node.cluster().instances(service)).map(query).buffered(MAX_CONCURRENT_QUERIES);
     let (mut nodes, mut objects, mut silent) = (Vec::new(), Vec::new(), Vec::new());
-    while let Some((name, report)) = answers.next().await {
+    while let Some((name, report)) = responses.next().await {
         match report {
             Ok(Some(report)) => {
-                objects.extend(report.busiest.iter().map(|it| ObjectRow::new(service, &name, it)));
+                objects.extend(report.busiest.iter().map(|it| ActorRow::new(service, &name, it)));
                 nodes.push((name, report.count, report.max_objects));
             }
             Ok(None) => {}
             Err(error) => {
                 eprintln!(
-                    "nebula: no answer from {}: {}",
-                    cut(&name, 100),
-                    cut(&error.to_string(), 400)
+                    "nebula: no response from {}: {}",
+                    truncate(&name, 100),
+                    truncate(&error.to_string(), 400)
                 );
                 silent.push(name);
             }
         }
     }
-    sort_objects(&mut objects, *most as usize);
+    sort_actors(&mut objects, *limit as usize);
     if output == Output::Json {
         let row =
-            |(node, count, most)| json!({ "node": node, "objects": count, "max_objects": most });
+            |(node, count, max)| json!({ "node": node, "objects": count, "max_objects": max });
         let nodes: Vec<_> = nodes.into_iter().map(row).collect();
         return output::json(
             &json!({ "nodes": nodes, "objects": objects, "silent": silent }),
@@ -70,15 +72,15 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
         });
         output::table(&["KEY", "NODE", "CALLS/S", "LOAD", "IDLE"], &["IDLE", "LOAD"], rows)?;
     } else if let Some(key) = key {
-        output::text(&format!("no node that has answered has an object of `{key}`"))?;
+        output::text(&format!("no responding node has an actor with key `{key}`"))?;
     }
     let count = nodes.iter().fold(0, |all: u64, (_, count, _)| all.saturating_add(*count));
-    let count = count_of(usize::try_from(count).unwrap_or(usize::MAX), "object");
+    let count = count_of(usize::try_from(count).unwrap_or(usize::MAX), "actor");
     output::text(&format!("{count} on {}", count_of(nodes.len(), "node")))
 }
 
 /// The remote clusters that have a service, if only bridges provide it in this cluster.
-fn far_clusters(node: &Node, service: &str) -> Option<String> {
+fn remote_clusters(node: &Node, service: &str) -> Option<String> {
     let mut instances = node.cluster().instances(service);
     if instances.is_empty() {
         instances = node.cluster().instances(&any_cluster(service));

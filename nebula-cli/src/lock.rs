@@ -17,12 +17,12 @@ use crate::voters::absent_voters;
 
 /// Grace period for the child to exit when the lock is lost. Another node acquires the lock one
 /// second after the loss.
-const STOP_TIME: Duration = Duration::from_millis(500);
+const STOP_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Exit status if another node holds the lock: `EX_TEMPFAIL` from `sysexits.h`, which few commands
 /// use.
-const IS_HELD: u8 = 75;
+const EXIT_LOCK_HELD: u8 = 75;
 
-/// The name under which `nebula leaders` shows the holder.
+/// The name under which `nebula locks` shows the holder.
 pub(crate) fn node_name() -> String {
     #[cfg(unix)]
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -37,7 +37,7 @@ pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResul
     let mut signals = SignalListener::watch().map_err(|error| not_run(error.to_string()))?;
     let lock = tokio::select! {
         lock = acquire(node, options) => lock?,
-        _ = signals.next() => return Err(not_run("a signal has ended the wait for the lock".into())),
+        _ = signals.next() => return Err(not_run("interrupted while waiting for the lock".into())),
     };
     let began = Instant::now();
     let mut job = GuardedProcess::start(&options.command, &lock)?;
@@ -48,12 +48,12 @@ pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResul
             status = job.child.wait() => break status,
             () = lock.lost() => {
                 job.stop().await;
-                let text = format!("the lock `{}` was lost, and the command was stopped", lock.name());
+                let text = format!("lock `{}` was lost, and the command was stopped", lock.name());
                 return Err(CommandError::MayHaveRun(text));
             }
             signal = signals.next() => {
                 is_interrupted = true;
-                job.pass_on(signal);
+                job.forward(signal);
             }
         }
     };
@@ -68,7 +68,9 @@ pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResul
     match status.map(exit_code) {
         Ok(0) => Ok(()),
         Ok(code) => Err(CommandError::Status(code)),
-        Err(error) => Err(CommandError::MayHaveRun(format!("the command is lost: {error}"))),
+        Err(error) => {
+            Err(CommandError::MayHaveRun(format!("cannot wait for the command: {error}")))
+        }
     }
 }
 
@@ -94,7 +96,7 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
         let holder = holder.as_deref().unwrap_or("another node");
         eprintln!("nebula: {} holds the lock `{name}`", Safe(holder));
     }
-    Err(CommandError::Status(IS_HELD))
+    Err(CommandError::Status(EXIT_LOCK_HELD))
 }
 
 /// The exit status, or 128 plus the signal.
@@ -116,8 +118,9 @@ struct GuardedProcess {
 
 impl GuardedProcess {
     fn start(words: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
-        let (program, arguments) =
-            words.split_first().ok_or_else(|| CommandError::Usage("name a command".to_owned()))?;
+        let (program, arguments) = words
+            .split_first()
+            .ok_or_else(|| CommandError::Usage("missing command to run".to_owned()))?;
         let mut command = Command::new(program);
         command.args(arguments).env("NEBULA_LOCK_TOKEN", lock.token().to_string());
         let has_group = cfg!(unix) && !io::stdin().is_terminal();
@@ -126,12 +129,12 @@ impl GuardedProcess {
             command.process_group(0);
         }
         let child = command.spawn().map_err(|error| {
-            CommandError::NotRun(format!("`{}` does not start: {error}", program.display()))
+            CommandError::NotRun(format!("cannot start `{}`: {error}", program.display()))
         })?;
         Ok(Self { group: child.id().filter(|_| has_group), child })
     }
 
-    fn pass_on(&mut self, signal: Signal) {
+    fn forward(&mut self, signal: Signal) {
         // The terminal has already sent the interrupt to both processes.
         if signal != Signal::Interrupt || self.group.is_some() {
             signal.send(&mut self.child, self.group);
@@ -140,7 +143,7 @@ impl GuardedProcess {
 
     async fn stop(&mut self) {
         Signal::Terminate.send(&mut self.child, self.group);
-        let _ = timeout(STOP_TIME, self.child.wait()).await;
+        let _ = timeout(STOP_GRACE_PERIOD, self.child.wait()).await;
         // Also kills processes that the child left behind.
         Signal::Kill.send(&mut self.child, self.group);
         let _ = self.child.wait().await;

@@ -1,7 +1,7 @@
 //! The nebula CLI.
 //!
-//! Most commands connect as a hidden node, which is invisible to the cluster. `gateway` and `relay`
-//! join as members.
+//! Most commands connect as a hidden node, which is invisible to the cluster. `gateway`, `relay`
+//! and `bridge` join as members.
 
 mod bridge;
 mod call;
@@ -33,7 +33,7 @@ mod why;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::FromArgMatches as _;
 use nebula::Node;
 
 use self::cli::{Cli, CliCommand, CookieCommand};
@@ -44,8 +44,10 @@ use self::locate::TargetCluster;
 use self::output::Output;
 
 fn main() -> ExitCode {
-    complete::answer_shell();
-    let error = match run(&Cli::parse()) {
+    complete::complete_if_requested();
+    let matches = cli::command().get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let error = match run(&cli) {
         Ok(()) => return ExitCode::SUCCESS,
         Err(error) => error,
     };
@@ -72,7 +74,7 @@ async fn run(cli: &Cli) -> CommandResult {
     if let Some(name) = target.context.as_ref().filter(|_| cli.cluster.context.is_none())
         && std::io::stderr().is_terminal()
     {
-        eprintln!("nebula: in the context `{name}`");
+        eprintln!("nebula: using context `{name}`");
     }
     let (node, result) = match &cli.command {
         // `lock` forwards signals to its child process.
@@ -84,8 +86,10 @@ async fn run(cli: &Cli) -> CommandResult {
         command => {
             let node = connect(&target, "nebula-cli").await?;
             let result = tokio::select! {
-                result = ask(&node, &target, command, output) => result,
-                // The node shuts down gracefully and ends its in-flight work.
+                // A confirmation prompt handles ctrl-c itself, because nothing has changed yet.
+                biased;
+                result = dispatch(&node, &target, command, output) => result,
+                // The node shuts down gracefully, which cancels its calls in flight.
                 Ok(()) = tokio::signal::ctrl_c() => interrupted(command, output),
             };
             (node, result)
@@ -97,7 +101,7 @@ async fn run(cli: &Cli) -> CommandResult {
 }
 
 /// Runs a command that inspects or changes the cluster, or calls a method.
-async fn ask(
+async fn dispatch(
     node: &Node,
     target: &TargetCluster,
     command: &CliCommand,
@@ -121,7 +125,7 @@ async fn ask(
         CliCommand::Events { name: None, .. } => events::list(node, output).await,
         CliCommand::Jobs(command) => jobs::jobs(node, command, output).await,
         CliCommand::Keys(options) => keys::keys(node, options, output).await,
-        CliCommand::Leaders => voters::leaders(node, output).await,
+        CliCommand::Locks => voters::locks(node, output).await,
         CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         CliCommand::History { about, since } => {
             inspect::history(node, about.as_deref(), *since, output).await
@@ -153,19 +157,19 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         // Ctrl-c is the normal way to exit these commands.
         CliCommand::Events { name: Some(_), .. } | CliCommand::Dashboard(_) => Ok(()),
         CliCommand::Routes { watch: true } | CliCommand::Top if output == Output::Table => Ok(()),
-        CliCommand::Call(_) => Err(CommandError::MayHaveRun(
-            "ctrl-c has cut the call off, and the method may have run".to_owned(),
-        )),
+        CliCommand::Call(_) => {
+            Err(CommandError::MayHaveRun("interrupted; the method may have run".to_owned()))
+        }
         CliCommand::Voters { command: Some(_) }
         | CliCommand::Drain(_)
         | CliCommand::Resume { .. }
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
-            "ctrl-c has cut the command off, and the change may go on".to_owned(),
+            "interrupted; the change may still take effect".to_owned(),
         )),
-        CliCommand::Jobs(jobs) if jobs.is_change() => Err(CommandError::MayHaveRun(
-            "ctrl-c has cut the command off, and some jobs may be changed".to_owned(),
-        )),
-        _ => Err(CommandError::NotRun("ctrl-c has cut the command off".to_owned())),
+        CliCommand::Jobs(jobs) if jobs.is_change() => {
+            Err(CommandError::MayHaveRun("interrupted; some jobs may have been changed".to_owned()))
+        }
+        _ => Err(CommandError::NotRun("interrupted".to_owned())),
     }
 }
 
@@ -176,15 +180,18 @@ fn new_cookie() -> CommandResult {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
 
     #[test]
-    fn ctrl_c_is_an_error_unless_the_command_has_no_other_end() {
+    fn ctrl_c_is_an_error_unless_the_command_runs_until_interrupted() {
         for (args, status) in [
             ("call Mail.send", 5),
-            ("leaders", 4),
+            ("locks", 4),
             ("jobs list", 4),
             ("jobs delete 7", 5),
+            ("jobs delete 7 --dry-run", 4),
             ("voters", 4),
             ("voters add db-4", 5),
             ("drain db-1", 5),
@@ -197,8 +204,8 @@ mod tests {
             ("dashboard", 0),
         ] {
             let cli = Cli::parse_from(["nebula"].into_iter().chain(args.split(' ')));
-            let ended = interrupted(&cli.command, Output::new(cli.json, cli.table));
-            assert_eq!(ended.err().map_or(0, |error| error.status()), status, "{args}");
+            let result = interrupted(&cli.command, Output::new(cli.json, cli.table));
+            assert_eq!(result.err().map_or(0, |error| error.status()), status, "{args}");
         }
     }
 }

@@ -74,16 +74,16 @@ fn enable_escapes() -> bool {
 
 /// Prints a line that contains text from other nodes.
 pub(crate) fn text(text: &str) -> CommandResult {
-    line(&cut(text, 1000))
+    line(&truncate(text, 1000))
 }
 
-/// Escapes hidden characters and truncates to `most` characters.
-pub(crate) fn cut(text: &str, most: usize) -> String {
+/// Escapes hidden characters and truncates to `max` characters.
+pub(crate) fn truncate(text: &str, max: usize) -> String {
     // Truncate first, to avoid escaping input of unbounded length.
-    let end = text.char_indices().nth(most + 1).map_or(text.len(), |(at, _)| at);
+    let end = text.char_indices().nth(max + 1).map_or(text.len(), |(at, _)| at);
     let safe = Safe(&text[..end]).to_string();
-    match safe.chars().count() > most {
-        true => safe.chars().take(most.saturating_sub(1)).chain(['…']).collect(),
+    match safe.chars().count() > max {
+        true => safe.chars().take(max.saturating_sub(1)).chain(['…']).collect(),
         false => safe,
     }
 }
@@ -146,7 +146,7 @@ pub(crate) fn escaped(json: &str) -> String {
 /// Prints text that is already safe for terminals.
 pub(crate) fn line(text: &str) -> CommandResult {
     let mut out = io::stdout().lock();
-    writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|_| CommandError::Unread)
+    writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|_| CommandError::BrokenPipe)
 }
 
 /// Maximum cell length in characters: for the last column, and for the other columns.
@@ -171,28 +171,28 @@ pub(crate) fn lay_out(
     let safe = |row: Vec<String>| {
         let cells = row.into_iter().enumerate();
         Vec::from_iter(cells.map(|(at, cell)| match at == last {
-            true => cut(&cell, MAX_LAST_CELL),
-            false => shorten(&cut(&cell, MAX_LAST_CELL), MAX_CELL),
+            true => truncate(&cell, MAX_LAST_CELL),
+            false => shorten(&truncate(&cell, MAX_LAST_CELL), MAX_CELL),
         }))
     };
     let headings_row = headings.iter().map(|heading| (*heading).to_owned()).collect();
     let rows: Vec<_> = [headings_row].into_iter().chain(rows).map(safe).collect();
     let widest = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|it| width_of(it)).max();
     let mut columns: Vec<_> = (0..=last).map(|at| (at, widest(at).unwrap_or(0))).collect();
-    let needs = |columns: &[(usize, usize)], most: usize| {
-        columns.iter().map(|(_, width)| (*width).min(most) + GAP).sum::<usize>() - GAP
+    let needs = |columns: &[(usize, usize)], max: usize| {
+        columns.iter().map(|(_, width)| (*width).min(max) + GAP).sum::<usize>() - GAP
     };
     for heading in optional {
         if needs(&columns, NARROW) > width {
             columns.retain(|(at, _)| headings[*at] != *heading);
         }
     }
-    let fits = |most: &usize| needs(&columns, *most) <= width;
-    let most = (NARROWEST..=MAX_LAST_CELL).rev().find(fits).unwrap_or(NARROWEST);
+    let fits = |max: &usize| needs(&columns, *max) <= width;
+    let max = (NARROWEST..=MAX_LAST_CELL).rev().find(fits).unwrap_or(NARROWEST);
     let mut lines = Vec::new();
     for row in &rows {
         let mut line = String::new();
-        for (at, width) in columns.iter().map(|(at, width)| (*at, (*width).min(most))) {
+        for (at, width) in columns.iter().map(|(at, width)| (*at, (*width).min(max))) {
             let cell = row.get(at).map_or("", String::as_str);
             if at != last {
                 let cell = shorten(cell, width);
@@ -222,9 +222,12 @@ fn shorten(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return text.to_owned();
     }
-    let take = |chars: &mut dyn Iterator<Item = char>, mut room: usize| {
+    let take = |chars: &mut dyn Iterator<Item = char>, mut remaining: usize| {
         let fits = |c: &char| {
-            room.checked_sub(width_of(c.encode_utf8(&mut [0; 4]))).map(|left| room = left).is_some()
+            remaining
+                .checked_sub(width_of(c.encode_utf8(&mut [0; 4])))
+                .map(|left| remaining = left)
+                .is_some()
         };
         Vec::from_iter(chars.take_while(fits))
     };
@@ -276,10 +279,10 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{} {unit}", bytes >> shift)
 }
 
-/// Joins the first `most` names and counts the rest.
-pub(crate) fn some_of(names: &[impl AsRef<str>], most: usize) -> String {
-    let shown = names.iter().take(most).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(most) {
+/// Joins the first `max` names and counts the rest.
+pub(crate) fn join_limited(names: &[impl AsRef<str>], max: usize) -> String {
+    let shown = names.iter().take(max).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(max) {
         0 => shown,
         more => format!("{shown} and {more} more"),
     }
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn json_as_text_is_laid_out_like_a_value() {
+    fn serialized_json_is_formatted_like_a_value() {
         let json = r#" {"a": [1, [], {}, [{"b": "\"[, :\\"}]], "c": {"d": null}, "e": "{"} "#;
         let value: Value = serde_json::from_str(json).unwrap();
         assert_eq!(lay_out_json(json, Output::Json), format!("{value}"));
@@ -323,11 +326,11 @@ mod tests {
     }
 
     #[test]
-    fn long_text_is_cut_and_hidden_characters_are_escaped() {
-        assert_eq!(cut("db-1", 4), "db-1");
-        assert_eq!(cut("db-12", 4), "db-…");
-        assert_eq!(cut("a\u{1b}[2J", 20), "a\\u{1b}[2J");
-        assert_eq!(cut(&"é".repeat(1 << 20), 3), "éé…");
+    fn long_text_is_truncated_and_hidden_characters_are_escaped() {
+        assert_eq!(truncate("db-1", 4), "db-1");
+        assert_eq!(truncate("db-12", 4), "db-…");
+        assert_eq!(truncate("a\u{1b}[2J", 20), "a\\u{1b}[2J");
+        assert_eq!(truncate(&"é".repeat(1 << 20), 3), "éé…");
     }
 
     fn lines(name: &str, width: usize) -> Vec<String> {
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn table_has_all_columns_when_there_is_room() {
+    fn wide_table_keeps_all_columns() {
         let expected =
             ["NODE   VERSION  NOTE", "web-1  0.1.0    one two three four", "db     0.1.0"];
         assert_eq!(lines("web-1", usize::MAX), expected);
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_shown_in_their_largest_unit() {
+    fn quantities_use_their_largest_unit() {
         assert_eq!([0, 59, 60, 7200, 86_400].map(age), ["0 s", "59 s", "1 min", "2 h", "1 d"]);
         let shown = [0, 999, 1500, 25_000, 2_500_000].map(latency);
         assert_eq!(shown, ["-", "999 µs", "1.5 ms", "25 ms", "2.5 s"]);
@@ -367,9 +370,9 @@ mod tests {
     }
 
     #[test]
-    fn names_are_in_the_order_of_their_numbers() {
+    fn names_sort_in_natural_order() {
         let mut names = ["db-10", "web", "db-2", "db", "db-2a", "1"];
         names.sort_by(|a, b| natural_order(a, b));
-        assert_eq!(some_of(&names, 5), "1, db, db-2, db-2a, db-10 and 1 more");
+        assert_eq!(join_limited(&names, 5), "1, db, db-2, db-2a, db-10 and 1 more");
     }
 }

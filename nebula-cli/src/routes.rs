@@ -11,10 +11,10 @@ use ratatui::text::Text;
 use ratatui::widgets::Paragraph;
 
 use crate::error::CommandResult;
-use crate::output::{self, Output, cut, some_of};
+use crate::output::{self, Output, join_limited, truncate};
 use crate::tui;
 
-/// With more nodes the map would be wider than a terminal, so the nodes are listed instead.
+/// With more nodes the matrix would be wider than a terminal, so the nodes are listed instead.
 const MAX_COLUMNS: usize = 16;
 
 /// The application's methods, excluding nebula's internal ones.
@@ -70,20 +70,20 @@ fn listed(routes: &Routes) -> Vec<String> {
             matches!(cell, RouteCell::Down | RouteCell::WorkerDown | RouteCell::Incompatible)
         };
         let group = (&*route.service, places(RouteCell::serves), places(is_broken));
-        groups.entry(group).or_default().push(cut(&route.method, 40));
+        groups.entry(group).or_default().push(truncate(&route.method, 40));
     }
     let names = |places: &[usize]| -> Vec<String> {
         let nodes = places.iter().filter_map(|at| routes.nodes().get(*at));
-        nodes.map(|node| cut(&node.name, 40)).collect()
+        nodes.map(|node| truncate(&node.name, 40)).collect()
     };
     let (methods, nodes) = (routes.methods().len(), routes.nodes().len());
     let mut lines = vec![format!("{methods} methods on {nodes} nodes"), String::new()];
     for ((service, serving, broken), methods) in &groups {
         let count = serving.len();
-        lines.push(format!("{}  {}", cut(service, 60), some_of(methods, 6)));
-        lines.push(format!("  ● {count} of {nodes}: {}", some_of(&names(serving), 8)));
+        lines.push(format!("{}  {}", truncate(service, 60), join_limited(methods, 6)));
+        lines.push(format!("  ● {count} of {nodes}: {}", join_limited(&names(serving), 8)));
         if !broken.is_empty() {
-            lines.push(format!("  ✗ missing on {}", some_of(&names(broken), 8)));
+            lines.push(format!("  ✗ missing on {}", join_limited(&names(broken), 8)));
         }
     }
     let left_out = routes.left_out();

@@ -23,7 +23,7 @@ use crate::why::unknown_method;
 pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
     log_to_stderr();
     let mut limits = RelayLimits::default();
-    if let Some(limit) = relay.limit {
+    if let Some(limit) = relay.max_bytes_per_second {
         limits.bytes_per_second = limit;
     }
     let target = TargetCluster::find(options)?;
@@ -38,16 +38,18 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
         }
     });
     let node = node.await.map_err(|error| match error {
-        CommandError::Alone(text) => CommandError::Alone(text.replace("`relay_tcp`", "`--tcp`")),
+        CommandError::NoNodeFound(text) => {
+            CommandError::NoNodeFound(text.replace("`relay_tcp`", "`--tcp`"))
+        }
         error => error,
     })?;
     let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
     let tcp = port.map(|port| format!(", and at TCP port {port}"));
     // Install the signal handlers first: a reader of this line may send a signal immediately.
-    let say =
+    let announce =
         async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
-    let (ended, ()) = tokio::join!(biased; node.run_until_signal(), say);
-    ended.map_err(|error| CommandError::NotRun(error.to_string()))
+    let (result, ()) = tokio::join!(biased; node.run_until_signal(), announce);
+    result.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 pub(crate) async fn gateway(
@@ -55,14 +57,14 @@ pub(crate) async fn gateway(
     gateway: &cli::GatewayCommand,
 ) -> CommandResult {
     if gateway.expose.is_empty() && gateway.events.is_empty() && gateway.tool.is_empty() {
-        let text =
-            "name what to offer: `--expose Users.find`, `--events Message`, `--tool Users.find`";
+        let text = "nothing to expose; add `--expose Users.find`, `--events Message` or `--tool \
+            Users.find`";
         return Err(CommandError::Usage(text.to_owned()));
     }
     if !gateway.listen.ip().is_loopback() && !gateway.public {
         return Err(CommandError::Usage(format!(
-            "{} can be reached from other machines, and everybody there could call these methods: say `--public` if \
-             that is intended",
+            "{} is reachable from other machines, so any client there could call the \
+             exposed methods; add `--public` to allow this",
             gateway.listen
         )));
     }
@@ -89,7 +91,8 @@ pub(crate) async fn gateway(
         false => router.layer(from_fn_with_state(address, check_host)),
     };
     eprintln!(
-        "nebula: the gateway is at http://{address}, its description at http://{address}/openapi.json"
+        "nebula: the gateway is at http://{address}, its OpenAPI document at \
+         http://{address}/openapi.json"
     );
     if !gateway.tool.is_empty() {
         eprintln!("nebula: its tools are at http://{address}/mcp");
@@ -105,7 +108,7 @@ pub(crate) async fn gateway(
 /// Warns about methods and events that no node has yet, which may be typos.
 async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
     if others(node).is_empty() {
-        return eprintln!("nebula: no other node of this realm was found yet");
+        return eprintln!("nebula: no other node of this realm has been found yet");
     }
     for method in methods {
         if let Some(error) = unknown_method(node, method).await {
@@ -130,7 +133,7 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandErro
     let bound = TcpListener::bind(address).await;
     bound.map_err(|error| {
         CommandError::NotRun(format!(
-            "cannot listen on {address}: {error}; choose another one with `--listen`"
+            "cannot listen on {address}: {error}; choose another address with `--listen`"
         ))
     })
 }

@@ -19,15 +19,15 @@ use crate::rows::{
 };
 
 /// Maximum number of nodes queried concurrently.
-pub(crate) const AT_ONCE: usize = 32;
+pub(crate) const MAX_CONCURRENT_QUERIES: usize = 32;
 /// Minimum number of nodes for showing a progress bar.
-const MIN_SHOWN: usize = 32;
+const MIN_NODES_FOR_PROGRESS: usize = 32;
 /// Time within which the CLI learns that a node has left.
-const NEWS_TIME: Duration = Duration::from_millis(1500);
+const DEPARTURE_DELAY: Duration = Duration::from_millis(1500);
 /// Time within which the voters elect a new leader.
-const ELECTION_TIME: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a live view polls for departed nodes.
-const DEPARTURES_PERIOD: Duration = Duration::from_secs(2);
+const DEPARTURE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The outcome of requesting one node's report.
 #[derive(Clone, Debug)]
@@ -37,9 +37,9 @@ pub(crate) struct ReportResponse {
     /// The report, or why there is none.
     pub(crate) report: Result<NodeReport, String>,
     /// How long the request took.
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
     /// Local wall-clock time at which the response arrived.
-    pub(crate) came: SystemTime,
+    pub(crate) received_at: SystemTime,
 }
 
 /// A snapshot of the whole cluster.
@@ -51,7 +51,7 @@ pub(crate) struct Survey {
     /// Whether any node reported the departures.
     pub(crate) knows_departures: bool,
     /// One response for each node that was live when the survey began.
-    pub(crate) answers: Vec<ReportResponse>,
+    pub(crate) responses: Vec<ReportResponse>,
     pub(crate) services: Vec<ServiceRow>,
     pub(crate) incidents: Vec<IncidentRow>,
     pub(crate) voters: Vec<VoterRow>,
@@ -70,46 +70,47 @@ pub(crate) enum Attempts {
 
 impl Survey {
     pub(crate) async fn take(node: &Node, attempts: Attempts) -> Self {
-        let ask_nodes = async {
-            let mut answers = ask_all(node).await;
-            if attempts == Attempts::Two && answers.iter().any(|it| it.report.is_err()) {
-                sleep(NEWS_TIME).await;
-                let silent = answers.extract_if(.., |answer| answer.report.is_err());
-                let again = silent.filter_map(|answer| node.nodes().get(answer.id)).collect();
-                answers.extend(ask(node, again).await);
+        let query_nodes = async {
+            let mut responses = query_all(node).await;
+            if attempts == Attempts::Two && responses.iter().any(|it| it.report.is_err()) {
+                sleep(DEPARTURE_DELAY).await;
+                let silent = responses.extract_if(.., |response| response.report.is_err());
+                let again = silent.filter_map(|response| node.nodes().get(response.id)).collect();
+                responses.extend(query(node, again).await);
             }
-            answers
+            responses
         };
-        let ask_voters = async {
-            let (voters, locks) = ask_voters(node).await;
-            let is_silent = |voter: &VoterRow| {
+        let query_voters = async {
+            let (voters, locks) = query_voters(node).await;
+            let is_unresponsive = |voter: &VoterRow| {
                 voter.state == VoterState::Silent && node.nodes().by_name(&voter.name).is_some()
             };
             let has_no_leader = locks.is_err() && VoterRow::lacking_majority(&voters).is_none();
-            match attempts == Attempts::Two && (has_no_leader || voters.iter().any(is_silent)) {
-                true => ask_voters(node).await,
+            match attempts == Attempts::Two && (has_no_leader || voters.iter().any(is_unresponsive))
+            {
+                true => query_voters(node).await,
                 false => (voters, locks),
             }
         };
-        let (mut answers, (voters, locks)) = tokio::join!(ask_nodes, ask_voters);
+        let (mut responses, (voters, locks)) = tokio::join!(query_nodes, query_voters);
         let history = node.cluster().history().await;
-        answers.retain(|answer| node.nodes().get(answer.id).is_some());
+        responses.retain(|response| node.nodes().get(response.id).is_some());
         let view = node.mesh().view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
         let topologies = BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
         let nodes = node_rows(node, &history.departures);
-        let survey = Self::of(nodes, served_rows(node), answers, history, voters);
+        let survey = Self::new(nodes, served_rows(node), responses, history, voters);
         Self { locks, topologies, ..survey }
     }
 
-    pub(crate) fn of(
+    pub(crate) fn new(
         nodes: Vec<NodeRow>,
         served: Vec<ServiceRow>,
-        answers: Vec<ReportResponse>,
+        responses: Vec<ReportResponse>,
         history: ClusterHistory,
         voters: Vec<VoterRow>,
     ) -> Self {
-        let reports = reports(&answers);
+        let reports = reports(&responses);
         Self {
             services: service_rows(served, &reports, &history.departures),
             incidents: incident_rows(&reports, &history),
@@ -119,7 +120,7 @@ impl Survey {
             locks: Ok(Vec::new()),
             topologies: 0,
             nodes,
-            answers,
+            responses,
         }
     }
 }
@@ -135,54 +136,60 @@ pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) ->
 }
 
 /// The voters, and the held locks or why they cannot be listed.
-pub(crate) async fn ask_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLock>, String>) {
+pub(crate) async fn query_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLock>, String>) {
     let voters = voter_rows(node).await;
     if let Some(reason) = VoterRow::lacking_majority(&voters) {
         return (voters, Err(reason));
     }
-    let locks = match timeout(ELECTION_TIME, node.cluster().held_locks()).await {
+    let locks = match timeout(ELECTION_TIMEOUT, node.cluster().held_locks()).await {
         Ok(locks) => locks.map_err(|error| error.to_string()),
-        Err(_) => Err("no voter leads".to_owned()),
+        Err(_) => Err("the voters have no leader".to_owned()),
     };
     (voters, locks)
 }
 
-/// The successful reports among `answers`.
-pub(crate) fn reports(answers: &[ReportResponse]) -> Vec<NamedReport<'_>> {
-    answers
+/// The successful reports among `responses`.
+pub(crate) fn reports(responses: &[ReportResponse]) -> Vec<NamedReport<'_>> {
+    responses
         .iter()
-        .filter_map(|answer| Some((&*answer.name, answer.report.as_ref().ok()?)))
+        .filter_map(|response| Some((&*response.name, response.report.as_ref().ok()?)))
         .collect()
 }
 
 /// Requests reports from all other nodes.
-pub(crate) async fn ask_all(node: &Node) -> Vec<ReportResponse> {
-    ask(node, others(node)).await
+pub(crate) async fn query_all(node: &Node) -> Vec<ReportResponse> {
+    query(node, others(node)).await
 }
 
 /// Requests reports from `nodes`, with a progress bar on a terminal if there are many. Responses
 /// are sorted by name.
-pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse> {
-    let is_shown = nodes.len() >= MIN_SHOWN && io::stderr().is_terminal();
+pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse> {
+    let is_shown = nodes.len() >= MIN_NODES_FOR_PROGRESS && io::stderr().is_terminal();
     let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
     let progress = ProgressBar::with_draw_target(Some(nodes.len() as u64), target);
-    if let Ok(style) = ProgressStyle::with_template("asking the nodes {wide_bar} {pos}/{len}") {
+    if let Ok(style) = ProgressStyle::with_template("querying nodes {wide_bar} {pos}/{len}") {
         progress.set_style(style);
     }
-    let ask = |other: NodeInfo| {
+    let query = |other: NodeInfo| {
         let progress = &progress;
         async move {
             let (id, name, began) = (other.id(), other.name().to_owned(), Instant::now());
             let report = node.cluster().report(id).await.map_err(|error| error.to_string());
             progress.inc(1);
-            ReportResponse { id, name, report, took: began.elapsed(), came: SystemTime::now() }
+            ReportResponse {
+                id,
+                name,
+                report,
+                elapsed: began.elapsed(),
+                received_at: SystemTime::now(),
+            }
         }
     };
-    let mut answers: Vec<_> =
-        stream::iter(nodes).map(ask).buffer_unordered(AT_ONCE).collect().await;
+    let mut responses: Vec<_> =
+        stream::iter(nodes).map(query).buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await;
     progress.finish_and_clear();
-    answers.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
-    answers
+    responses.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    responses
 }
 
 /// Keeps the list of departed nodes up to date until all receivers are dropped.
@@ -196,10 +203,10 @@ pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> 
             if history.witnesses > 0 {
                 sender.send_replace(history.departures);
             }
-            let _ = timeout(DEPARTURES_PERIOD, changes.changed()).await;
+            let _ = timeout(DEPARTURE_POLL_INTERVAL, changes.changed()).await;
             // Debounce: other nodes may learn of a change slightly later, and changes come in
             // bursts.
-            sleep(DEPARTURES_PERIOD / 8).await;
+            sleep(DEPARTURE_POLL_INTERVAL / 8).await;
         }
     });
     departures
@@ -231,14 +238,14 @@ pub(crate) mod samples {
         with(quiet, fields)
     }
 
-    pub(crate) fn answer(name: &str, fields: Value) -> ReportResponse {
+    pub(crate) fn response(name: &str, fields: Value) -> ReportResponse {
         let (id, report) = (NodeId::from_bytes([0; 32]), Ok(report(fields)));
         ReportResponse {
             id,
             name: name.into(),
             report,
-            took: Duration::ZERO,
-            came: SystemTime::now(),
+            elapsed: Duration::ZERO,
+            received_at: SystemTime::now(),
         }
     }
 

@@ -14,8 +14,8 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 
 use crate::error::CommandResult;
-use crate::output::{age, count_of, cut, latency, natural_order};
-use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows, object_rows};
+use crate::output::{age, count_of, latency, natural_order, truncate};
+use crate::rows::{MemberState, NodeRow, actor_rows, failure_rows, method_rows, node_rows};
 use crate::survey::follow_departures;
 use crate::tui::{moved, run};
 
@@ -89,8 +89,8 @@ impl TopView {
         if self.second.replace(second) == Some(second) {
             return;
         }
-        let figures = nodes.iter().filter_map(|node| node.figures.as_ref());
-        self.calls.push_back(figures.map(|figures| u64::from(figures.calls_per_second)).sum());
+        let metrics = nodes.iter().filter_map(|node| node.metrics.as_ref());
+        self.calls.push_back(metrics.map(|metrics| u64::from(metrics.calls_per_second)).sum());
         if self.calls.len() > HISTORY {
             self.calls.pop_front();
         }
@@ -110,7 +110,7 @@ impl TopView {
         if let (true, Some(node)) = (self.has_details, nodes.get(self.selected)) {
             draw_details(frame, details, node, report);
         }
-        let keys = "↑ ↓ choose   ← → sort   enter details   q quit";
+        let keys = "↑ ↓ select   ← → sort   enter details   q quit";
         frame.render_widget(Paragraph::new(keys).dim(), help);
     }
 
@@ -120,14 +120,14 @@ impl TopView {
             Layout::horizontal([Constraint::Fill(1), Constraint::Length(width)]).areas(area);
         let lost = nodes.iter().filter(|node| node.state == MemberState::Lost).count();
         let lost = if lost > 0 { format!("   {lost} lost") } else { String::new() };
-        let living = nodes.iter().filter(|node| node.is_living()).count();
-        let figures = || nodes.iter().filter_map(|node| node.figures.as_ref());
-        let calls: u64 = figures().map(|figures| u64::from(figures.calls_per_second)).sum();
-        let failed: u64 = figures().map(|figures| u64::from(figures.failed_per_second)).sum();
-        let slowest = figures().map(|figures| figures.p99_us).max().unwrap_or_default();
+        let live_count = nodes.iter().filter(|node| node.is_live()).count();
+        let metrics = || nodes.iter().filter_map(|node| node.metrics.as_ref());
+        let calls: u64 = metrics().map(|metrics| u64::from(metrics.calls_per_second)).sum();
+        let failed: u64 = metrics().map(|metrics| u64::from(metrics.failed_per_second)).sum();
+        let slowest = metrics().map(|metrics| metrics.p99_us).max().unwrap_or_default();
         let failed_style = if failed > 0 { Style::new().red().bold() } else { Style::new() };
         let lines = vec![
-            Line::from_iter([count_of(living, "node").bold(), lost.red().bold()]),
+            Line::from_iter([count_of(live_count, "node").bold(), lost.red().bold()]),
             Line::from(format!("{calls} calls/s   highest p99 {}", latency(slowest))),
             Line::from(format!("{failed} failed/s")).style(failed_style),
         ];
@@ -163,7 +163,7 @@ impl TopView {
 }
 
 fn row_style(node: &NodeRow) -> Style {
-    let has_failures = node.figures.as_ref().is_some_and(|figures| figures.failed_per_second > 0);
+    let has_failures = node.metrics.as_ref().is_some_and(|metrics| metrics.failed_per_second > 0);
     match node.state {
         MemberState::Lost | MemberState::Silent => Style::new().fg(Color::Red),
         MemberState::Draining | MemberState::Drained => Style::new().fg(Color::Yellow),
@@ -176,33 +176,33 @@ fn cell(node: &NodeRow, heading: &str) -> String {
     match heading {
         // The column is too narrow for the time since the node was lost.
         "STATE" => node.state.to_string(),
-        _ => cut(&node.cell(heading), 60),
+        _ => truncate(&node.cell(heading), 60),
     }
 }
 
 /// Sorts by a column: names ascending, metrics descending.
 fn sort(nodes: &mut [NodeRow], heading: &str) {
-    let figure = |node: &NodeRow| node.figure(heading).unwrap_or(0);
+    let metric = |node: &NodeRow| node.metric(heading).unwrap_or(0);
     nodes.sort_by(|a, b| {
         let by_column = match heading {
             "STATE" => a.state.cmp(&b.state),
             "MACHINE" => a.machine.cmp(&b.machine),
-            _ => figure(b).cmp(&figure(a)),
+            _ => metric(b).cmp(&metric(a)),
         };
         by_column.then_with(|| natural_order(&a.name, &b.name))
     });
 }
 
 fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Option<&ReportResult>) {
-    let title = format!(" {} at {} ", cut(&node.name, 40), cut(&node.place(), 100));
+    let title = format!(" {} at {} ", truncate(&node.name, 40), truncate(&node.place(), 100));
     let block = Block::default().borders(Borders::TOP).title(title.bold());
     let lines = match report {
-        _ if !node.is_living() => {
-            let text = format!("{}; it served {}", node.state_text(), node.services.join(", "));
-            vec![Line::from(cut(&text, 400)).red()]
+        _ if !node.is_live() => {
+            let text = format!("{}; last served {}", node.state_text(), node.services.join(", "));
+            vec![Line::from(truncate(&text, 400)).red()]
         }
-        None => vec![Line::from("asking …").dim()],
-        Some(Err(error)) => vec![Line::from(cut(error, 400)).red()],
+        None => vec![Line::from("loading …").dim()],
+        Some(Err(error)) => vec![Line::from(truncate(error, 400)).red()],
         Some(Ok(report)) => report_lines(report, usize::from(area.height.saturating_sub(1))),
     };
     frame.render_widget(Paragraph::new(lines).block(block), area);
@@ -215,24 +215,26 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let reports = [("", report)];
     let (methods, failures) = (method_rows(&reports, None), failure_rows(&reports, None));
     let shown = height.saturating_sub(failures.len().min(height / 2));
-    let mut objects = object_rows(&reports, None);
+    let mut objects = actor_rows(&reports, None);
     objects.retain(|row| row.per_second > 0.0 || row.load > 0);
     objects.truncate(shown.saturating_sub(methods.len()).max(shown / 2));
     let methods = methods.into_iter().take(shown - objects.len()).map(|row| {
-        let name = cut(&format!("{}.{}", row.service, row.method), 26);
+        let name = truncate(&format!("{}.{}", row.service, row.method), 26);
         let (calls, failed, p99) = (row.per_second, row.failed_per_second, latency(row.p99_us));
-        let cause = if row.refused > row.failed / 2 { " (refused)" } else { "" };
+        let cause = if row.refused > row.failed / 2 { " (rejected)" } else { "" };
         Line::from(format!(
             "{name:<26} {calls:>6.0} calls/s  p99 {p99:<6} {failed:>5.0} failed/s{cause}"
         ))
     });
     let objects = objects.into_iter().map(|row| {
-        let (name, calls) = (cut(&format!("{}[{}]", row.service, row.key), 26), row.per_second);
-        Line::from(format!("{name:<26} {calls:>6.0} calls/s  {} running or waiting", row.load))
+        let (name, calls) =
+            (truncate(&format!("{}[{}]", row.service, row.key), 26), row.per_second);
+        Line::from(format!("{name:<26} {calls:>6.0} calls/s  {} running or queued", row.load))
     });
     let failures = failures.into_iter().map(|row| {
         let (ago, count) = (age(row.age_ms / 1000), row.count);
-        Line::from(cut(&format!("{ago} ago, {count} × {}: {}", row.method, row.error), 400)).red()
+        Line::from(truncate(&format!("{ago} ago, {count} × {}: {}", row.method, row.error), 400))
+            .red()
     });
     let lines: Vec<_> = methods.chain(objects).chain(failures).collect();
     if lines.is_empty() { vec![Line::from("no calls and no failures").dim()] } else { lines }
@@ -241,7 +243,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
 /// Runs the view until the user quits.
 pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
-    let (mut top, mut asked) = (TopView::new(), None);
+    let (mut top, mut queried) = (TopView::new(), None);
     let (started, departures) = (std::time::Instant::now(), follow_departures(node));
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
         let mut nodes = node_rows(node, &departures.borrow());
@@ -249,13 +251,13 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
         top.update(&mut nodes, key, usize::from(frame.area().height / 2));
         let second = started.elapsed().as_secs();
         top.note(&nodes, second);
-        let selected = nodes.get(top.selected).filter(|node| node.is_living());
+        let selected = nodes.get(top.selected).filter(|node| node.is_live());
         let selected = selected.map(|node| node.id.clone());
         if top.has_details
             && let Some(id) = &selected
-            && asked.replace((id.clone(), second / 2)) != Some((id.clone(), second / 2))
+            && queried.replace((id.clone(), second / 2)) != Some((id.clone(), second / 2))
         {
-            ask(node, id, &reports);
+            query(node, id, &reports);
         }
         let reports = reports.lock();
         top.draw(frame, &nodes, selected.and_then(|id| reports.get(&id)));
@@ -264,7 +266,7 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
 }
 
 /// Requests a node's report in the background.
-fn ask(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>>>) {
+fn query(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>>>) {
     let Ok(id) = id.parse::<NodeId>() else { return };
     let (node, reports) = (node.clone(), Arc::clone(reports));
     tokio::spawn(async move {
@@ -281,11 +283,11 @@ mod tests {
     use ratatui::backend::TestBackend;
 
     use super::*;
-    use crate::rows::NodeFigures;
+    use crate::rows::NodeMetrics;
     use crate::survey::samples::{report, seconds};
 
     fn node(number: u32) -> NodeRow {
-        let figures = NodeFigures {
+        let metrics = NodeMetrics {
             cpu_permille: 500,
             memory_permille: 500,
             process_memory: 20 << 20,
@@ -299,7 +301,7 @@ mod tests {
             version: "0.1.0".into(),
         };
         let name = if number == 7 { "a\u{1b}[2Jb".into() } else { format!("node-{number}") };
-        NodeRow { figures: Some(figures), ..NodeRow::sample(&name, 1) }
+        NodeRow { metrics: Some(metrics), ..NodeRow::sample(&name, 1) }
     }
 
     fn drawn(top: &mut TopView, nodes: &[NodeRow], (width, height): (u16, u16)) -> String {
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_and_details_are_whole_in_a_terminal_of_80_by_24() {
+    fn totals_and_details_fit_in_80_by_24() {
         let mut nodes: Vec<_> = (1000..1500).map(node).collect();
         let mut top = TopView::new();
         top.update(&mut nodes, Some(KeyCode::Enter), 10);
@@ -338,15 +340,17 @@ mod tests {
         let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
         terminal.draw(|frame| top.draw(frame, &nodes, Some(&report))).unwrap();
         let text = terminal.backend().to_string();
-        for part in
-            ["624750 calls/s   highest p99 2.0 ms ", "10.0.0.1:9443 on h1", "80 failed/s (refused)"]
-        {
+        for part in [
+            "624750 calls/s   highest p99 2.0 ms ",
+            "10.0.0.1:9443 on h1",
+            "80 failed/s (rejected)",
+        ] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
     }
 
     #[test]
-    fn details_list_the_objects_that_have_calls() {
+    fn details_list_actors_with_calls() {
         let object = |key: &str, calls: u32| {
             let (window, idle) = (seconds(10), seconds(0));
             serde_json::json!({ "key": key, "calls": calls, "window": window, "load": 0, "idle": idle })
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_choose_the_column_and_the_node() {
+    fn arrow_keys_select_column_and_node() {
         let (mut top, mut nodes) = (TopView::new(), vec![node(1), node(2), node(3)]);
         top.update(&mut nodes, Some(KeyCode::Left), 10);
         assert_eq!(COLUMNS[top.sort].0, "MEMORY");

@@ -10,7 +10,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::error::{CommandError, CommandResult};
 
 /// Redraw interval when no key is pressed.
-const PERIOD: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the input thread checks whether the view has exited.
 const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -19,12 +19,12 @@ const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 pub(crate) async fn run(mut draw: impl FnMut(&mut Frame<'_>, Option<KeyCode>)) -> CommandResult {
     let mut terminal = ratatui::try_init().map_err(|error| {
         CommandError::NotRun(format!(
-            "the terminal cannot be used: {error}; print JSON with `--json`"
+            "cannot initialize the terminal: {error}; use `--json` instead"
         ))
     })?;
-    let ended = show(&mut terminal, &mut draw).await;
+    let result = show(&mut terminal, &mut draw).await;
     ratatui::restore();
-    ended.map_err(|error| CommandError::NotRun(format!("the terminal failed: {error}")))
+    result.map_err(|error| CommandError::NotRun(format!("cannot draw to the terminal: {error}")))
 }
 
 async fn show(
@@ -33,7 +33,7 @@ async fn show(
 ) -> std::io::Result<()> {
     let (sender, mut events) = mpsc::channel(16);
     let reader = tokio::task::spawn_blocking(move || read_events(&sender));
-    let mut ticks = interval(PERIOD);
+    let mut ticks = interval(REDRAW_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut key = None;
     loop {

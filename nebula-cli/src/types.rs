@@ -171,7 +171,7 @@ Not described
     }
 
     #[test]
-    fn types_stay_short_text_when_a_node_sends_nonsense() {
+    fn malformed_schemas_render_bounded_and_escaped() {
         let itself = json!({ "$ref": "#/$defs/AVariant" });
         let all = json!({
             "\u{1b}": { "anyOf": [itself, 7, { "const": "\u{1b}" }, { "type": "\u{1b}" }] },

@@ -1,4 +1,4 @@
-//! The `voters` and `leaders` commands, which show and change the Raft voters and list their locks.
+//! The `voters` and `locks` commands, which show and change the Raft voters and list their locks.
 
 use nebula::Node;
 use nebula_voter::{VoterError, Voters};
@@ -8,14 +8,15 @@ use crate::cli::VotersCommand;
 use crate::doctor;
 use crate::doctor::voters::check_voters;
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, size, some_of};
+use crate::output::{self, Output, join_limited, size};
 use crate::rows::{VoterRow, voter_rows};
-use crate::survey::{ask_voters, or_lost_voters};
+use crate::survey::{or_lost_voters, query_voters};
 
-const COST_OF_RECOVERY: &str = "\
-All locks are free afterwards, and a job may repeat its last run. The others can only come back with empty
-directories. If they are not lost but cut off, and still reach each other, both groups grant the same locks
-until they meet. Make sure that they are stopped, and then add `--force`";
+const RECOVERY_WARNING: &str = "\
+    Recovery releases all locks, and a periodic job may repeat its last run. The removed voters \
+    can rejoin only with empty data directories. If they are partitioned rather than lost, and \
+    can still reach each other, both groups grant the same locks until the partition heals. \
+    Make sure that they are stopped, then add `--force`";
 
 pub(crate) async fn voters(
     node: &Node,
@@ -25,7 +26,7 @@ pub(crate) async fn voters(
     if let Some(command) = command {
         change(node, command).await?;
     }
-    let (voters, locks) = ask_voters(node).await;
+    let (voters, locks) = query_voters(node).await;
     let voters = or_lost_voters(voters, &node.cluster().history().await.departures);
     let mut findings = check_voters(&voters, &locks);
     findings.retain(|finding| finding.remedy.is_some());
@@ -36,7 +37,7 @@ pub(crate) async fn voters(
     }
     // A change counts as successful even if other problems remain.
     match command.is_none() && findings.iter().any(|finding| finding.is_problem) {
-        true => Err(CommandError::Own("the voters have a problem".to_owned())),
+        true => Err(CommandError::Failed("the voters are unhealthy".to_owned())),
         false => Ok(()),
     }
 }
@@ -51,7 +52,7 @@ fn print(voters: &[VoterRow]) -> CommandResult {
         let known = known.map(|text| text.unwrap_or_else(|| "-".to_owned()));
         [voter.name.clone(), voter.state.to_string()].into_iter().chain(known).collect()
     });
-    output::table(&["VOTER", "STATE", "BEHIND", "FILE", "ROOM"], &["FILE", "BEHIND"], rows)
+    output::table(&["VOTER", "STATE", "BEHIND", "FILE", "DISK FREE"], &["FILE", "BEHIND"], rows)
 }
 
 async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
@@ -59,19 +60,20 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
     let members = now.iter().filter(|voter| voter.state.has_vote());
     let mut names: Vec<_> = members.clone().map(|voter| voter.name.clone()).collect();
     match (command, VoterRow::lacking_majority(&now)) {
-        _ if now.is_empty() => Err(CommandError::NotRun("no voter runs".to_owned())),
+        _ if now.is_empty() => Err(CommandError::NotRun("no voter is running".to_owned())),
         (VotersCommand::Recover { .. }, None) => Err(CommandError::NotRun(
-            "most voters vote, so that there is nothing to recover: remove or replace the others"
+            "nothing to recover: a majority of the voters is available; remove or replace \
+             the others"
                 .to_owned(),
         )),
         (VotersCommand::Recover { force: false }, _) => {
             let (kept, lost): (Vec<_>, Vec<_>) = members.partition(|voter| voter.state.votes());
             let [kept, lost] = [kept, lost].map(|voters| match &voters[..] {
-                [] => "nobody".to_owned(),
-                _ => some_of(&Vec::from_iter(voters.iter().map(|voter| &voter.name)), 8),
+                [] => "no voter".to_owned(),
+                _ => join_limited(&Vec::from_iter(voters.iter().map(|voter| &voter.name)), 8),
             });
             Err(CommandError::Usage(format!(
-                "{kept} would go on without {lost}.\n{COST_OF_RECOVERY}"
+                "{kept} would continue without {lost}.\n{RECOVERY_WARNING}"
             )))
         }
         (VotersCommand::Recover { force: true }, _) => {
@@ -81,8 +83,8 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             Ok(())
         }
         (_, Some(reason)) => Err(CommandError::NotRun(format!(
-            "the voters cannot agree on a change: {reason}. If these are lost for good, run \
-             `nebula voters recover`"
+            "cannot change the voters without a majority: {reason}; if these voters are \
+             permanently lost, run `nebula voters recover`"
         ))),
         (VotersCommand::Replace { old, new }, None) => {
             voters.replace(old, new).await.map_err(command_error)
@@ -93,16 +95,21 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
         }
         (VotersCommand::Remove { nodes }, None) => {
             if let Some(unknown) = nodes.iter().find(|name| !names.contains(name)) {
-                let text = format!("{unknown} is not among the voters {}", some_of(&names, 8));
+                let text = format!(
+                    "cannot remove {unknown}: it is not among the voters {}",
+                    join_limited(&names, 8)
+                );
                 return Err(CommandError::NotRun(text));
             }
             let left =
                 Vec::from_iter(members.filter(|voter| !nodes.contains(&voter.name)).cloned());
             if left.is_empty() {
-                return Err(CommandError::NotRun("the last voter cannot be removed".to_owned()));
+                return Err(CommandError::NotRun("cannot remove the last voter".to_owned()));
             }
             if let Some(reason) = VoterRow::lacking_majority(&left) {
-                return Err(CommandError::NotRun(format!("no lock could be taken then: {reason}")));
+                return Err(CommandError::NotRun(format!(
+                    "cannot remove the voters: the rest would have no majority: {reason}"
+                )));
             }
             voters.set(left.into_iter().map(|voter| voter.name)).await.map_err(command_error)
         }
@@ -115,7 +122,7 @@ async fn recover(node: &Node) -> Result<(), VoterError> {
     for _ in 0..2 {
         match Voters::of(node).recover().await {
             Err(VoterError::Unconfirmed(_)) => {}
-            answer => return answer.map(drop),
+            response => return response.map(drop),
         }
         let now = voter_rows(node).await;
         if now.iter().any(|it| it.state.votes()) && VoterRow::lacking_majority(&now).is_none() {
@@ -138,13 +145,13 @@ fn command_error(error: VoterError) -> CommandError {
 pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
     let gone = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
     let names = Vec::from_iter(gone.iter().map(|voter| &voter.name));
-    (!names.is_empty()).then(|| format!("no voter runs: start {} again", some_of(&names, 8)))
+    (!names.is_empty()).then(|| format!("no voter is running; restart {}", join_limited(&names, 8)))
 }
 
 /// Lists locks and singletons.
-pub(crate) async fn leaders(node: &Node, output: Output) -> CommandResult {
+pub(crate) async fn locks(node: &Node, output: Output) -> CommandResult {
     let cannot = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
-    let (voters, locks) = ask_voters(node).await;
+    let (voters, locks) = query_voters(node).await;
     if voters.is_empty()
         && let Some(reason) = absent_voters(node).await
     {
@@ -160,13 +167,13 @@ pub(crate) async fn leaders(node: &Node, output: Output) -> CommandResult {
         return output::json(&locks.collect(), output);
     }
     if locks.is_empty() {
-        return output::line("nobody holds a lock");
+        return output::line("no locks are held");
     }
     let rows = locks.into_iter().map(|lock| {
         let token = lock.leader.token.to_string();
         let waiting = match lock.waiting_nodes.is_empty() {
             true => lock.waiting.to_string(),
-            false => some_of(&lock.waiting_nodes, 8),
+            false => join_limited(&lock.waiting_nodes, 8),
         };
         vec![lock.name, lock.leader.node, token, waiting]
     });

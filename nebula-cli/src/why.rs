@@ -11,13 +11,14 @@ use tokio::time::timeout;
 use crate::cli::MethodName;
 use crate::error::{CommandError, CommandResult};
 use crate::inspect::not_served;
-use crate::output::{self, Output, some_of};
+use crate::output::{self, Output, join_limited};
 use crate::rows::{NodeRow, others};
-use crate::survey::{ReportResponse, ask_all};
+use crate::survey::{ReportResponse, query_all};
 
-const CAN_BE_ASKED: &str = "can be asked";
+/// The reasons by which `Node::why` marks an eligible node.
+const ELIGIBLE_REASONS: [&str; 2] = ["eligible", "can be asked"];
 /// How long an overload is still reported.
-const JUST_NOW: Duration = Duration::from_secs(5);
+const OVERLOAD_WINDOW: Duration = Duration::from_secs(5);
 /// Node reports that take longer are omitted.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -33,8 +34,8 @@ pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<Com
         Err(_) => return None,
     };
     let methods: Vec<_> = service.methods.into_iter().map(|method| method.name).collect();
-    let (MethodName { service, method }, known) = (name, some_of(&methods, 20));
-    let text = format!("`{service}` has no method `{method}`, but these: {known}");
+    let (MethodName { service, method }, known) = (name, join_limited(&methods, 20));
+    let text = format!("`{service}` has no method `{method}`; available methods: {known}");
     (!methods.contains(method)).then_some(CommandError::NotRun(text))
 }
 
@@ -45,49 +46,52 @@ pub(crate) async fn why(
     output: Output,
 ) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
-    let (answers, history) =
-        tokio::join!(timeout(REPORTS_TIMEOUT, ask_all(node)), node.cluster().history());
-    let answers = answers.unwrap_or_default();
-    let (mut asked, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let (responses, history) =
+        tokio::join!(timeout(REPORTS_TIMEOUT, query_all(node)), node.cluster().history());
+    let responses = responses.unwrap_or_default();
+    let (mut eligible, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     let stays_here = is_keyed_and_imported(node, &method.service).await;
     for (other, reason) in node.why(&method.service, &method.method).nodes() {
         // A bridge is listed as `bridge-1 → hq`.
         if let Some((_, clusters)) = other.split_once(" → ").filter(|_| stays_here) {
             let cluster = clusters.split(',').next().unwrap_or(clusters);
-            let far = format!("{}@{cluster}", method.service);
-            let reason = format!("a call with a key stays in its cluster, unless it names `{far}`");
+            let remote = format!("{}@{cluster}", method.service);
+            let reason =
+                format!("a keyed call stays in its own cluster unless it names `{remote}`");
             rest.push((other.to_owned(), reason));
             continue;
         }
-        let answer = answers.binary_search_by_key(&other, |answer| &answer.name).ok();
-        let answer = answer.map(|at| &answers[at]);
-        if reason != CAN_BE_ASKED {
-            let own = answer.and_then(|answer| why_withdrawn(answer, &method.service));
+        let response = responses.binary_search_by_key(&other, |response| &response.name).ok();
+        let response = response.map(|at| &responses[at]);
+        if !ELIGIBLE_REASONS.contains(&reason) {
+            let own = response.and_then(|response| why_withdrawn(response, &method.service));
             rest.push((other.to_owned(), own.unwrap_or_else(|| reason.to_owned())));
             continue;
         }
-        overloaded.extend(answer.filter(|it| is_overloaded(it, &name)).map(|_| other.to_owned()));
-        asked.push(other.to_owned());
+        overloaded.extend(response.filter(|it| is_overloaded(it, &name)).map(|_| other.to_owned()));
+        eligible.push(other.to_owned());
     }
     let gone = history.departures.iter().filter(|gone| gone.services.contains(&method.service));
     let gone = gone
         .map(NodeRow::gone)
-        .map(|row| (row.name.clone(), format!("served it; {}", row.state_text())));
+        .map(|row| (row.name.clone(), format!("former provider; {}", row.state_text())));
     rest.extend(gone);
-    let unknown = if asked.is_empty() { unknown_method(node, method).await } else { None };
+    let unknown = if eligible.is_empty() { unknown_method(node, method).await } else { None };
     if output == Output::Json {
         let others = rest.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
         let others: Vec<_> = others.collect();
-        let value = json!({ "method": name, "can_be_asked": asked, "overloaded": overloaded, "others": others });
+        let value = json!({
+            "method": name, "can_be_asked": eligible, "overloaded": overloaded, "others": others,
+        });
         output::json(&value, output)?;
     } else {
         let count = others(node).len();
-        output::text(&format!("{} of {count} nodes can be asked for {name}", asked.len()))?;
-        let asked = asked.into_iter().map(|node| match overloaded.contains(&node) {
-            true => (node, format!("{CAN_BE_ASKED}, but is overloaded and refuses calls")),
-            false => (node, CAN_BE_ASKED.to_owned()),
+        output::text(&format!("{} of {count} nodes are eligible for {name}", eligible.len()))?;
+        let eligible = eligible.into_iter().map(|node| match overloaded.contains(&node) {
+            true => (node, "eligible, but overloaded and shedding load".to_owned()),
+            false => (node, "eligible".to_owned()),
         });
-        let rows = asked.chain(rest).map(|(node, reason)| vec![node, reason]);
+        let rows = eligible.chain(rest).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;
     }
     match unknown {
@@ -108,19 +112,19 @@ async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {
     matches!(described, Ok(Ok(described)) if described.keyed)
 }
 
-fn is_overloaded(answer: &ReportResponse, method: &str) -> bool {
-    let mut incidents = answer.report.iter().flat_map(|report| report.incidents.iter().flatten());
+fn is_overloaded(response: &ReportResponse, method: &str) -> bool {
+    let mut incidents = response.report.iter().flat_map(|report| report.incidents.iter().flatten());
     incidents.any(|it| {
-        it.kind == IncidentKind::Overloaded && it.subject == method && it.last <= JUST_NOW
+        it.kind == IncidentKind::Overloaded && it.subject == method && it.last <= OVERLOAD_WINDOW
     })
 }
 
 /// Why a node that has the service does not accept calls for it.
-fn why_withdrawn(answer: &ReportResponse, service: &str) -> Option<String> {
-    let services = &answer.report.as_ref().ok()?.services;
+fn why_withdrawn(response: &ReportResponse, service: &str) -> Option<String> {
+    let services = &response.report.as_ref().ok()?.services;
     let service = services.iter().find(|it| it.name == service && !it.takes_calls)?;
     Some(match &*service.state {
-        "stands by" => "stands by for the lock of this singleton".to_owned(),
+        "stands by" => "on standby for the lock of this singleton".to_owned(),
         state => format!("the service is {state}: {}", service.reason),
     })
 }

@@ -12,7 +12,7 @@ use axum::http::header::{COOKIE, LOCATION, SET_COOKIE};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::host_check::is_own_host;
+use crate::host_check::is_local_host;
 
 /// Name prefix of the HTTP cookie that holds the token. The port is appended, because browsers send
 /// a host's cookies to all of its ports.
@@ -68,14 +68,17 @@ pub(super) async fn check(
     next: Next,
 ) -> Response {
     if access.token.is_none() {
-        return match is_own_host(request.headers(), access.address) {
+        return match is_local_host(request.headers(), access.address) {
             true => next.run(request).await,
-            false => (StatusCode::FORBIDDEN, "open it as localhost").into_response(),
+            false => {
+                (StatusCode::FORBIDDEN, "invalid Host header: open the dashboard as `localhost`")
+                    .into_response()
+            }
         };
     }
     if let Some(token) = request.uri().query().and_then(|query| parameter(query, "token")) {
         if !access.is_token(token) {
-            return (StatusCode::FORBIDDEN, "this token is wrong").into_response();
+            return (StatusCode::FORBIDDEN, "invalid access token").into_response();
         }
         // Redirect, to remove the token from the address bar and the browser history.
         let name = access.cookie_name();
@@ -92,7 +95,7 @@ pub(super) async fn check(
     match values.any(|token| access.is_token(token)) {
         true => next.run(request).await,
         false => {
-            let text = "open the address that `nebula dashboard` has printed, which has a token";
+            let text = "missing access token; open the URL that `nebula dashboard` printed";
             (StatusCode::UNAUTHORIZED, text).into_response()
         }
     }
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn address_of_other_machines_always_has_a_token() {
+    fn non_loopback_address_always_has_a_token() {
         assert_eq!(access("127.0.0.1:7070", None).url(), "http://127.0.0.1:7070/");
         let open = access("0.0.0.0:7070", None);
         assert_eq!(open.token.as_ref().map(String::len), Some(32));

@@ -11,69 +11,71 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::rows::others;
-use crate::survey::AT_ONCE;
+use crate::survey::MAX_CONCURRENT_QUERIES;
 
 /// The number of time steps that a node retains.
-const KEPT: usize = 960;
-const SPAN: Duration = PastFigures::STEP.saturating_mul(KEPT as u32);
+const MAX_STEPS: usize = 960;
+const SPAN: Duration = PastFigures::STEP.saturating_mul(MAX_STEPS as u32);
 /// How long a response is cached for all browsers.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// Cluster-wide metrics, oldest first. Only the steps since the last query are fetched again, so
 /// calls that a lost node served remain counted.
 #[derive(Default)]
-pub(super) struct ClusterFigures(Mutex<Option<CachedFigures>>);
+pub(super) struct ClusterMetrics(Mutex<Option<CachedMetrics>>);
 
-struct CachedFigures {
+struct CachedMetrics {
     steps: VecDeque<PastFigures>,
     /// When the last step began, and when the nodes were queried.
     last_began: Instant,
-    asked: Instant,
+    queried: Instant,
 }
 
-impl ClusterFigures {
+impl ClusterMetrics {
     pub(super) async fn get(&self, node: &Node) -> Value {
         let (mut known, now) = (self.0.lock().await, Instant::now());
-        let is_due = known.as_ref().is_none_or(|known| now - known.asked >= MAX_AGE);
-        let known = known.get_or_insert_with(|| CachedFigures {
+        let is_due = known.as_ref().is_none_or(|known| now - known.queried >= MAX_AGE);
+        let known = known.get_or_insert_with(|| CachedMetrics {
             steps: VecDeque::new(),
             last_began: now,
-            asked: now,
+            queried: now,
         });
         if is_due {
             let begun = (now - known.last_began).div_duration_f64(PastFigures::STEP) as u32;
             let span = if known.steps.is_empty() { SPAN } else { PastFigures::STEP * begun };
-            let new = ask_all(node, span).await;
+            let new = query_all(node, span).await;
             known.last_began += PastFigures::STEP * begun;
-            known.asked = now;
+            known.queried = now;
             known.update(begun as usize, new);
         }
         to_json(known.steps.make_contiguous())
     }
 }
 
-impl CachedFigures {
+impl CachedMetrics {
     /// Advances by `begun` steps. `new` holds the latest steps, newest first.
     fn update(&mut self, begun: usize, new: Vec<PastFigures>) {
-        let count = new.len().max(self.steps.len() + begun.min(KEPT));
+        let count = new.len().max(self.steps.len() + begun.min(MAX_STEPS));
         self.steps.resize(count, PastFigures::default());
         self.steps.iter_mut().rev().zip(new).for_each(|(step, new)| *step = new);
-        self.steps.drain(..count.saturating_sub(KEPT));
+        self.steps.drain(..count.saturating_sub(MAX_STEPS));
     }
 }
 
 /// The metrics summed over all nodes, newest first.
-async fn ask_all(node: &Node, span: Duration) -> Vec<PastFigures> {
+async fn query_all(node: &Node, span: Duration) -> Vec<PastFigures> {
     let ids = Vec::from_iter(others(node).iter().map(nebula::NodeInfo::id));
-    let answers =
-        stream::iter(ids).map(|id| node.cluster().figures(id, span)).buffer_unordered(AT_ONCE);
-    let add_answer = async |sums, answer: Result<Vec<_>, _>| add(sums, &answer.unwrap_or_default());
-    answers.fold(Vec::new(), add_answer).await
+    let responses = stream::iter(ids)
+        .map(|id| node.cluster().figures(id, span))
+        .buffer_unordered(MAX_CONCURRENT_QUERIES);
+    let add_response =
+        async |sums, response: Result<Vec<_>, _>| add(sums, &response.unwrap_or_default());
+    responses.fold(Vec::new(), add_response).await
 }
 
-fn add(mut sums: Vec<PastFigures>, of_node: &[PastFigures]) -> Vec<PastFigures> {
-    sums.resize(sums.len().max(of_node.len().min(KEPT)), PastFigures::default());
-    for (sum, step) in sums.iter_mut().zip(of_node.iter().rev()) {
+fn add(mut sums: Vec<PastFigures>, steps: &[PastFigures]) -> Vec<PastFigures> {
+    sums.resize(sums.len().max(steps.len().min(MAX_STEPS)), PastFigures::default());
+    for (sum, step) in sums.iter_mut().zip(steps.iter().rev()) {
         sum.calls_per_second += step.calls_per_second;
         sum.failed_per_second += step.failed_per_second;
         sum.p99_us = sum.p99_us.max(step.p99_us);
@@ -83,9 +85,9 @@ fn add(mut sums: Vec<PastFigures>, of_node: &[PastFigures]) -> Vec<PastFigures> 
     sums
 }
 
-pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
+pub(super) async fn node_json(node: &Node, id: NodeId) -> Result<Value, String> {
     let steps = node.cluster().figures(id, SPAN).await.map_err(|error| error.to_string())?;
-    Ok(to_json(&steps[steps.len().saturating_sub(KEPT)..]))
+    Ok(to_json(&steps[steps.len().saturating_sub(MAX_STEPS)..]))
 }
 
 fn to_json(steps: &[PastFigures]) -> Value {
@@ -119,14 +121,14 @@ mod tests {
     }
 
     #[test]
-    fn sums_keep_what_a_lost_node_has_served() {
+    fn totals_retain_the_calls_of_a_lost_node() {
         let now = Instant::now();
-        let mut known = CachedFigures { steps: VecDeque::new(), last_began: now, asked: now };
+        let mut known = CachedMetrics { steps: VecDeque::new(), last_began: now, queried: now };
         known.update(0, add(add(Vec::new(), &steps(&[1, 1, 1])), &steps(&[10, 10])));
         assert_eq!(known.steps, steps(&[1, 11, 11]));
         known.update(2, add(Vec::new(), &steps(&[1, 2, 3])));
         assert_eq!(known.steps, steps(&[1, 11, 1, 2, 3]));
-        known.update(usize::MAX, add(Vec::new(), &steps(&[4; 2 * KEPT])));
-        assert_eq!(known.steps, steps(&[4; KEPT]));
+        known.update(usize::MAX, add(Vec::new(), &steps(&[4; 2 * MAX_STEPS])));
+        assert_eq!(known.steps, steps(&[4; MAX_STEPS]));
     }
 }

@@ -26,13 +26,13 @@ impl JobsCache {
         if let Some((_, queues)) = last.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
             return queues.clone();
         }
-        let queues = join_all(admin::queues(node).into_iter().map(|it| of_queue(node, it))).await;
+        let queues = join_all(admin::queues(node).into_iter().map(|it| queue_json(node, it))).await;
         last.insert((Instant::now(), queues.into())).1.clone()
     }
 }
 
-async fn of_queue(node: &Node, queue: KnownQueue) -> Value {
-    let ask = async {
+async fn queue_json(node: &Node, queue: KnownQueue) -> Value {
+    let query = async {
         let counts = counts_of(node, &queue).await?;
         if counts.iter().all(|count| count.state != JobState::Failed) {
             return Ok((counts, Vec::new()));
@@ -42,8 +42,8 @@ async fn of_queue(node: &Node, queue: KnownQueue) -> Value {
         let failed = queue.client(node)?.list(filter).await.map_err(|error| error.to_string())?;
         Ok::<_, String>((counts, failed))
     };
-    let answer = ask.await;
-    let (counts, failed) = answer.as_ref().ok().map(|(counts, failed)| (counts, failed)).unzip();
+    let response = query.await;
+    let (counts, failed) = response.as_ref().ok().map(|(counts, failed)| (counts, failed)).unzip();
     json!({ "queue": queue.name, "runners": queue.runners, "counts": counts, "failed": failed,
-            "error": answer.as_ref().err() })
+            "error": response.as_ref().err() })
 }

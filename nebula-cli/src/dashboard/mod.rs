@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::access::AccessRules;
-use self::history::ClusterFigures;
+use self::history::ClusterMetrics;
 use self::jobs::JobsCache;
 use self::summary::SurveyCache;
 use crate::cli;
@@ -54,7 +54,7 @@ struct Dashboard {
     realm: String,
     departures: watch::Receiver<Vec<Departure>>,
     survey: SurveyCache,
-    figures: ClusterFigures,
+    metrics: ClusterMetrics,
     jobs: JobsCache,
 }
 
@@ -68,10 +68,10 @@ pub(crate) async fn dashboard(
     let access = AccessRules::new(address, options.token.clone());
     eprintln!("nebula: the dashboard is at {}", access.url());
     if address.ip().is_unspecified() {
-        eprintln!("nebula: on other machines, write the name of this one instead of `localhost`");
+        eprintln!("nebula: from other machines, replace `localhost` with this machine's name");
     }
     let served = axum::serve(listener, router(node, realm, access)).await;
-    served.map_err(|error| CommandError::NotRun(format!("the server has failed: {error}")))
+    served.map_err(|error| CommandError::NotRun(format!("cannot serve the dashboard: {error}")))
 }
 
 fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
@@ -80,7 +80,7 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         realm: realm.to_owned(),
         departures: follow_departures(node),
         survey: SurveyCache::default(),
-        figures: ClusterFigures::default(),
+        metrics: ClusterMetrics::default(),
         jobs: JobsCache::default(),
     });
     let add_script = |router: Router<_>, (path, script): &(&str, &'static str)| {
@@ -116,7 +116,7 @@ async fn file(kind: &'static str, content: &'static str) -> Response {
 
 async fn get_summary(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
     let Dashboard { node, realm, survey, .. } = &*dashboard;
-    Json(summary::of_cluster(node, realm, &*survey.get(node).await))
+    Json(summary::cluster_json(node, realm, &*survey.get(node).await))
 }
 
 async fn get_service(
@@ -124,7 +124,7 @@ async fn get_service(
     Path(name): Path<String>,
 ) -> Json<Value> {
     let Dashboard { node, survey, .. } = &*dashboard;
-    Json(summary::of_service(node, &name, &*survey.get(node).await).await)
+    Json(summary::service_json(node, &name, &*survey.get(node).await).await)
 }
 
 async fn get_jobs(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
@@ -132,12 +132,12 @@ async fn get_jobs(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
 }
 
 async fn get_history(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
-    Json(dashboard.figures.get(&dashboard.node).await)
+    Json(dashboard.metrics.get(&dashboard.node).await)
 }
 
 async fn get_node(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<NodeId>() else { return StatusCode::NOT_FOUND.into_response() };
-    answer_of_node(summary::of_node(&dashboard.node, id).await)
+    node_response(summary::node_json(&dashboard.node, id).await)
 }
 
 async fn get_node_history(
@@ -145,20 +145,20 @@ async fn get_node_history(
     Path(id): Path<String>,
 ) -> Response {
     let Ok(id) = id.parse::<NodeId>() else { return StatusCode::NOT_FOUND.into_response() };
-    answer_of_node(history::of_node(&dashboard.node, id).await)
+    node_response(history::node_json(&dashboard.node, id).await)
 }
 
-fn answer_of_node(answer: Result<Value, String>) -> Response {
-    answer.map(Json).map_err(|error| (StatusCode::BAD_GATEWAY, error)).into_response()
+fn node_response(response: Result<Value, String>) -> Response {
+    response.map(Json).map_err(|error| (StatusCode::BAD_GATEWAY, error)).into_response()
 }
 
-const PERIOD: Duration = Duration::from_secs(1);
+const LIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Streams the metrics of all nodes once per second.
 async fn nodes(
     State(dashboard): State<Arc<Dashboard>>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
-    let mut ticks = interval(PERIOD);
+    let mut ticks = interval(LIVE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let first = (dashboard, ticks, Value::Null);
     let messages = stream::unfold(first, |(dashboard, mut ticks, known)| async move {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::doctor::examine;
 use crate::events::event_rows;
-use crate::rows::{failure_rows, incident_rows, instance_rows, method_rows, object_rows};
+use crate::rows::{actor_rows, failure_rows, incident_rows, instance_rows, method_rows};
 use crate::survey::{Attempts, Survey, reports};
 
 /// How long a survey is cached for all browsers.
@@ -37,8 +37,8 @@ impl SurveyCache {
     }
 }
 
-pub(super) fn of_cluster(node: &Node, realm: &str, survey: &Survey) -> Value {
-    let reports = reports(&survey.answers);
+pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
+    let reports = reports(&survey.responses);
     let mut findings = examine(survey);
     findings.retain(|finding| finding.remedy.is_some());
     findings.sort_by_key(|finding| !finding.is_problem);
@@ -53,7 +53,7 @@ pub(super) fn of_cluster(node: &Node, realm: &str, survey: &Survey) -> Value {
         json!({ "name": name, "version": version, "published": row.published,
                 "publishers": row.publishers.len(), "subscribers": row.subscribers.len() })
     });
-    let silent = survey.answers.iter().filter(|answer| answer.report.is_err());
+    let silent = survey.responses.iter().filter(|response| response.report.is_err());
     json!({
         "realm": realm,
         "findings": findings,
@@ -65,12 +65,12 @@ pub(super) fn of_cluster(node: &Node, realm: &str, survey: &Survey) -> Value {
         "events": Vec::from_iter(events),
         "locks": locks,
         "has_jobs": !nebula_jobs::admin::queues(node).is_empty(),
-        "silent": Vec::from_iter(silent.map(|answer| &answer.name)),
+        "silent": Vec::from_iter(silent.map(|response| &response.name)),
     })
 }
 
-pub(super) async fn of_service(node: &Node, name: &str, survey: &Survey) -> Value {
-    let reports = reports(&survey.answers);
+pub(super) async fn service_json(node: &Node, name: &str, survey: &Survey) -> Value {
+    let reports = reports(&survey.responses);
     let mut instances = instance_rows(&reports);
     instances.retain(|instance| instance.service == name);
     let incidents = survey.incidents.iter().filter(|incident| incident.is_about(name));
@@ -82,14 +82,14 @@ pub(super) async fn of_service(node: &Node, name: &str, survey: &Survey) -> Valu
     json!({
         "description": description,
         "instances": instances,
-        "objects": object_rows(&reports, Some(name)),
+        "objects": actor_rows(&reports, Some(name)),
         "methods": method_rows(&reports, Some(name)),
         "failures": failure_rows(&reports, Some(name)),
         "incidents": Vec::from_iter(incidents.take(MAX_INCIDENTS)),
     })
 }
 
-pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
+pub(super) async fn node_json(node: &Node, id: NodeId) -> Result<Value, String> {
     let report = node.cluster().report(id).await.map_err(|error| error.to_string())?;
     let name = node.nodes().get(id).map(|other| other.name().to_owned()).unwrap_or_default();
     let reports = [(&*name, &report)];
@@ -98,7 +98,7 @@ pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
         "failures": failure_rows(&reports, None),
         "incidents": incident_rows(&reports, &ClusterHistory::default()),
         "services": instance_rows(&reports),
-        "objects": object_rows(&reports, None),
+        "objects": actor_rows(&reports, None),
         "refused_calls": report.refused_calls,
         "through": report.through,
     }))

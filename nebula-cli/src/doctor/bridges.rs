@@ -6,8 +6,8 @@ use nebula::Node;
 use nebula::bridging::CLUSTERS_METADATA;
 use nebula::diagnostics::is_internal_service;
 
-use super::finding::{Finding, fine, notice};
-use crate::output::some_of;
+use super::finding::{Finding, notice, passed};
+use crate::output::join_limited;
 
 pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
     let view = node.mesh().view();
@@ -22,11 +22,12 @@ pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
     }
     let findings = clusters.into_iter().map(|(cluster, (services, bridges))| {
         let names = Vec::from_iter(bridges.into_values());
-        let (through, services) = (some_of(&names, 4), some_of(&Vec::from_iter(services), 8));
-        let text = format!("the cluster `{cluster}` is reached through {through}: {services}");
+        let (through, services) =
+            (join_limited(&names, 4), join_limited(&Vec::from_iter(services), 8));
+        let text = format!("cluster `{cluster}` is reachable through {through}: {services}");
         match names.len() {
-            1 => notice("bridges", text, "start a second bridge, so that one may fail"),
-            _ => fine("bridges", text),
+            1 => notice("bridges", text, "start a second bridge for redundancy"),
+            _ => passed("bridges", text),
         }
     });
     findings.collect()

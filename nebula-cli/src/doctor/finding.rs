@@ -12,7 +12,7 @@ pub(crate) struct Finding {
     pub(crate) remedy: Option<String>,
 }
 
-pub(super) fn fine(check: &'static str, text: impl Into<String>) -> Finding {
+pub(super) fn passed(check: &'static str, text: impl Into<String>) -> Finding {
     Finding { check, is_problem: false, text: text.into(), remedy: None }
 }
 
@@ -22,7 +22,7 @@ pub(super) fn notice(
     text: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Finding {
-    Finding { remedy: Some(remedy.into()), ..fine(check, text) }
+    Finding { remedy: Some(remedy.into()), ..passed(check, text) }
 }
 
 pub(super) fn problem(

@@ -6,17 +6,18 @@ use futures_util::future::join_all;
 use nebula::Node;
 use nebula_jobs::admin::{self, JobFilter, JobState, KnownQueue, MAX_ROWS};
 
-use super::finding::{Finding, fine, notice, problem};
+use super::finding::{Finding, notice, passed, problem};
 use crate::jobs::counts_of;
-use crate::output::{count_of, some_of};
+use crate::output::{count_of, join_limited};
 
 pub(super) async fn check_jobs(node: &Node) -> Vec<Finding> {
     let queues = admin::queues(node);
     let checks = queues.iter().map(async |queue| {
         check_queue(node, queue).await.unwrap_or_else(|error| {
-            let text = format!("the jobs of the queue `{}` cannot be read: {error}", queue.name);
-            let runners = some_of(&queue.runners, 4);
-            let remedy = format!("see whether its database runs, and read the log of {runners}");
+            let text = format!("cannot read the jobs of queue `{}`: {error}", queue.name);
+            let runners = join_limited(&queue.runners, 4);
+            let remedy =
+                format!("check that its database is running, and read the logs of {runners}");
             problem("jobs", text, remedy)
         })
     });
@@ -32,12 +33,15 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Finding, String>
     };
     let failed = jobs_in(JobState::Failed);
     if failed == 0 {
-        return Ok(fine("jobs", format!("the queue `{name}` has its database, and no failed job")));
+        return Ok(passed(
+            "jobs",
+            format!("queue `{name}` can reach its database and has no failed jobs"),
+        ));
     }
-    let text = format!("in the queue `{name}`, {} failed for good", count_of(failed, "job"));
+    let text = format!("{} in queue `{name}` failed permanently", count_of(failed, "job"));
     let remedy = format!(
-        "`nebula jobs list --state failed --queue {name}` has the errors: mend the cause, and then \
-         `repeat` or `delete` these jobs"
+        "see the errors with `nebula jobs list --state failed --queue {name}`, fix the \
+         cause, then `retry` or `delete` the jobs"
     );
     let mut keys = Vec::new();
     if jobs_in(JobState::Blocked) > 0 {
@@ -49,7 +53,7 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Finding, String>
         return Ok(notice("jobs", text, remedy));
     }
     let text =
-        format!("{text}, so the later jobs of these keys are blocked: {}", some_of(&keys, 4));
+        format!("{text}, so later jobs with these keys are blocked: {}", join_limited(&keys, 4));
     Ok(problem("jobs", text, remedy))
 }
 

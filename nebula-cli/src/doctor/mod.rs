@@ -15,13 +15,13 @@ use std::time::Duration;
 use nebula::Node;
 use serde_json::json;
 
-use self::finding::{Finding, fine, notice, problem};
+use self::finding::{Finding, notice, passed, problem};
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
 use crate::error::{CommandError, CommandResult};
 use crate::locate::TargetCluster;
-use crate::output::{self, Output, count_of, cut, some_of};
-use crate::rows::{NodeRow, wait_for_figures};
+use crate::output::{self, Output, count_of, join_limited, truncate};
+use crate::rows::{NodeRow, wait_for_metrics};
 use crate::survey::{Attempts, Survey};
 
 /// Maximum number of lines per check. Further findings are only counted.
@@ -32,10 +32,10 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
     let mut findings = vec![check_udp()];
     match connect(&target, "nebula-cli").await {
         Ok(node) => {
-            wait_for_figures(&node).await;
+            wait_for_metrics(&node).await;
             let (survey, jobs) =
                 tokio::join!(Survey::take(&node, Attempts::Two), jobs::check_jobs(&node));
-            findings.push(fine("cluster", describe_cluster(&target, &survey)));
+            findings.push(passed("cluster", describe_cluster(&target, &survey)));
             findings.extend(check_own_seeds(&node));
             findings.extend(shorten(bridges::check_bridges(&node)));
             findings.extend(examine(&survey));
@@ -55,15 +55,15 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
     }
     match findings.iter().filter(|finding| finding.is_problem).count() {
         0 => Ok(()),
-        1 => Err(CommandError::Own("there is a problem".to_owned())),
-        count => Err(CommandError::Own(format!("there are {count} problems"))),
+        1 => Err(CommandError::Failed("found 1 problem".to_owned())),
+        count => Err(CommandError::Failed(format!("found {count} problems"))),
     }
 }
 
 /// Runs all cluster checks. Causes are listed before their symptoms.
 pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
     let checks = [
-        nodes::check_answers(survey),
+        nodes::check_responses(survey),
         nodes::check_departures(survey),
         nodes::check_load(survey),
         setup::check_names(survey),
@@ -88,8 +88,9 @@ fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
     if findings.len() > MAX_LINES {
         findings.sort_by_key(|finding| !finding.is_problem);
         let more = findings.split_off(MAX_LINES - 1);
-        let remedy = "`nebula history`, `nebula nodes` and `nebula services` list all of them";
-        let rest = notice(more[0].check, format!("{} more like these", more.len()), remedy);
+        let remedy = "see `nebula history`, `nebula nodes` and `nebula services` for the full list";
+        let rest =
+            notice(more[0].check, format!("{} more findings of this kind", more.len()), remedy);
         findings.push(Finding { is_problem: more[0].is_problem, ..rest });
     }
     findings
@@ -103,36 +104,47 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
             (false, Some(_)) => '!',
             (false, None) => '✓',
         };
-        output::line(&format!("{mark} {}: {}", finding.check, cut(&finding.text, 1000)))?;
+        output::line(&format!("{mark} {}: {}", finding.check, truncate(&finding.text, 1000)))?;
         let is_repeated = findings.get(at + 1).is_some_and(|next| next.remedy == finding.remedy);
         if let Some(remedy) = finding.remedy.as_ref().filter(|_| !is_repeated) {
-            output::line(&format!("    → {}", cut(remedy, 1000)))?;
+            output::line(&format!("    → {}", truncate(remedy, 1000)))?;
         }
     }
     Ok(())
 }
 
 fn describe_cluster(target: &TargetCluster, survey: &Survey) -> String {
-    let living = survey.nodes.iter().filter(|node| node.is_living());
-    let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
-    let (nodes, hosts) = (count_of(living.count(), "node"), count_of(hosts.len(), "machine"));
-    let context = target.context.as_ref().map(|name| format!(" of the context `{name}`"));
-    format!("the realm `{}`{} has {nodes} on {hosts}", target.realm, context.unwrap_or_default())
+    let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
+    let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
+    let (nodes, hosts) = (count_of(live_nodes.count(), "node"), count_of(hosts.len(), "machine"));
+    let context = target.context.as_ref().map(|name| format!(" (context `{name}`)"));
+    format!("realm `{}`{} has {nodes} on {hosts}", target.realm, context.unwrap_or_default())
 }
 
 fn remedy_for_no_node(target: &TargetCluster) -> String {
     let running = macula::local_realms(None);
     if running.contains(&target.realm) && !target.only_seeds {
-        return format!("nodes of `{}` run here: check that the cookie is theirs", target.realm);
+        return format!(
+            "nodes of realm `{}` run on this machine; check that the CLI uses their cluster \
+             secret",
+            target.realm
+        );
     }
     match (target.has_seeds(), running.is_empty()) {
-        (true, _) => "check that a node runs at the seed, that its UDP port is open, and that realm and cookie are \
-                      those of the cluster"
-            .to_owned(),
-        (false, true) => "start a node on this machine, run this as its user or as root, or name one of another \
-                          machine with `--seed` and set MACULA_COOKIE to the cookie of its realm"
-            .to_owned(),
-        (false, false) => format!("nodes of these realms run here: {}", some_of(&running, 8)),
+        (true, _) => {
+            "check that a node runs at the seed address, that its UDP port is open, and that \
+             the realm and cluster secret are correct"
+                .to_owned()
+        }
+        (false, true) => {
+            "start a node on this machine, or run the CLI as the node's user or as root. For a \
+             remote cluster, set `--seed` and put its secret in MACULA_COOKIE"
+                .to_owned()
+        }
+        (false, false) => format!(
+            "select one of the realms on this machine with `--realm`: {}",
+            join_limited(&running, 8)
+        ),
     }
 }
 
@@ -145,10 +157,10 @@ fn check_udp() -> Finding {
         socket.recv(&mut [0; 8]).map(drop)
     };
     match send() {
-        Ok(()) => fine("UDP", "datagrams arrive on this machine"),
+        Ok(()) => passed("UDP", "loopback datagrams are delivered"),
         Err(error) => problem(
             "UDP",
-            format!("datagrams do not arrive on this machine: {error}"),
+            format!("cannot send a datagram over loopback: {error}"),
             "allow UDP on the loopback interface in the firewall or sandbox",
         ),
     }
@@ -163,8 +175,9 @@ fn check_own_seeds(node: &Node) -> Option<Finding> {
     let silent: Vec<_> =
         seeds.map(|tried| format!("{}: {}", tried.target, tried.outcome)).collect();
     let remedy = "open its UDP port in the firewall, correct the address, or remove the seed";
-    (!silent.is_empty())
-        .then(|| notice("seeds", format!("of this tool, {}", some_of(&silent, 3)), remedy))
+    (!silent.is_empty()).then(|| {
+        notice("seeds", format!("the CLI cannot join via {}", join_limited(&silent, 3)), remedy)
+    })
 }
 
 #[cfg(test)]

@@ -5,62 +5,70 @@ use std::time::Duration;
 
 use nebula::diagnostics::Departure;
 
-use super::finding::{Finding, fine, notice, problem};
-use crate::output::{age, some_of};
+use super::finding::{Finding, notice, passed, problem};
+use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceHealth};
 use crate::survey::{Survey, reports};
 
 /// How long a lost node is still mentioned if it needs no attention (see `Departure::is_missed`).
-const MENTION_TIME: Duration = Duration::from_secs(15 * 60);
+const NOTICE_RETENTION: Duration = Duration::from_secs(15 * 60);
 /// CPU or memory utilization at which a machine is reported.
-const FULL_PERMILLE: u32 = 950;
+const SATURATION_PERMILLE: u32 = 950;
 
 /// Reports cluster members that do not respond.
-pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
-    let living = || survey.nodes.iter().filter(|node| node.is_living());
-    let has_relay = living().any(|node| node.is_relay() && node.state != MemberState::Silent);
-    let rows: BTreeMap<_, _> = living().map(|node| (&node.id, node)).collect();
-    let (mut silent, mut behind_nat) = (BTreeMap::<_, (Vec<_>, _)>::new(), Vec::new());
-    for answer in &survey.answers {
-        let Err(error) = &answer.report else { continue };
-        match rows.get(&answer.id.to_string()) {
+pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
+    let live_nodes = || survey.nodes.iter().filter(|node| node.is_live());
+    let has_relay = live_nodes().any(|node| node.is_relay() && node.state != MemberState::Silent);
+    let rows: BTreeMap<_, _> = live_nodes().map(|node| (&node.id, node)).collect();
+    let (mut unresponsive, mut behind_nat) = (BTreeMap::<_, (Vec<_>, _)>::new(), Vec::new());
+    for response in &survey.responses {
+        let Err(error) = &response.report else { continue };
+        match rows.get(&response.id.to_string()) {
             // A node rejects all calls while it shuts down.
             Some(node) if node.state == MemberState::Draining => {}
             Some(node) if node.is_relayed() && !has_relay => behind_nat.push(&node.name),
             Some(node) => {
-                silent.entry(node.host()).or_insert((Vec::new(), error)).0.push(&node.name)
+                unresponsive.entry(node.host()).or_insert((Vec::new(), error)).0.push(&node.name)
             }
             None => {}
         }
     }
-    let mut findings = Vec::from_iter(silent.into_iter().map(|(host, (names, error))| {
-        let remedy = "look at that machine: the process may stand still, or the machine may be down or cut off. Nodes \
-                      of 0.1.0-alpha never answer tools";
-        problem("reach", format!("no answer from {} on {host}: {error}", some_of(&names, 8)), remedy)
+    let mut findings = Vec::from_iter(unresponsive.into_iter().map(|(host, (names, error))| {
+        let remedy = "check that machine: the process may be frozen, or the machine may be down or \
+            partitioned. Nodes of 0.1.0-alpha never respond to the CLI";
+        problem(
+            "reach",
+            format!("no response from {} on {host}: {error}", join_limited(&names, 8)),
+            remedy,
+        )
     }));
     if !behind_nat.is_empty() {
-        let text = format!("no relay runs for {}, behind a NAT", some_of(&behind_nat, 8));
-        findings.push(problem("reach", text, super::warnings::START_A_RELAY));
+        let text =
+            format!("no relay is running for nodes behind a NAT: {}", join_limited(&behind_nat, 8));
+        findings.push(problem("reach", text, super::warnings::RELAY_REMEDY));
     }
-    let reports = reports(&survey.answers);
-    let passed_on = reports.iter().filter(|(_, report)| report.through.is_some());
-    let passed_on: Vec<_> = passed_on.map(|(name, _)| name).collect();
-    if !passed_on.is_empty() {
-        let text = format!("other nodes reach {}, and this tool does not", some_of(&passed_on, 8));
+    let reports = reports(&survey.responses);
+    let forwarded = reports.iter().filter(|(_, report)| report.through.is_some());
+    let forwarded: Vec<_> = forwarded.map(|(name, _)| name).collect();
+    if !forwarded.is_empty() {
+        let text =
+            format!("other nodes can reach {}, but the CLI cannot", join_limited(&forwarded, 8));
         let remedy = "to call them from here, open their UDP ports or run a relay";
         findings.push(notice("reach", text, remedy));
     }
-    if survey.answers.is_empty() {
+    if survey.responses.is_empty() {
         findings.push(problem(
             "reach",
-            "no node answers",
-            "see whether they run, and whether this machine is cut off",
+            "no node responds",
+            "check that the nodes are running, and that this machine is not partitioned \
+             from them",
         ));
     }
     if findings.is_empty() {
-        let slowest = survey.answers.iter().map(|answer| answer.took).max().unwrap_or_default();
-        let text = format!("all nodes answer, the slowest after {} ms", slowest.as_millis());
-        findings.push(fine("reach", text));
+        let slowest =
+            survey.responses.iter().map(|response| response.elapsed).max().unwrap_or_default();
+        let text = format!("all nodes respond, the slowest in {} ms", slowest.as_millis());
+        findings.push(passed("reach", text));
     }
     findings
 }
@@ -71,44 +79,49 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     for gone in survey.departures.iter().filter(|gone| gone.is_missed()) {
         missed.entry(NodeRow::gone(gone).host()).or_default().push(gone);
     }
-    let living = survey.nodes.iter().filter(|node| node.is_living());
-    let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
+    let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
+    let hosts = BTreeSet::from_iter(live_nodes.clone().map(NodeRow::host));
     // A node that exits within its first second has not announced its host name.
-    let direct = living.clone().filter(|node| !node.is_relayed());
+    let direct = live_nodes.clone().filter(|node| !node.is_relayed());
     let ips = BTreeSet::from_iter(direct.filter_map(|node| Some(node.address?.ip().to_string())));
-    let has_living_nodes = |host: &String| hosts.contains(host) || ips.contains(host);
-    let lost = missed.iter().map(|(host, lost)| lost_on(host, lost, has_living_nodes(host)));
+    let has_live_nodes = |host: &String| hosts.contains(host) || ips.contains(host);
+    let lost = missed.iter().map(|(host, lost)| lost_on(host, lost, has_live_nodes(host)));
     let mut findings: Vec<_> = lost.collect();
 
     let is_mentioned = |gone: &&Departure| {
-        !gone.is_missed() && !gone.has_left && !gone.is_forgotten && gone.ago < MENTION_TIME
+        !gone.is_missed() && !gone.has_left && !gone.is_forgotten && gone.ago < NOTICE_RETENTION
     };
-    let ended = survey.departures.iter().filter(is_mentioned).map(|gone| match &gone.replaced_by {
-        Some(new) => format!("{} (replaced by {new})", gone.name),
-        None => gone.name.clone(),
-    });
-    let ended: Vec<_> = ended.collect();
-    if !ended.is_empty() {
-        let text = format!("{} vanished without a shutdown", some_of(&ended, 4));
-        let remedy = "if that was no crash, end the program with `node.shutdown().await`";
+    let exited =
+        survey.departures.iter().filter(is_mentioned).map(|gone| match &gone.replaced_by {
+            Some(new) => format!("{} (replaced by {new})", gone.name),
+            None => gone.name.clone(),
+        });
+    let exited: Vec<_> = exited.collect();
+    if !exited.is_empty() {
+        let text = format!("{} exited without a graceful shutdown", join_limited(&exited, 4));
+        let remedy = "unless it was a crash, call `node.shutdown().await` before the program exits";
         findings.push(notice("lost", text, remedy));
     }
     if !survey.knows_departures {
-        let remedy = "try again, or upgrade: nodes of 0.1.0-beta do not remember it";
-        findings.push(notice("lost", "no node has told whether others are lost", remedy));
+        let remedy = "try again, or upgrade: nodes of 0.1.0-beta do not track lost nodes";
+        findings.push(notice("lost", "no node has reported whether any nodes are lost", remedy));
     } else if findings.is_empty() {
-        findings.push(fine("lost", "no node is missed"));
+        findings.push(passed("lost", "no node is missing"));
     }
-    let drained = living.filter(|node| node.state == MemberState::Drained);
+    let drained = live_nodes.filter(|node| node.state == MemberState::Drained);
     let drained: Vec<_> = drained.map(|node| &node.name).collect();
     if let Some(first) = drained.first() {
-        let remedy = format!("`nebula resume {first}` puts it back into use");
-        findings.push(notice("drained", format!("out of use: {}", some_of(&drained, 8)), remedy));
+        let remedy = format!("run `nebula resume {first}` to return it to service");
+        findings.push(notice(
+            "drained",
+            format!("out of service: {}", join_limited(&drained, 8)),
+            remedy,
+        ));
     }
     findings
 }
 
-fn lost_on(host: &str, lost: &[&Departure], has_living_nodes: bool) -> Finding {
+fn lost_on(host: &str, lost: &[&Departure], has_live_nodes: bool) -> Finding {
     let names: Vec<_> = lost.iter().map(|gone| &gone.name).collect();
     let ago = lost.iter().map(|gone| gone.ago).min().unwrap_or_default();
     let mut jobs = BTreeSet::from_iter(lost.iter().flat_map(|gone| &gone.services).cloned());
@@ -116,22 +129,27 @@ fn lost_on(host: &str, lost: &[&Departure], has_living_nodes: bool) -> Finding {
     jobs.extend(lost.iter().any(|gone| gone.was_voter).then(|| "a voter".to_owned()));
     let verb = if lost.len() == 1 { "was" } else { "were" };
     let mut text =
-        format!("{} on {host} {verb} lost {} ago", some_of(&names, 8), age(ago.as_secs()));
+        format!("{} on {host} {verb} lost {} ago", join_limited(&names, 8), age(ago.as_secs()));
     if !jobs.is_empty() {
-        text += &format!(", with {}", some_of(&Vec::from_iter(jobs), 8));
+        text += &format!(", with {}", join_limited(&Vec::from_iter(jobs), 8));
     }
-    let look = match has_living_nodes {
+    let advice = match has_live_nodes {
         true => {
-            "look at the process: restart it if it has ended, and continue or kill it if it stands still. \
-             A program that ends without `node.shutdown().await`, as after an error at its start, is lost too"
+            "check the process: restart it if it has exited, and resume or kill it if it is \
+             frozen. A program that exits without `node.shutdown().await`, for example \
+             after a startup error, also counts as lost"
         }
         false => {
-            "no node of that machine is left: see whether it is down or cut off, and else restart the process. \
-                  If it is cut off, its nodes go on by themselves"
+            "no node remains on that machine: check whether it is down or partitioned, and \
+             otherwise restart the process. Partitioned nodes keep running on their own"
         }
     };
     let names = Vec::from_iter(names.iter().take(8).map(|name| name.as_str())).join(" ");
-    problem("lost", text, format!("{look}. If it is gone for good: `nebula forget {names}`"))
+    problem(
+        "lost",
+        text,
+        format!("{advice}. If the loss is permanent, run `nebula forget {names}`"),
+    )
 }
 
 /// Reports services without a provider.
@@ -144,16 +162,17 @@ pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
         }
     }
     if by_reason.is_empty() {
-        return vec![fine("services", "each service has a node")];
+        return vec![passed("services", "every service has a provider")];
     }
-    let findings = by_reason.into_iter().map(|((is_meant, reason), names)| {
+    let findings = by_reason.into_iter().map(|((is_intended, reason), names)| {
         let verb = if names.len() == 1 { "has" } else { "have" };
-        let remedy = match reason.contains("stands by") {
-            true => "a singleton runs only while the voters grant locks: see `nebula voters`",
+        let remedy = match reason.contains("on standby") {
+            true => "a singleton runs only while the voters grant locks; see `nebula voters`",
             false => "start or resume a node that serves it",
         };
-        let finding = notice("services", format!("{} {verb} {reason}", some_of(&names, 6)), remedy);
-        Finding { is_problem: !is_meant, ..finding }
+        let finding =
+            notice("services", format!("{} {verb} {reason}", join_limited(&names, 6)), remedy);
+        Finding { is_problem: !is_intended, ..finding }
     });
     findings.collect()
 }
@@ -162,17 +181,18 @@ pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
 pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
     let (mut cpu, mut memory) = (BTreeSet::new(), BTreeSet::new());
     for node in &survey.nodes {
-        let Some(figures) = &node.figures else { continue };
-        cpu.extend((u32::from(figures.cpu_permille) >= FULL_PERMILLE).then(|| node.host()));
-        memory.extend((figures.memory_permille >= FULL_PERMILLE).then(|| node.host()));
+        let Some(metrics) = &node.metrics else { continue };
+        cpu.extend((u32::from(metrics.cpu_permille) >= SATURATION_PERMILLE).then(|| node.host()));
+        memory.extend((metrics.memory_permille >= SATURATION_PERMILLE).then(|| node.host()));
     }
-    let find_work =
-        "find the busy program there, or the busy methods with `nebula top`, or add machines";
-    let kinds = [(cpu, "CPU", find_work), (memory, "memory", "add memory, or run less there")];
+    let find_work = "find the busy process on that machine or the busy methods with `nebula top`, or \
+        add machines";
+    let kinds =
+        [(cpu, "CPU", find_work), (memory, "memory", "add memory, or move work to other machines")];
     let full = kinds.into_iter().filter(|(hosts, ..)| !hosts.is_empty());
     let findings = full.map(|(hosts, what, remedy)| {
-        let hosts = some_of(&Vec::from_iter(hosts), 4);
-        notice("load", format!("95 % of the {what} or more is in use on {hosts}"), remedy)
+        let hosts = join_limited(&Vec::from_iter(hosts), 4);
+        notice("load", format!("{what} utilization is at least 95 % on {hosts}"), remedy)
     });
     findings.collect()
 }

@@ -5,50 +5,50 @@ use std::time::{Duration, SystemTime};
 
 use nebula::diagnostics::ContractConflict;
 
-use super::finding::{Finding, fine, notice, problem};
-use crate::output::{age, some_of};
+use super::finding::{Finding, notice, passed, problem};
+use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
 use crate::survey::{ReportResponse, Survey, reports};
 
 /// Clock skew threshold for a finding.
-const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(2);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 
 pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
     let same_names = survey.nodes.chunk_by(|a, b| a.name == b.name).filter(|same| same.len() > 1);
     let findings = same_names.map(|same| {
-        let places = some_of(&Vec::from_iter(same.iter().map(NodeRow::place)), 4);
-        let text = format!("{} nodes are called {}: {places}", same.len(), same[0].name);
-        problem("names", text, "give each node a name of its own: a vote counts a name once")
+        let places = join_limited(&Vec::from_iter(same.iter().map(NodeRow::place)), 4);
+        let text = format!("{} nodes are named {}: {places}", same.len(), same[0].name);
+        problem("names", text, "give each node a unique name, because a vote counts each name once")
     });
     findings.collect()
 }
 
 /// Reports nodes that are reachable only over loopback, in a cluster of several machines.
 pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
-    let living = survey.nodes.iter().filter(|node| node.is_living());
+    let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
     let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
-    let (local, others): (Vec<_>, Vec<_>) = living.partition(is_local);
+    let (local, others): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
     let ips = BTreeSet::from_iter(others.iter().filter_map(|node| Some(node.address?.ip())));
     if local.is_empty() || ips.len() < 2 {
         return Vec::new();
     }
-    let names = some_of(&Vec::from_iter(local.iter().map(|node| &node.name)), 8);
+    let names = join_limited(&Vec::from_iter(local.iter().map(|node| &node.name)), 8);
     let text = format!("other machines cannot reach the loopback address of {names}");
-    vec![notice("addresses", text, "set the address to listen on, such as `[::]:9443`")]
+    vec![notice("addresses", text, "set a listen address, such as `[::]:9443`")]
 }
 
 /// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.
 pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
     // 0.1.0-beta reports its version as 0.1.0, but its reports have no incidents.
     let betas = survey
-        .answers
+        .responses
         .iter()
-        .filter(|answer| answer.report.as_ref().is_ok_and(|report| report.incidents.is_none()));
-    let betas = BTreeSet::from_iter(betas.map(|answer| answer.id.to_string()));
+        .filter(|response| response.report.as_ref().is_ok_and(|report| report.incidents.is_none()));
+    let betas = BTreeSet::from_iter(betas.map(|response| response.id.to_string()));
     let mut versions = BTreeMap::<&str, Vec<&str>>::new();
-    for node in survey.nodes.iter().filter(|node| node.is_living()) {
-        let Some(figures) = &node.figures else { continue };
-        let version = if betas.contains(&node.id) { "0.1.0-beta" } else { &figures.version };
+    for node in survey.nodes.iter().filter(|node| node.is_live()) {
+        let Some(metrics) = &node.metrics else { continue };
+        let version = if betas.contains(&node.id) { "0.1.0-beta" } else { &metrics.version };
         versions.entry(version).or_default().push(&node.name);
     }
     let text = match Vec::from_iter(versions).as_slice() {
@@ -57,49 +57,50 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
         several => {
             let on = several
                 .iter()
-                .map(|(version, nodes)| format!("{version} on {}", some_of(nodes, 4)));
+                .map(|(version, nodes)| format!("{version} on {}", join_limited(nodes, 4)));
             format!("the nodes run several versions: {}", Vec::from_iter(on.take(8)).join("; "))
         }
     };
-    vec![fine("versions", text)]
+    vec![passed("versions", text)]
 }
 
 pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
     /// How far the node's clock is ahead of the local clock, and how far behind.
-    fn difference(answer: &ReportResponse) -> Option<(Duration, Duration)> {
-        let theirs = answer.report.as_ref().ok()?.time;
+    fn difference(response: &ReportResponse) -> Option<(Duration, Duration)> {
+        let theirs = response.report.as_ref().ok()?.time;
         // The node read its clock at some point during the call.
-        let asked = answer.came.checked_sub(answer.took)?;
+        let queried = response.received_at.checked_sub(response.elapsed)?;
         let distance = |a: SystemTime, b: SystemTime| a.duration_since(b).unwrap_or_default();
-        Some((distance(theirs, answer.came), distance(asked, theirs)))
+        Some((distance(theirs, response.received_at), distance(queried, theirs)))
     }
-    let wrong = survey.answers.iter().filter_map(|answer| {
-        let (ahead, behind) = difference(answer)?;
-        let (most, side) = if ahead > behind { (ahead, "ahead") } else { (behind, "behind") };
-        let id = answer.id.to_string();
+    let wrong = survey.responses.iter().filter_map(|response| {
+        let (ahead, behind) = difference(response)?;
+        let (max, side) = if ahead > behind { (ahead, "ahead") } else { (behind, "behind") };
+        let id = response.id.to_string();
         let place = || survey.nodes.iter().find(|node| node.id == id).map(NodeRow::host);
-        let rounded = most.saturating_add(Duration::from_secs(1));
-        (most > MAX_CLOCK_DIFFERENCE).then(|| {
+        let rounded = max.saturating_add(Duration::from_secs(1));
+        (max > MAX_CLOCK_SKEW).then(|| {
             let place = place().map(|host| format!(" on {host}")).unwrap_or_default();
-            format!("{}{place} is {} {side}", answer.name, age(rounded.as_secs()))
+            format!("{}{place} is {} {side}", response.name, age(rounded.as_secs()))
         })
     });
     let wrong: Vec<_> = wrong.collect();
     if wrong.is_empty() {
-        return vec![fine("clocks", "the clocks of all nodes agree with that of this machine")];
+        return vec![passed("clocks", "the clocks of all nodes agree with the local clock")];
     }
     let mut remedy =
-        "synchronize the clocks by NTP: log lines and restarts of nodes depend on them".to_owned();
-    if wrong.len() > 1 && wrong.len() == reports(&survey.answers).len() {
-        remedy += ". All of them differ, so begin with the clock of this machine";
+        "synchronize the clocks with NTP: log timestamps and node restarts depend on them"
+            .to_owned();
+    if wrong.len() > 1 && wrong.len() == reports(&survey.responses).len() {
+        remedy += ". Every node differs, so check the local clock first";
     }
-    vec![problem("clocks", format!("the clock of {}", some_of(&wrong, 4)), remedy)]
+    vec![problem("clocks", format!("the clock of {}", join_limited(&wrong, 4)), remedy)]
 }
 
 /// Reports different traits with the same name. Many nodes may report the same pair.
 pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
     let mut pairs = BTreeMap::<_, (&str, &ContractConflict)>::new();
-    for (node, report) in reports(&survey.answers) {
+    for (node, report) in reports(&survey.responses) {
         for conflict in &report.contract_conflicts {
             let modules = BTreeSet::from([&conflict.module, &conflict.other_module]);
             let shown = pairs.entry((&conflict.service, modules)).or_insert((node, conflict));
@@ -109,7 +110,7 @@ pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
         }
     }
     if pairs.is_empty() {
-        return vec![fine("contracts", "no two contracts have the same name")];
+        return vec![passed("contracts", "no two contracts have the same name")];
     }
     let findings = pairs.into_values().map(|(node, conflict)| {
         // A client may have a newer copy of the trait.
@@ -121,11 +122,12 @@ pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
 
 pub(super) fn check_topology(survey: &Survey) -> Vec<Finding> {
     vec![match survey.topologies {
-        0 | 1 => fine("topology", "no two nodes have different topologies"),
+        0 | 1 => passed("topology", "no nodes have conflicting topologies"),
         count => problem(
             "topology",
-            format!("the nodes have {count} different topologies, so that majorities are refused"),
-            "give all nodes the same topology: `Node::reload_topology` changes it while they run",
+            format!("the nodes have {count} different topologies, so majority calls are rejected"),
+            "give all nodes the same topology; `Node::reload_topology` changes it at \
+             runtime",
         ),
     }]
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::rows::{ServiceRow, VoterRow};
 use crate::survey::ReportResponse;
-use crate::survey::samples::{answer, departure, incident, seconds};
+use crate::survey::samples::{departure, incident, response, seconds};
 
 /// A survey of nodes `a` on `h1` and `b` on `h2`. Node `a` serves `Users` and has `fields` in its
 /// report.
@@ -15,10 +15,10 @@ fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
     let mut history = ClusterHistory::default();
     (history.departures, history.witnesses) = (departures, 1);
     let mut nodes = vec![NodeRow::sample("a", 1), NodeRow::sample("b", 2)];
-    nodes[0].id = answer("a", json!({})).id.to_string();
+    nodes[0].id = response("a", json!({})).id.to_string();
     nodes.extend(history.departures.iter().map(NodeRow::gone));
     let served = vec![ServiceRow { service: "Users".into(), ..ServiceRow::default() }];
-    Survey::of(nodes, served, vec![answer("a", fields)], history, Vec::new())
+    Survey::new(nodes, served, vec![response("a", fields)], history, Vec::new())
 }
 
 /// Formats the problems and notices, each with its mark and remedy.
@@ -40,18 +40,18 @@ fn assert_found(survey: &Survey, expected: &[&str]) {
 }
 
 #[test]
-fn warning_is_a_problem_while_it_lasts_and_ends_after_some_minutes() {
+fn warning_is_a_problem_while_ongoing_and_then_expires() {
     for (kind, times, expected) in [
-        ("refused", (100, 10), Some("✗ cookies: a refused a node at X, 3 times: why (10 s ago)")),
+        ("refused", (100, 10), Some("✗ cookies: a rejected a node at X, 3 times: why (10 s ago)")),
         ("refused", (100, 60), Some("! cookies")),
         ("refused", (400, 301), None),
         ("not_admitted", (0, 0), Some("! refusals")),
-        ("no_seed", (30, 1), Some("✗ seeds: no seed of a answers; X: why (since 30 s ago)")),
+        ("no_seed", (30, 1), Some("✗ seeds: no seed of a responds; X: why (started 30 s ago)")),
         ("no_seed", (3, 0), None),
         ("no_seed", (60, 10), None),
         ("silent_seed", (30, 1), Some("! seeds")),
         ("no_relay", (30, 1), Some("✗ relays")),
-        ("same_key", (5, 5), Some("✗ keys…key of its own")),
+        ("same_key", (5, 5), Some("✗ keys…unique key")),
         ("overloaded", (10, 1), Some("✗ overload…max_concurrent")),
         ("overloaded", (50, 1), Some("! overload")),
         ("overloaded", (1, 1), Some("! overload")),
@@ -72,7 +72,7 @@ fn versions_are_named_with_their_nodes() {
     let versions = |report: Value, reported: [&str; 2]| {
         let mut survey = survey(report, Vec::new());
         for (node, version) in survey.nodes.iter_mut().zip(reported) {
-            node.figures.get_or_insert_default().version = version.into();
+            node.metrics.get_or_insert_default().version = version.into();
         }
         examine(&survey).into_iter().find(|it| it.check == "versions").unwrap().text
     };
@@ -88,13 +88,13 @@ fn versions_are_named_with_their_nodes() {
 }
 
 #[test]
-fn cluster_is_not_called_well_when_nobody_answers() {
-    let nothing = Survey::of(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
-    assert_found(&nothing, &["✗ reach: no node answers", "! lost: no node has told"]);
+fn cluster_is_unhealthy_when_no_node_responds() {
+    let nothing = Survey::new(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
+    assert_found(&nothing, &["✗ reach: no node responds", "! lost: no node has reported"]);
 }
 
 #[test]
-fn refusal_is_no_problem_when_an_older_release_does_not_say_its_time() {
+fn undated_rejection_is_only_a_notice() {
     let refused =
         json!([{ "addr": "10.0.0.7:1", "reason": "its cookie is not that of this realm" }]);
     let old = survey(json!({ "incidents": null, "refused_peers": refused }), Vec::new());
@@ -102,7 +102,7 @@ fn refusal_is_no_problem_when_an_older_release_does_not_say_its_time() {
 }
 
 #[test]
-fn lost_node_is_a_problem_unless_nobody_misses_it() {
+fn lost_node_is_a_problem_unless_transient_replaced_or_forgotten() {
     let lost = "✗ lost: c on h2 (10.0.0.2) was lost 1 min ago…the process…`nebula forget c`";
     for (fields, expected) in [
         (json!({}), &[lost][..]),
@@ -111,13 +111,16 @@ fn lost_node_is_a_problem_unless_nobody_misses_it() {
             json!({ "services": ["Orders"] }),
             &[lost, "✗ services: `Orders` has no node: c was lost"],
         ),
-        (json!({ "machine": "h3", "was_relay": true }), &["✗ lost…with a relay…down or cut off"]),
-        (json!({ "machine": "" }), &["✗ lost: c on 10.0.0.2…look at the process…shutdown()"]),
-        (json!({ "uptime": seconds(1) }), &["! lost: c vanished without a shutdown"]),
+        (
+            json!({ "machine": "h3", "was_relay": true }),
+            &["✗ lost…with a relay…down or partitioned"],
+        ),
+        (json!({ "machine": "" }), &["✗ lost: c on 10.0.0.2…check the process…shutdown()"]),
+        (json!({ "uptime": seconds(1) }), &["! lost: c exited without a graceful shutdown"]),
         (json!({ "replaced_by": "b" }), &["! lost: c (replaced by b)"]),
         (json!({ "services": ["Orders"], "is_forgotten": true }), &[]),
         (json!({ "services": ["Orders"], "has_left": true }), &[]),
-        (json!({ "was_voter": true }), &[lost, "✗ voters: no lock can be…c is missing"]),
+        (json!({ "was_voter": true }), &[lost, "✗ voters: locks are unavailable…c is missing"]),
     ] {
         assert_found(&survey(json!({}), vec![departure("c", fields)]), expected);
     }
@@ -139,12 +142,12 @@ fn service_without_a_node_is_a_problem_when_it_is_called_or_should_run() {
     for (fields, expected) in [
         (
             service("stands by", 60),
-            Some("✗ services: `Billing` has no node: it stands by on a…voters"),
+            Some("✗ services: `Billing` has no node: on standby on a…voters"),
         ),
         (service("stands by", 2), Some("! services")),
-        (service("paused", 60), Some("! services…it is paused on a")),
+        (service("paused", 60), Some("! services…paused on a")),
         (service("running", 0), None),
-        (called(1), Some("✗ services…calls of a fail")),
+        (called(1), Some("✗ services…calls from a fail")),
         (called(600), None),
     ] {
         assert_found(&survey(fields, Vec::new()), expected.as_slice());
@@ -156,8 +159,8 @@ fn checks_have_few_lines_when_many_machines_are_busy_or_lost() {
     let lost =
         (0..300).map(|at| departure(&format!("n-{at}"), json!({ "machine": format!("m{at}") })));
     let mut survey = survey(json!({}), lost.collect());
-    survey.nodes.iter_mut().filter_map(|node| node.figures.as_mut()).for_each(|figures| {
-        figures.cpu_permille = 1000;
+    survey.nodes.iter_mut().filter_map(|node| node.metrics.as_mut()).for_each(|metrics| {
+        metrics.cpu_permille = 1000;
     });
     let mut expected = vec!["✗ lost"; MAX_LINES - 1];
     expected.extend(["✗ lost: 295 more", "! load…h1 (10.0.0.1), h2 (10.0.0.2)"]);
@@ -165,35 +168,35 @@ fn checks_have_few_lines_when_many_machines_are_busy_or_lost() {
 }
 
 #[test]
-fn node_is_named_with_its_place_when_it_is_silent_late_or_has_a_namesake() {
+fn findings_locate_unresponsive_skewed_and_duplicate_nodes() {
     let late = survey(json!({ "time": SystemTime::now() + Duration::from_secs(600) }), Vec::new());
     assert_found(&late, &["✗ clocks: the clock of a on h1 (10.0.0.1) is 10 min ahead"]);
 
     let mut survey = survey(json!({}), Vec::new());
     survey.nodes[1].name = "a".into();
-    let silent = ReportResponse { report: Err("no answer".into()), ..answer("a", json!({})) };
-    survey.answers = vec![silent];
-    let namesake = "✗ names: 2 nodes are called a: 10.0.0.1:9443 on h1, 10.0.0.2:9443 on h2";
-    assert_found(&survey, &["✗ reach: no answer from a on h1 (10.0.0.1)…stand still", namesake]);
+    let silent = ReportResponse { report: Err("no answer".into()), ..response("a", json!({})) };
+    survey.responses = vec![silent];
+    let namesake = "✗ names: 2 nodes are named a: 10.0.0.1:9443 on h1, 10.0.0.2:9443 on h2";
+    assert_found(&survey, &["✗ reach: no response from a on h1 (10.0.0.1)…frozen", namesake]);
 }
 
 #[test]
-fn voter_that_does_not_vote_is_named_with_its_repair() {
+fn unavailable_voter_is_reported_with_a_remedy() {
     use VoterState::{Follows, Leads, LostDirectory, Missing, NoLeader, NoVote, Stopped};
     for (states, free_bytes, expected) in [
         ([Leads, Follows, Follows], 1 << 30, &[][..]),
         ([Leads, Follows, Follows], 9 << 20, &["! voters: the disk of v3 is nearly full"]),
         ([Leads, Follows, Follows], 0, &["✗ voters: the disk of v3 is full"]),
         ([Leads, Follows, LostDirectory], 1 << 30, &["✗…`nebula voters replace v3 v3`"]),
-        ([Leads, Follows, Stopped], 0, &["✗ voters: v3 does not vote: no room…restart v3"]),
-        ([NoVote; 3], 1 << 30, &["✗ voters: no lock can be taken…at their first start"]),
+        ([Leads, Follows, Stopped], 0, &["✗ voters: v3 has stopped voting: disk full…restart v3"]),
+        ([NoVote; 3], 1 << 30, &["✗ voters: locks are unavailable…to bootstrap the group"]),
         ([NoLeader, Missing, Stopped], 0, &["v3", "✗…2 of 3 voters are needed…recover"]),
     ] {
         let mut survey = survey(json!({}), Vec::new());
         let voter = |(at, state)| VoterRow { state, ..VoterRow::missing(&format!("v{at}")) };
         survey.voters = (1..).zip(states).map(voter).collect();
         survey.voters[2].free_bytes = Some(free_bytes);
-        survey.voters[2].problem = (states[2] == Stopped).then(|| "no room".to_owned());
+        survey.voters[2].problem = (states[2] == Stopped).then(|| "disk full".to_owned());
         assert_found(&survey, expected);
     }
 }

@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 
 use nebula::diagnostics::IncidentKind;
 
-use super::finding::{Finding, fine, notice};
-use crate::output::{age, some_of};
+use super::finding::{Finding, notice, passed};
+use crate::output::{age, join_limited};
 use crate::rows::IncidentRow;
 use crate::survey::{Survey, reports};
 
-pub(super) const START_A_RELAY: &str = "start a relay that all nodes reach: nodes behind NATs cannot connect to each other without one";
-const SAME_SECRET: &str = "give the node there the realm and cookie of this cluster, or stop it";
+pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
+    need one to connect to each other";
+const SECRET_REMEDY: &str = "give that node the realm and secret of this cluster, or stop it";
 
 /// Seconds without an occurrence after which an ongoing incident counts as over.
-const LASTS: u64 = 5;
+const ONGOING_SECONDS: u64 = 5;
 /// Seconds for which a warning is still shown after it is over.
-const SHOWN: u64 = 300;
+const RETENTION_SECONDS: u64 = 300;
 
 /// How warnings of one kind are classified.
 struct WarningRule {
@@ -29,75 +30,84 @@ struct WarningRule {
 
 /// `None` for incidents that are not warnings or have their own check.
 fn rule(kind: IncidentKind) -> Option<WarningRule> {
-    let correct_seed = "correct or remove the seed, start the node there, or open its UDP port. Until then, a node \
-                        that is restarted may not find the cluster, or may form one of its own";
+    let correct_seed = "correct or remove the seed, start the node at that address, or open its \
+        UDP port. Until then, a restarted node may not find the cluster, or may form a separate \
+        cluster";
     let (check, problem_for, shown_for, remedy) = match kind {
         // A rejected node retries within 18 s.
-        IncidentKind::Refused => ("cookies", Some(40), SHOWN, SAME_SECRET),
+        IncidentKind::Refused => ("cookies", Some(40), RETENTION_SECONDS, SECRET_REMEDY),
         IncidentKind::NotAdmitted => (
             "refusals",
             None,
-            SHOWN,
-            "if that goes on, look at what connects from there, and at the load of both machines",
+            RETENTION_SECONDS,
+            "if this persists, check what connects from that address, and the load on both \
+             machines",
         ),
-        IncidentKind::NoSeed => ("seeds", Some(LASTS), LASTS, correct_seed),
-        IncidentKind::SilentSeed => ("seeds", None, LASTS, correct_seed),
-        IncidentKind::NoRelay => ("relays", Some(LASTS), LASTS, START_A_RELAY),
+        IncidentKind::NoSeed => ("seeds", Some(ONGOING_SECONDS), ONGOING_SECONDS, correct_seed),
+        IncidentKind::SilentSeed => ("seeds", None, ONGOING_SECONDS, correct_seed),
+        IncidentKind::NoRelay => ("relays", Some(ONGOING_SECONDS), ONGOING_SECONDS, RELAY_REMEDY),
         // Through a relay, a duplicate node key is detected once a minute.
         IncidentKind::SameKey => (
             "keys",
             Some(70),
-            SHOWN,
-            "only one of them gets calls: stop one, delete its key file or give it a key of its own, and start it",
+            RETENTION_SECONDS,
+            "only one of the nodes receives calls: stop one, delete its key file or give it \
+             a unique key, and restart it",
         ),
         IncidentKind::Overloaded => (
             "overload",
-            Some(LASTS),
-            SHOWN,
-            "serve it on more nodes, raise its `max_concurrent` or `queue`, or call it less: `nebula top` shows who \
-             fails",
+            Some(ONGOING_SECONDS),
+            RETENTION_SECONDS,
+            "serve it on more nodes, raise its `max_concurrent` or `queue`, or reduce the \
+             call rate; `nebula top` shows where calls fail",
         ),
         // On a busy machine, any handler may appear to block its thread.
         IncidentKind::HeldThread => (
             "handlers",
             None,
-            SHOWN,
-            "unless the machine is too busy, mark the method `#[api(spawn)]` or move what blocks into \
-             `spawn_blocking`",
+            RETENTION_SECONDS,
+            "unless the machine is overloaded, mark the method `#[api(spawn)]` or move the \
+             blocking code into `spawn_blocking`",
         ),
-        IncidentKind::Storage => {
-            ("storage", Some(LASTS), SHOWN, "make room on that disk, or mend it")
-        }
+        IncidentKind::Storage => (
+            "storage",
+            Some(ONGOING_SECONDS),
+            RETENTION_SECONDS,
+            "free disk space or repair the disk",
+        ),
         IncidentKind::ServiceFailed => (
             "failures",
-            Some(LASTS),
-            SHOWN,
-            "mend what it needs: the node starts it again by itself, and its log has more",
+            Some(ONGOING_SECONDS),
+            RETENTION_SECONDS,
+            "fix the cause, which the node's log describes; the node restarts the service \
+             automatically",
         ),
         IncidentKind::MissingImport => (
             "bridges",
-            Some(LASTS),
-            SHOWN,
-            "check the name, and that a node serves it. For an import, check that a bridge of that cluster runs \
-             and exports it, and that both bridges have the same outer realm and cookie",
+            Some(ONGOING_SECONDS),
+            RETENTION_SECONDS,
+            "check the name, and that a node serves it. For an import, check that a bridge \
+             of the remote cluster is running and exports it, and that both bridges have \
+             the same outer realm and secret",
         ),
-        IncidentKind::Other => ("nodes", None, SHOWN, "a later release of this tool says more"),
+        IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
         _ => return None,
     };
     Some(WarningRule { check, problem_for, shown_for, remedy })
 }
 
 pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {
-    let mut findings: Vec<_> = survey.incidents.iter().filter_map(|it| judge(it, survey)).collect();
-    findings.extend(refusals_without_time(survey));
+    let mut findings: Vec<_> =
+        survey.incidents.iter().filter_map(|it| classify(it, survey)).collect();
+    findings.extend(undated_rejections(survey));
     if findings.iter().all(|finding| finding.check != "cookies") {
-        findings.push(fine("cookies", "no node was refused lately"));
+        findings.push(passed("cookies", "no node was rejected recently"));
     }
     findings.sort_by_key(|finding| finding.check);
     findings
 }
 
-fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
+fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let (first, last) = (incident.first_ms / 1000, incident.last_ms / 1000);
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
     let is_excused = match incident.kind {
@@ -112,8 +122,8 @@ fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
         }),
         _ => false,
     };
-    let when = match last <= LASTS && first > last {
-        true => format!("since {} ago", age(first)),
+    let when = match last <= ONGOING_SECONDS && first > last {
+        true => format!("started {} ago", age(first)),
         false => format!("{} ago", age(last)),
     };
     let finding = notice(rule.check, format!("{} ({when})", incident.text), rule.remedy);
@@ -122,15 +132,17 @@ fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
 }
 
 /// Nodes of 0.1.0-beta do not report when they rejected a peer.
-fn refusals_without_time(survey: &Survey) -> Option<Finding> {
-    let reports = reports(&survey.answers);
+fn undated_rejections(survey: &Survey) -> Option<Finding> {
+    let reports = reports(&survey.responses);
     let old = reports.iter().filter(|(_, report)| report.incidents.is_none());
     let refusals = old.flat_map(|(_, report)| &report.refused_peers).map(|refused| {
         let host = refused.addr.rsplit_once(':').map_or(&*refused.addr, |(host, _)| host);
         format!("{host} ({})", refused.reason)
     });
     let refusals = Vec::from_iter(BTreeSet::from_iter(refusals));
-    let text =
-        format!("nodes of an older release have at some time refused {}", some_of(&refusals, 3));
-    (!refusals.is_empty()).then(|| notice("cookies", text, SAME_SECRET))
+    let text = format!(
+        "nodes of an older release rejected these peers at an unknown time: {}",
+        join_limited(&refusals, 3)
+    );
+    (!refusals.is_empty()).then(|| notice("cookies", text, SECRET_REMEDY))
 }

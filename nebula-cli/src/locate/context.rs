@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{COOKIE, DEFAULT_REALM, SEEDS};
 use crate::cli::{self, ClusterOptions, ContextCommand};
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, some_of};
+use crate::output::{self, Output, join_limited};
 
 const IN_USE: &str = "current";
 
@@ -33,8 +33,11 @@ pub(crate) struct ContextDir(PathBuf);
 impl ContextDir {
     pub(crate) fn open() -> Result<Self, CommandError> {
         let dir = macula::identity::config_dir(|name| std::env::var_os(name));
-        let nowhere =
-            || CommandError::NotRun("set HOME or MACULA_CONFIG_DIR for contexts".to_owned());
+        let nowhere = || {
+            CommandError::NotRun(
+                "cannot locate the context directory; set HOME or MACULA_CONFIG_DIR".to_owned(),
+            )
+        };
         Ok(Self(dir.ok_or_else(nowhere)?.join("contexts")))
     }
 
@@ -59,7 +62,9 @@ impl ContextDir {
     }
 
     fn path(&self, name: &str) -> Result<PathBuf, CommandError> {
-        cli::context_name(name).map_err(|rule| CommandError::Usage(format!("`{name}`: {rule}")))?;
+        cli::context_name(name).map_err(|rule| {
+            CommandError::Usage(format!("invalid context name `{name}`: {rule}"))
+        })?;
         Ok(self.0.join(format!("{name}.json")))
     }
 
@@ -67,8 +72,12 @@ impl ContextDir {
         let path = self.path(name)?;
         match read_text(&path) {
             Ok(text) => serde_json::from_str(&text).map_err(|error| {
-                let advice = format!("mend it, or write it anew with `nebula context add {name}`");
-                CommandError::NotRun(format!("{} is no context: {error}; {advice}", path.display()))
+                let advice =
+                    format!("fix the file, or recreate it with `nebula context add {name}`");
+                CommandError::NotRun(format!(
+                    "invalid context file {}: {error}; {advice}",
+                    path.display()
+                ))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(self.unknown(name)),
             Err(error) => Err(failed(&path, &error)),
@@ -78,9 +87,12 @@ impl ContextDir {
     fn unknown(&self, name: &str) -> CommandError {
         CommandError::Usage(match self.names() {
             names if names.is_empty() => {
-                format!("there is no context `{name}`: see `nebula context add`")
+                format!("unknown context `{name}`; create it with `nebula context add`")
             }
-            names => format!("there is no context `{name}`, but these: {}", some_of(&names, 20)),
+            names => format!(
+                "unknown context `{name}`; available contexts: {}",
+                join_limited(&names, 20)
+            ),
         })
     }
 
@@ -109,13 +121,13 @@ impl ContextDir {
 
 /// Reads a file, stripping the byte order mark that some editors add.
 fn read_text(path: &Path) -> io::Result<String> {
-    let not_text = |_| io::Error::other("it is not in UTF-8: save it in that encoding");
+    let not_text = |_| io::Error::other("the file must be encoded in UTF-8");
     let text = String::from_utf8(fs::read(path)?).map_err(not_text)?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 fn failed(path: &Path, error: &io::Error) -> CommandError {
-    CommandError::NotRun(format!("{}: {error}", path.display()))
+    CommandError::NotRun(format!("cannot access {}: {error}", path.display()))
 }
 
 /// Runs the `context` command.
@@ -132,7 +144,10 @@ pub(crate) fn run(
             let context = new_context(options, cookie_file.as_deref())?;
             contexts.write(&contexts.path(name)?, &format!("{:#}", json!(context)))?;
             let cookie = if context.cookie.is_some() { "with" } else { "without" };
-            eprintln!("nebula: `{name}` is the realm `{}`, {cookie} its cookie", context.realm);
+            eprintln!(
+                "nebula: saved context `{name}` for realm `{}`, {cookie} a cluster secret",
+                context.realm
+            );
             Ok(())
         }
         Some(ContextCommand::Use { name: Some(name) }) => {
@@ -169,7 +184,7 @@ fn new_context(
     if seeds.is_empty() {
         let given = std::env::var(SEEDS).unwrap_or_default().replace(',', " ");
         let given = given.split_whitespace().map(cli::seed).collect::<Result<_, _>>();
-        seeds = given.map_err(|error| CommandError::Usage(format!("{SEEDS}: {error}")))?;
+        seeds = given.map_err(|error| CommandError::Usage(format!("invalid {SEEDS}: {error}")))?;
     }
     Ok(Context {
         realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
@@ -194,12 +209,12 @@ fn list(contexts: &ContextDir, output: Output) -> CommandResult {
         values.push(json!({
             "name": name, "in_use": is_in_use, "realm": realm, "has_cookie": has_cookie, "seeds": seeds,
         }));
-        rows.push(vec![name, yes(is_in_use), realm, yes(has_cookie), some_of(&seeds, 8)]);
+        rows.push(vec![name, yes(is_in_use), realm, yes(has_cookie), join_limited(&seeds, 8)]);
     }
     match output {
         Output::Json => output::json(&values.into(), output),
         Output::Table => {
-            output::table(&["CONTEXT", "IN USE", "REALM", "COOKIE", "SEEDS"], &[], rows)
+            output::table(&["CONTEXT", "CURRENT", "REALM", "SECRET", "SEEDS"], &[], rows)
         }
     }
 }

@@ -11,7 +11,7 @@ use self::context::{Context, ContextDir};
 use self::processes::NodeProcess;
 use crate::cli::ClusterOptions;
 use crate::error::CommandError;
-use crate::output::some_of;
+use crate::output::join_limited;
 
 /// The environment variables for the seeds and the cluster secret, which all nodes read.
 const SEEDS: &str = "MACULA_SEEDS";
@@ -45,7 +45,7 @@ impl TargetCluster {
             cookie: None,
             only_seeds: false,
             is_named: options.realm.is_some(),
-            wait: options.wait,
+            wait: options.connect_timeout,
             context: None,
         };
         if let Some(name) = &options.context {
@@ -56,7 +56,7 @@ impl TargetCluster {
             // In a container, the CLI shares the node's environment variables.
             let own =
                 processes::own().filter(|own| is_wanted(&own.realm) && options.seeds.is_empty());
-            return Ok(plain.beside(own.as_slice()));
+            return Ok(plain.with_local_nodes(own.as_slice()));
         }
         if let Some((name, context)) =
             ContextDir::in_use()?.filter(|(_, context)| is_wanted(&context.realm))
@@ -75,7 +75,7 @@ impl TargetCluster {
         }
         others.retain(|node| is_wanted(&node.realm));
         one_realm(others.iter().map(|node| node.realm.clone()))?;
-        Ok(plain.beside(&others))
+        Ok(plain.with_local_nodes(&others))
     }
 
     /// Command-line options override the context.
@@ -95,7 +95,7 @@ impl TargetCluster {
     }
 
     /// Targets the cluster of the first of `nodes`.
-    fn beside(self, nodes: &[NodeProcess]) -> Self {
+    fn with_local_nodes(self, nodes: &[NodeProcess]) -> Self {
         let Some(first) = nodes.first() else { return self };
         // A node with a different cluster secret must not learn anything about this secret.
         let same = nodes.iter().filter(|node| node.cookie == first.cookie);
@@ -114,8 +114,8 @@ fn one_realm(realms: impl IntoIterator<Item = String>) -> Result<Option<String>,
     let mut realms = Vec::from_iter(BTreeSet::from_iter(realms));
     if realms.len() > 1 {
         return Err(CommandError::NotRun(format!(
-            "nodes of several realms run on this machine: choose one with `--realm` ({})",
-            some_of(&realms, 20)
+            "several realms run on this machine; select one with `--realm`: {}",
+            join_limited(&realms, 20)
         )));
     }
     Ok(realms.pop())

@@ -6,7 +6,7 @@ use nebula::diagnostics::is_internal_service;
 use serde::Serialize;
 
 use super::{NamedReport, micros, millis};
-use crate::output::cut;
+use crate::output::truncate;
 
 /// Maximum number of methods, and of failure causes, to show.
 const MAX_ROWS: usize = 200;
@@ -97,7 +97,7 @@ pub(crate) fn failure_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> V
                 row.nodes.push((*node).to_owned());
             }
             if millis(failed.age) <= row.age_ms {
-                (row.age_ms, row.error) = (millis(failed.age), cut(error, 1000));
+                (row.age_ms, row.error) = (millis(failed.age), truncate(error, 1000));
             }
         }
     }

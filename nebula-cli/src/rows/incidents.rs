@@ -7,12 +7,12 @@ use nebula::diagnostics::{ClusterHistory, Incident, IncidentKind};
 use serde::Serialize;
 
 use super::{NamedReport, millis};
-use crate::output::some_of;
+use crate::output::join_limited;
 
 /// Window, in milliseconds, within which equal incidents from several nodes merge into one row.
-const SAME_TIME: u64 = 60_000;
+const MERGE_WINDOW_MS: u64 = 60_000;
 /// How long seeds and relays may be unresponsive during startup.
-const START_TIME: Duration = Duration::from_secs(5);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// An incident recorded by one or more nodes.
 #[derive(Clone, Debug, Serialize)]
@@ -59,12 +59,14 @@ pub(crate) fn incident_rows(
         let known = rows.len();
         for (node, incident) in incidents {
             match rows[known..].last_mut() {
-                Some(row) if millis(incident.last) <= row.first_ms.saturating_add(SAME_TIME) => {
+                Some(row)
+                    if millis(incident.last) <= row.first_ms.saturating_add(MERGE_WINDOW_MS) =>
+                {
                     row.add(node, incident);
                 }
                 _ => rows.push(IncidentRow {
                     nodes: vec![node.to_owned()],
-                    ..IncidentRow::of(incident)
+                    ..IncidentRow::from_incident(incident)
                 }),
             }
         }
@@ -81,12 +83,12 @@ pub(crate) fn incident_rows(
 /// Includes departures: a node that started after a departure knows of it, but has no incident for
 /// it.
 fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
-    let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::of).collect();
+    let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::from_incident).collect();
     for gone in &history.departures {
         let ago = millis(gone.ago);
         let kind = if gone.has_left { IncidentKind::Left } else { IncidentKind::Lost };
         let is_it = |row: &&mut IncidentRow| {
-            let is_same_time = row.last_ms.abs_diff(ago) <= SAME_TIME;
+            let is_same_time = row.last_ms.abs_diff(ago) <= MERGE_WINDOW_MS;
             row.kind == kind && row.subject == gone.name && is_same_time
         };
         let mut detail = gone.addr.map(|addr| addr.to_string()).unwrap_or_default();
@@ -104,11 +106,11 @@ fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
 fn is_part_of_start(incident: &Incident) -> bool {
     use IncidentKind::{NoRelay, NoSeed, SilentSeed};
     matches!(incident.kind, NoRelay | NoSeed | SilentSeed)
-        && incident.first.saturating_sub(incident.last) < START_TIME
+        && incident.first.saturating_sub(incident.last) < STARTUP_GRACE_PERIOD
 }
 
 /// Whether incidents of this kind are recorded periodically while the condition persists.
-fn lasts(kind: IncidentKind) -> bool {
+fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
         MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed, Storage, VoterStopped,
         VoterWaits,
@@ -142,10 +144,10 @@ impl IncidentRow {
         }
     }
 
-    fn of(incident: &Incident) -> Self {
+    fn from_incident(incident: &Incident) -> Self {
         let Incident { kind, subject, detail, first, last, count, .. } = incident;
         let once = Self::once(*kind, subject, detail.clone(), millis(*last));
-        Self { first_ms: millis(*first), count: if lasts(*kind) { 1 } else { *count }, ..once }
+        Self { first_ms: millis(*first), count: if is_ongoing(*kind) { 1 } else { *count }, ..once }
     }
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.
@@ -159,44 +161,46 @@ impl IncidentRow {
     fn add(&mut self, node: &str, incident: &Incident) {
         self.nodes.push(node.to_owned());
         self.first_ms = self.first_ms.max(millis(incident.first));
-        if !lasts(self.kind) {
+        if !is_ongoing(self.kind) {
             self.count = self.count.saturating_add(incident.count);
         }
     }
 
     fn sentence(&self) -> String {
         let Self { subject, detail, count, .. } = self;
-        let nodes = some_of(&self.nodes, 4);
+        let nodes = join_limited(&self.nodes, 4);
         let times = if *count > 1 { format!(", {count} times") } else { String::new() };
         let place = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
         match self.kind {
-            IncidentKind::Came => format!("{subject}{place} came{times}"),
+            IncidentKind::Came => format!("{subject}{place} joined{times}"),
             IncidentKind::Left => format!("{subject}{place} left{times}"),
             IncidentKind::Lost => format!("{subject}{place} was lost{times}"),
             IncidentKind::Moved => format!("`{subject}` moved to {nodes}{times}"),
             IncidentKind::Drained => format!("{subject} was drained"),
             IncidentKind::Resumed => format!("{subject} was resumed"),
             IncidentKind::Refused => {
-                format!("{nodes} refused a node at {subject}{times}: {detail}")
+                format!("{nodes} rejected a node at {subject}{times}: {detail}")
             }
             IncidentKind::NotAdmitted => {
                 format!("{nodes} did not admit {subject}{times}: {detail}")
             }
             IncidentKind::SilentSeed => {
-                format!("the seed {subject} of {nodes} is silent: {detail}")
+                format!("seed {subject} of {nodes} is unresponsive: {detail}")
             }
-            IncidentKind::NoSeed => format!("no seed of {nodes} answers; {subject}: {detail}"),
-            IncidentKind::NoRelay => format!("no relay answers {nodes}, behind a NAT"),
-            IncidentKind::SameKey => format!("the node at {subject} has the same key as {nodes}"),
+            IncidentKind::NoSeed => format!("no seed of {nodes} responds; {subject}: {detail}"),
+            IncidentKind::NoRelay => format!("no relay responds to nodes behind a NAT: {nodes}"),
+            IncidentKind::SameKey => {
+                format!("the node at {subject} has the same node key as {nodes}")
+            }
             IncidentKind::Overloaded => {
-                format!("`{subject}` is overloaded on {nodes}; calls refused: {count}")
+                format!("`{subject}` is overloaded on {nodes}; calls rejected: {count}")
             }
             IncidentKind::HeldThread => {
-                format!("`{subject}` held its thread on {nodes} for {detail}{times}")
+                format!("`{subject}` blocked its thread on {nodes} for {detail}{times}")
             }
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
-            IncidentKind::VoterStopped => format!("{nodes} does not vote: {detail}"),
+            IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),
             IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),
             _ => format!("{nodes}: {subject} {detail}"),

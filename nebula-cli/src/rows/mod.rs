@@ -14,9 +14,9 @@ use serde::{Serialize, Serializer};
 pub(crate) use self::calls::{failure_rows, method_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
-pub(crate) use self::nodes::NodeFigures;
-pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_figures};
-pub(crate) use self::objects::{ObjectRow, object_rows, sort_objects};
+pub(crate) use self::nodes::NodeMetrics;
+pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_metrics};
+pub(crate) use self::objects::{ActorRow, actor_rows, sort_actors};
 pub(crate) use self::services::{
     ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
@@ -87,10 +87,12 @@ impl VoterRow {
         let name = &self.name;
         match (self.state, &self.problem) {
             (VoterState::Missing, _) => format!("{name} is missing"),
-            (VoterState::Silent, _) => format!("{name} does not answer"),
-            (VoterState::LostDirectory, _) => format!("{name} has lost its directory"),
-            (VoterState::Stopped, Some(problem)) => format!("{name} does not vote: {problem}"),
-            (VoterState::NoVote, None) => format!("{name} runs a voter that has no vote"),
+            (VoterState::Silent, _) => format!("{name} is unresponsive"),
+            (VoterState::LostDirectory, _) => format!("{name} has lost its data directory"),
+            (VoterState::Stopped, Some(problem)) => format!("{name} has stopped voting: {problem}"),
+            (VoterState::NoVote, None) => {
+                format!("{name} runs a voter that is not a member of the Raft group")
+            }
             (_, Some(problem)) => format!("{name} grants no locks: {problem}"),
             (state, None) => format!("{name}: {state}"),
         }

@@ -13,7 +13,7 @@ use super::micros;
 use crate::output::{age, latency, natural_order};
 
 /// How long to wait for the metrics of all nodes.
-const FIGURES_TIMEOUT: Duration = Duration::from_millis(1500);
+const METRICS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A node with its latest metrics, which are `None` until they arrive.
 #[derive(Clone, Debug, Serialize)]
@@ -31,7 +31,7 @@ pub(crate) struct NodeRow {
     /// Time since the node was lost or left.
     pub(crate) gone_seconds: Option<u64>,
     #[serde(flatten)]
-    pub(crate) figures: Option<NodeFigures>,
+    pub(crate) metrics: Option<NodeMetrics>,
 }
 
 /// The state of a node, ordered worst first.
@@ -66,7 +66,7 @@ pub(crate) enum ClusterRole {
 
 /// The metrics that a node sends every second.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct NodeFigures {
+pub(crate) struct NodeMetrics {
     pub(crate) cpu_permille: u16,
     pub(crate) memory_permille: u32,
     pub(crate) process_memory: u64,
@@ -87,31 +87,31 @@ pub(crate) fn others(node: &Node) -> Vec<NodeInfo> {
 }
 
 /// Waits briefly for the metrics of all nodes.
-pub(crate) async fn wait_for_figures(node: &Node) {
-    let have_figures = async {
+pub(crate) async fn wait_for_metrics(node: &Node) {
+    let have_metrics = async {
         let is_missing = |other: &NodeInfo| other.connected() && other.runtime().is_none();
         while others(node).is_empty() || others(node).iter().any(is_missing) {
             sleep(Duration::from_millis(20)).await;
         }
     };
     // The other columns are useful even without metrics.
-    let _ = timeout(FIGURES_TIMEOUT, have_figures).await;
+    let _ = timeout(METRICS_TIMEOUT, have_metrics).await;
 }
 
 /// Live and departed nodes, sorted by name.
 pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
-    let living = node.nodes();
-    let gone = departures.iter().filter(|gone| living.by_name(&gone.name).is_none());
+    let live = node.nodes();
+    let gone = departures.iter().filter(|gone| live.by_name(&gone.name).is_none());
     let mut rows: Vec<_> =
-        others(node).iter().map(NodeRow::living).chain(gone.map(NodeRow::gone)).collect();
+        others(node).iter().map(NodeRow::live).chain(gone.map(NodeRow::gone)).collect();
     rows.sort_by(|a, b| natural_order(&a.name, &b.name));
     rows
 }
 
 impl NodeRow {
-    fn living(node: &NodeInfo) -> Self {
+    fn live(node: &NodeInfo) -> Self {
         // The metrics of an unresponsive node are stale.
-        let figures = node.runtime().filter(|_| node.connected()).map(|runtime| NodeFigures {
+        let metrics = node.runtime().filter(|_| node.connected()).map(|runtime| NodeMetrics {
             cpu_permille: runtime.cpu_permille,
             memory_permille: runtime.memory_permille().unwrap_or_default(),
             process_memory: runtime.process_memory,
@@ -142,7 +142,7 @@ impl NodeRow {
             reach: if node.needs_relay() { NodeAccess::Relayed } else { NodeAccess::Direct },
             roles: roles(node.is_relay(), is_voter),
             gone_seconds: None,
-            figures,
+            metrics,
         }
     }
 
@@ -163,11 +163,11 @@ impl NodeRow {
             reach: if node.needed_relay { NodeAccess::Relayed } else { NodeAccess::Direct },
             roles: roles(node.was_relay, node.was_voter),
             gone_seconds: Some(node.ago.as_secs()),
-            figures: None,
+            metrics: None,
         }
     }
 
-    pub(crate) fn is_living(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.gone_seconds.is_none()
     }
 
@@ -181,37 +181,37 @@ impl NodeRow {
 
     /// The cell for the column `heading`, or `-` if unknown.
     pub(crate) fn cell(&self, heading: &str) -> String {
-        let figure = self.figure(heading);
+        let metric = self.metric(heading);
         let text = match heading {
             "NODE" => Some(self.name.clone()),
             "STATE" => Some(self.state_text()),
             "ADDRESS" => Some(self.address_text()),
             "MACHINE" => self.machine.clone(),
             "TAGS" => Some(self.tags.join(" ")),
-            "VERSION" => self.figures.as_ref().map(|figures| figures.version.clone()),
-            "CPU" => figure.map(|permille| format!("{} %", permille / 10)),
-            "MEMORY" => figure.map(|bytes| format!("{} MiB", bytes >> 20)),
-            "P50" | "P99" => figure.map(latency),
-            "UP" => figure.map(age),
-            _ => figure.map(|count| count.to_string()),
+            "VERSION" => self.metrics.as_ref().map(|metrics| metrics.version.clone()),
+            "CPU" => metric.map(|permille| format!("{} %", permille / 10)),
+            "MEMORY" => metric.map(|bytes| format!("{} MiB", bytes >> 20)),
+            "P50" | "P99" => metric.map(latency),
+            "UP" => metric.map(age),
+            _ => metric.map(|count| count.to_string()),
         };
         text.unwrap_or_else(|| "-".to_owned())
     }
 
     /// The value for the column `heading`, if the column is numeric and the value is known.
-    pub(crate) fn figure(&self, heading: &str) -> Option<u64> {
-        let figures = self.figures.as_ref()?;
+    pub(crate) fn metric(&self, heading: &str) -> Option<u64> {
+        let metrics = self.metrics.as_ref()?;
         Some(match heading {
-            "CPU" => figures.cpu_permille.into(),
+            "CPU" => metrics.cpu_permille.into(),
             // Only reported on Linux.
-            "MEMORY" => Some(figures.process_memory).filter(|bytes| *bytes > 0)?,
-            "CALLS/S" => figures.calls_per_second.into(),
-            "FAILED/S" => figures.failed_per_second.into(),
-            "P50" => figures.p50_us,
-            "P99" => figures.p99_us,
-            "RUNNING" => figures.running.into(),
-            "QUEUED" => figures.queued.into(),
-            "UP" => figures.uptime_seconds,
+            "MEMORY" => Some(metrics.process_memory).filter(|bytes| *bytes > 0)?,
+            "CALLS/S" => metrics.calls_per_second.into(),
+            "FAILED/S" => metrics.failed_per_second.into(),
+            "P50" => metrics.p50_us,
+            "P99" => metrics.p99_us,
+            "RUNNING" => metrics.running.into(),
+            "QUEUED" => metrics.queued.into(),
+            "UP" => metrics.uptime_seconds,
             _ => return None,
         })
     }
@@ -278,7 +278,7 @@ impl NodeRow {
             reach: NodeAccess::Direct,
             roles: Vec::new(),
             gone_seconds: None,
-            figures: Some(NodeFigures::default()),
+            metrics: Some(NodeMetrics::default()),
         }
     }
 }

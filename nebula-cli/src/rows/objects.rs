@@ -9,7 +9,7 @@ use super::{NamedReport, millis};
 const MAX_ROWS: usize = 50;
 
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct ObjectRow {
+pub(crate) struct ActorRow {
     pub(crate) service: String,
     pub(crate) key: String,
     pub(crate) node: String,
@@ -20,7 +20,7 @@ pub(crate) struct ObjectRow {
     pub(crate) idle_ms: u64,
 }
 
-impl ObjectRow {
+impl ActorRow {
     pub(crate) fn new(service: &str, node: &str, object: &ObjectReport) -> Self {
         Self {
             service: service.to_owned(),
@@ -34,20 +34,20 @@ impl ObjectRow {
 }
 
 /// The busiest actors in `reports`, optionally for one service only.
-pub(crate) fn object_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<ObjectRow> {
+pub(crate) fn actor_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<ActorRow> {
     let mut rows = Vec::new();
     for (node, report) in reports {
         for service in report.services.iter().filter(|it| only.is_none_or(|only| only == it.name)) {
             let objects = service.objects.iter().flat_map(|objects| &objects.busiest);
-            rows.extend(objects.map(|object| ObjectRow::new(&service.name, node, object)));
+            rows.extend(objects.map(|object| ActorRow::new(&service.name, node, object)));
         }
     }
-    sort_objects(&mut rows, MAX_ROWS);
+    sort_actors(&mut rows, MAX_ROWS);
     rows
 }
 
-/// Sorts busiest first and keeps at most `most` rows.
-pub(crate) fn sort_objects(rows: &mut Vec<ObjectRow>, most: usize) {
+/// Sorts busiest first and keeps at most `max` rows.
+pub(crate) fn sort_actors(rows: &mut Vec<ActorRow>, max: usize) {
     rows.sort_by(|a, b| b.per_second.total_cmp(&a.per_second).then(a.idle_ms.cmp(&b.idle_ms)));
-    rows.truncate(most);
+    rows.truncate(max);
 }

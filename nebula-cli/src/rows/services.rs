@@ -8,15 +8,15 @@ use nebula::diagnostics::{Departure, IncidentKind, ServiceReport, is_internal_se
 use serde::Serialize;
 
 use super::NamedReport;
-use crate::output::{age, natural_order, some_of};
+use crate::output::{age, join_limited, natural_order};
 
 /// How long a failed call, or an overload, affects the health of a service.
-const RECENT: Duration = Duration::from_secs(30);
-const JUST_NOW: Duration = Duration::from_secs(5);
+const FAILURE_WINDOW: Duration = Duration::from_secs(30);
+const OVERLOAD_WINDOW: Duration = Duration::from_secs(5);
 /// How long a service may lack a provider while it starts or moves.
-const MOVE_TIME: Duration = Duration::from_secs(10);
+const FAILOVER_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The error rate at which a service counts as failing.
-const FAILING_SHARE: f64 = 0.01;
+const FAILING_ERROR_RATE: f64 = 0.01;
 
 /// One version of a service, with its providers.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -134,11 +134,11 @@ pub(crate) fn service_rows(
         (row.calls_per_second, row.failed_per_second) = (known.calls, known.failed);
         if !known.overloaded.is_empty() {
             row.state = ServiceHealth::Overloaded;
-            row.problem = Some(format!("overloaded on {}", some_of(&known.overloaded, 4)));
-        } else if known.failed > known.calls * FAILING_SHARE {
+            row.problem = Some(format!("overloaded on {}", join_limited(&known.overloaded, 4)));
+        } else if known.failed > known.calls * FAILING_ERROR_RATE {
             let percent = 100.0 * known.failed / known.calls;
             row.state = ServiceHealth::Failing;
-            row.problem = Some(format!("{percent:.0} % of its calls have failed lately"));
+            row.problem = Some(format!("{percent:.0} % of recent calls failed"));
         }
     }
     for row in &rows {
@@ -170,13 +170,13 @@ fn gather<'r>(
         for incident in report.incidents.iter().flatten() {
             if let Some((service, _)) = incident.subject.rsplit_once('.')
                 && incident.kind == IncidentKind::Overloaded
-                && incident.last <= JUST_NOW
+                && incident.last <= OVERLOAD_WINDOW
             {
                 add_once(&mut all.entry(service).or_default().overloaded, node);
             }
         }
         for failed in &report.failed_calls {
-            if failed.cause == "no_provider" && failed.age <= RECENT {
+            if failed.cause == "no_provider" && failed.age <= FAILURE_WINDOW {
                 add_once(&mut all.entry(&failed.service).or_default().callers, node);
             }
         }
@@ -201,7 +201,7 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
     let mut gone: Vec<_> = known.gone.iter().filter(|gone| !gone.is_forgotten).collect();
     gone.sort_by_key(|gone| gone.ago);
     reasons.extend(gone.iter().take(3).map(|gone| {
-        let how = if gone.has_left { "has left" } else { "was lost" };
+        let how = if gone.has_left { "left" } else { "was lost" };
         format!("{} {how} {} ago", gone.name, age(gone.ago.as_secs()))
     }));
     let mut by_state = BTreeMap::<&str, Vec<String>>::new();
@@ -209,16 +209,17 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
         by_state.entry(&instance.state).or_default().push((*node).to_owned());
     }
     reasons.extend(by_state.iter().map(|(state, nodes)| {
-        let verb = if *state == "stands by" { "" } else { "is " };
-        format!("it {verb}{state} on {}", some_of(nodes, 4))
+        let state = if *state == "stands by" { "on standby" } else { state };
+        format!("{state} on {}", join_limited(nodes, 4))
     }));
     if !known.callers.is_empty() {
-        reasons.push(format!("calls of {} fail", some_of(&known.callers, 4)));
+        reasons.push(format!("calls from {} fail", join_limited(&known.callers, 4)));
     }
     let should_run = |(_, instance): &(_, &ServiceReport)| {
         matches!(&*instance.state, "stands by" | "failed" | "not ready")
     };
-    let has_settled = known.instances.iter().all(|(_, instance)| instance.since >= MOVE_TIME);
+    let has_settled =
+        known.instances.iter().all(|(_, instance)| instance.since >= FAILOVER_GRACE_PERIOD);
     let is_missed = !known.callers.is_empty()
         || gone.first().is_some_and(|last| !last.has_left)
         || has_settled && known.instances.iter().any(should_run);

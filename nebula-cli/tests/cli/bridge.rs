@@ -24,7 +24,7 @@ const NEBULA: &str = env!("CARGO_BIN_EXE_nebula");
 const PART: &str = "BRIDGE_PART";
 const RELAY: &str = "10.99.0.1:9443";
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[service(global)]
 trait Stock {
@@ -35,7 +35,7 @@ trait Stock {
 
 #[service(global)]
 trait Ring {
-    /// Asks the next cluster, and returns the way of the call and how it ended.
+    /// Calls the next cluster, and returns the path of the call and its outcome.
     #[api(idempotent)]
     async fn pass(&self) -> String;
 }
@@ -94,7 +94,7 @@ async fn serve(cluster: &str) {
         _ => "Ring@shop",
     };
     let next = RingClient::named(&node, next).unwrap();
-    let next = next.with(|options| options.wait_for_provider().timeout(PATIENCE));
+    let next = next.with(|options| options.wait_for_provider().timeout(WAIT_TIMEOUT));
     let server = Server { cluster: cluster.to_owned(), next };
     node.serve(nebula::Service::new::<RingClient>(server.clone())).await.unwrap();
     node.serve(nebula::Service::new::<PayrollClient>(server.clone())).await.unwrap();
@@ -142,12 +142,15 @@ impl Machines {
             let mut command = self.command(realm);
             command.args([NEBULA, "--table"]).args(args.split(' '));
             let output = tokio::process::Command::from(command).output().await.unwrap();
-            let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-            if parts.iter().all(|part| said.contains(part)) {
-                println!("$ nebula {args}\n{said}");
-                return said;
+            let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            if parts.iter().all(|part| printed.contains(part)) {
+                println!("$ nebula {args}\n{printed}");
+                return printed;
             }
-            assert!(began.elapsed() < PATIENCE, "`nebula {args}` lacks one of {parts:?}:\n{said}");
+            assert!(
+                began.elapsed() < WAIT_TIMEOUT,
+                "`nebula {args}` lacks one of {parts:?}:\n{printed}"
+            );
             sleep(Duration::from_secs(1)).await;
         }
     }
@@ -163,7 +166,7 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, wait).await.expect(what);
+    timeout(WAIT_TIMEOUT, wait).await.expect(what);
 }
 
 fn kill(process: &mut Child) {
@@ -181,10 +184,10 @@ async fn till() {
     let mut shop = [1, 2].map(|number| all.bridge("shop", number, lists));
     let us = all.bridge("us", 1, "--export=Ring --import=Ring@*");
     let node = Node::builder("till").realm("shop").cookie(cookie("shop")).seeds_from_env(false);
-    let node = node.runtime_dir(all.0.path().join("shop")).default_timeout(PATIENCE);
+    let node = node.runtime_dir(all.0.path().join("shop")).default_timeout(WAIT_TIMEOUT);
     let node = node.start().await.unwrap();
     let count = |service| node.cluster().instances(service).len();
-    until("all is offered", || count("Stock") == 1 && count("Stock@hq") == 2).await;
+    until("all services are announced", || count("Stock") == 1 && count("Stock@hq") == 2).await;
     let stock = StockClient::new(&node).with(|options| options.wait_for_provider());
     // On a loaded machine the local server may seem unresponsive, and these calls would then
     // correctly go to a remote cluster.
@@ -206,7 +209,7 @@ async fn till() {
     assert_eq!(stock.left().await.unwrap(), "hq");
     all.expect("shop", "call Stock.left", &["\"hq\""]).await;
     let missing = "cannot offer `Payroll@hq`: the cluster `hq` does not export it";
-    all.expect("shop", "doctor", &["the cluster `hq` is reached through", missing]).await;
+    all.expect("shop", "doctor", &["cluster `hq` is reachable through", missing]).await;
 
     let (replies, is_over) = (Cell::new(0), Cell::new(false));
     let calls = (0..8).map(async |_| {
@@ -218,7 +221,7 @@ async fn till() {
     let kills = async {
         for bridge in [Some(&mut hq[0]), Some(&mut shop[0]), None] {
             let before = replies.get();
-            until("calls go on", || replies.get() > before + 100).await;
+            until("calls continue", || replies.get() > before + 100).await;
             bridge.map(kill);
         }
         is_over.set(true);

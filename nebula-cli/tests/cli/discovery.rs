@@ -5,7 +5,7 @@ use std::process::Command;
 
 use nebula::Node;
 
-use crate::{assert_says, output, text};
+use crate::{assert_output, output, text};
 
 /// Returns a CLI command for a user who has nothing but this home directory.
 fn nebula(home: &Path) -> Command {
@@ -31,16 +31,20 @@ async fn contexts_keep_two_clusters_apart_when_they_have_one_realm() {
         add.env("MACULA_COOKIE", cookie);
         let added =
             output(add, &["context", "add", name, "--realm", "shop", "--seed", &seed]).await;
-        assert_says(&added, 0, "with its cookie");
+        assert_output(&added, 0, "with a cluster secret");
         nodes.push(node);
     }
-    assert_says(&run(&["nodes", "--context", "staging"]).await, 0, "staging-1");
-    assert_says(&run(&["context", "use", "prod"]).await, 2, "but these: production, staging");
-    assert_says(&run(&["context", "use", "production"]).await, 0, "");
-    assert_says(&run(&["nodes"]).await, 0, "production-1");
-    assert_says(&run(&["nodes", "--context", "../staging"]).await, 2, "../staging");
+    assert_output(&run(&["nodes", "--context", "staging"]).await, 0, "staging-1");
+    assert_output(
+        &run(&["context", "use", "prod"]).await,
+        2,
+        "available contexts: production, staging",
+    );
+    assert_output(&run(&["context", "use", "production"]).await, 0, "");
+    assert_output(&run(&["nodes"]).await, 0, "production-1");
+    assert_output(&run(&["nodes", "--context", "../staging"]).await, 2, "../staging");
     let list = run(&["context", "--table"]).await;
-    assert_says(&list, 0, "production  yes");
+    assert_output(&list, 0, "production  yes");
     assert!(!text(&list.stdout).contains("secret"));
     #[cfg(unix)]
     {
@@ -49,21 +53,21 @@ async fn contexts_keep_two_clusters_apart_when_they_have_one_realm() {
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
     }
     nodes[1].shutdown().await.unwrap();
-    assert_says(
+    assert_output(
         &run(&["nodes", "--wait", "1s"]).await,
         3,
-        "The context `production` names 127.0.0.1",
+        "context `production` has the seeds 127.0.0.1",
     );
-    assert_says(&run(&["context", "remove", "production"]).await, 0, "");
-    assert_says(&run(&["nodes", "--wait", "1"]).await, 3, "no node runs on this machine");
+    assert_output(&run(&["context", "remove", "production"]).await, 0, "");
+    assert_output(&run(&["nodes", "--wait", "1"]).await, 3, "no node runs on this machine");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_is_found_by_its_variables_when_the_tool_runs_in_its_container() {
+async fn node_in_the_same_container_is_found_via_environment() {
     let (home, cookie) = (tempfile::tempdir().unwrap(), "the cookie of the container");
     let node = start("shop-1", cookie).await;
     let mut exec = nebula(home.path());
     exec.env("NODE__REALM", "shop").env("MACULA_COOKIE", cookie);
     exec.env("NODE__LISTEN", format!("[::]:{}", node.local_addr().port()));
-    assert_says(&output(exec, &["nodes"]).await, 0, "shop-1");
+    assert_output(&output(exec, &["nodes"]).await, 0, "shop-1");
 }

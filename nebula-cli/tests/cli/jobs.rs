@@ -8,8 +8,8 @@ use nebula_jobs::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter}
 use serde_json::{from_value, json};
 
 use crate::common::runner::serve_queue;
-use crate::common::{FOR_TERMINALS, TestCluster};
-use crate::{assert_says, run, text};
+use crate::common::{CONTROL_SEQUENCES, TestCluster};
+use crate::{assert_output, run, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_shown_and_changed_through_their_runners() {
@@ -17,24 +17,37 @@ async fn jobs_are_shown_and_changed_through_their_runners() {
     let jobs = async |args: &str| {
         run(&cluster, &Vec::from_iter(["jobs"].into_iter().chain(args.split(' ')))).await
     };
-    assert_says(&jobs("list").await, 4, "no node runs stored jobs");
-    serve_queue(&cluster.node, "shop", 1500, FOR_TERMINALS).await;
-    assert_says(&jobs("--table").await, 0, "Mail.send  failed  1500");
+    assert_output(&jobs("list").await, 4, "no node runs background jobs");
+    serve_queue(&cluster.node, "shop", 1500, CONTROL_SEQUENCES).await;
+    assert_output(&jobs("--table").await, 0, "Mail.send  failed  1500");
     for (args, expected) in [("list --limit 2 --table", "--after 2"), ("show 7 --table", "web-7")] {
         let shown = jobs(args).await;
-        assert_says(&shown, 0, expected);
+        assert_output(&shown, 0, expected);
         assert!(text(&shown.stdout).contains("Ada") && !shown.stdout.contains(&0x1b), "{shown:?}");
     }
 
-    assert_says(&jobs("delete").await, 2, "required");
-    assert_says(&jobs("delete 7 --state failed").await, 2, "cannot be used with");
-    assert_says(&jobs("delete 7").await, 0, r#"{"deleted":[7]}"#);
-    assert_says(&jobs("hold 7 8").await, 1, "not held: 7");
-    assert_says(&jobs("show 7").await, 1, "there is no job 7");
+    assert_output(&jobs("delete").await, 2, "required");
+    assert_output(&jobs("delete 7 --state failed").await, 2, "cannot be used with");
+    assert_output(&jobs("delete 7 --dry-run").await, 0, r#""deleted":[7]"#);
+    for (args, expected) in [
+        ("delete --state failed --dry-run --table", "1500 jobs would be deleted"),
+        ("retry --method Mail.send --dry-run --table", "1500 jobs would be retried"),
+        ("hold 7 --dry-run", r#""dry_run":true"#),
+    ] {
+        assert_output(&jobs(args).await, 0, expected);
+    }
+    assert_output(&jobs("delete 7 --yes").await, 0, r#"{"deleted":[7]}"#);
+    assert_output(&jobs("delete 7 --dry-run").await, 1, "cannot delete 1 job");
+    assert_output(&jobs("hold 7 8").await, 1, "cannot hold 1 job (running or not found): 7");
+    assert_output(&jobs("show 7").await, 1, "no job 7");
 
     serve_queue(&cluster.node, "billing", 0, "").await;
-    assert_says(&jobs("repeat 9").await, 2, "billing, shop");
-    assert_says(&jobs("repeat --state failed --queue shop --table").await, 0, "1498 jobs repeated");
+    assert_output(&jobs("repeat 9").await, 2, "billing, shop");
+    assert_output(
+        &jobs("repeat --state failed --queue shop --table").await,
+        0,
+        "1498 jobs retried",
+    );
 }
 
 /// Job 3 has failed, and blocks job 4.
@@ -73,7 +86,7 @@ impl JobAdmin for BlockedKey {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tool_names_the_cause_when_jobs_do_not_run() {
+async fn cli_reports_why_jobs_do_not_run() {
     let cluster = TestCluster::start(&format!("cli-blocked-{}", std::process::id())).await;
     let is_database_down = Arc::new(AtomicBool::new(false));
     let runner = BlockedKey { is_database_down: Arc::clone(&is_database_down) };
@@ -81,12 +94,12 @@ async fn tool_names_the_cause_when_jobs_do_not_run() {
     for (args, status, expected) in [
         ("jobs show 4 --table", 0, "blocked by job 3 (failed)"),
         ("jobs show 4", 0, r#""blocked_by":3"#),
-        ("jobs repeat 4", 1, "job 4 stays blocked by job 3 (failed)"),
+        ("jobs repeat 4", 1, "job 4 is still blocked by job 3 (failed)"),
         ("jobs retry 3", 0, r#"{"repeated":[3]}"#),
         ("jobs list --method send", 2, "such as `Mail.send`"),
-        ("jobs --queue shoq", 4, "`shoq` has no runner. These queues have one: shop"),
+        ("jobs --queue shoq", 4, "`shoq` has no runner; available queues: shop"),
     ] {
-        assert_says(&run(&cluster, &Vec::from_iter(args.split(' '))).await, status, expected);
+        assert_output(&run(&cluster, &Vec::from_iter(args.split(' '))).await, status, expected);
     }
     for expected in ["are blocked: `ada`", "no connection to the database"] {
         let doctor = run(&cluster, &["doctor", "--table"]).await;

@@ -7,7 +7,7 @@ use test_support::process::{Signal, signal};
 use tokio::task::spawn_blocking;
 
 use crate::common::TestCluster;
-use crate::{assert_says, run, text};
+use crate::{assert_output, run, text};
 
 /// Starts a command under the lock `mail`, and waits until it runs. The command's own child keeps
 /// the output open.
@@ -26,7 +26,7 @@ async fn hold(cluster: &TestCluster) -> Child {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_runs_with_the_token_and_gives_its_status() {
+async fn command_receives_the_token_and_its_status_is_propagated() {
     let cluster = TestCluster::start(&format!("cli-lock-{}", std::process::id())).await;
     let script = "echo $NEBULA_LOCK_TOKEN; exit 7";
     let ran = run(&cluster, &["lock", "mail", "--", "sh", "-c", script]).await;
@@ -40,14 +40,14 @@ async fn command_runs_with_the_token_and_gives_its_status() {
     // On a busy machine, the CLI may not have learned of the holder.
     assert!(matches!(late.status.code(), Some(75 | 4)), "{late:?}");
     assert!(busy.stdout.is_empty() && late.stdout.is_empty());
-    assert_says(&run(&cluster, &["lock", "other", "--", "/no/such"]).await, 4, "does not start");
+    assert_output(&run(&cluster, &["lock", "other", "--", "/no/such"]).await, 4, "cannot start");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_ends_with_its_children_when_a_signal_comes_or_the_lock_is_lost() {
+async fn process_group_is_terminated_on_signal_or_lock_loss() {
     let cluster = TestCluster::start(&format!("cli-lock-ends-{}", std::process::id())).await;
     let nebula = hold(&cluster).await;
-    assert_says(&run(&cluster, &["leaders"]).await, 0, &format!("nebula-lock-{}", nebula.id()));
+    assert_output(&run(&cluster, &["leaders"]).await, 0, &format!("nebula-lock-{}", nebula.id()));
     signal(nebula.id(), Signal::TERM);
     let ended = spawn_blocking(|| nebula.wait_with_output()).await.unwrap().unwrap();
     assert_eq!(ended.status.code(), Some(128 + 15), "{ended:?}");
@@ -55,5 +55,5 @@ async fn command_ends_with_its_children_when_a_signal_comes_or_the_lock_is_lost(
     let nebula = hold(&cluster).await;
     cluster.node.shutdown().await.unwrap();
     let ended = spawn_blocking(|| nebula.wait_with_output()).await.unwrap().unwrap();
-    assert_says(&ended, 5, "was lost, and the command was stopped");
+    assert_output(&ended, 5, "was lost, and the command was stopped");
 }

@@ -32,10 +32,11 @@ async fn output(mut command: Command, args: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn assert_says(output: &Output, status: i32, expected: &str) {
+fn assert_output(output: &Output, status: i32, expected: &str) {
     assert_eq!(output.status.code(), Some(status), "{output:?}");
-    let says = [&output.stdout, &output.stderr].iter().any(|out| text(out).contains(expected));
-    assert!(says, "{expected} is not in {output:?}");
+    let is_printed =
+        [&output.stdout, &output.stderr].iter().any(|out| text(out).contains(expected));
+    assert!(is_printed, "{expected} is not in {output:?}");
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -63,20 +64,21 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["describe", "Users", "--table"], "  User = { id: uint64, name: string }", 0),
         (&["why", "Users.find"], r#""can_be_asked":["db-1"]"#, 0),
         (&["why", "Users.find", "--table"], "db-1", 0),
-        (&["why", "Users.fnd", "--table"], "but these: find, rename, names, hang", 4),
+        (&["why", "Users.fnd", "--table"], "available methods: find, rename, names, hang", 4),
         (&["why", "Nope.x"], "Nope", 4),
         (&["why", "Nope.x", "--exit-zero"], r#""can_be_asked":[]"#, 0),
         (&["nodes", "--realm", "no realm"], "realm", 2),
         (&["nodes", "--seed", "http://db-1"], "is not a seed", 2),
         (&["voters", "--table"], "db-1   leads", 0),
-        (&["history", "web-1", "--table"], "came", 0),
+        (&["history", "web-1", "--table"], "joined", 0),
         (&["--help"], "MACULA_COOKIE", 0),
         (&["why", "User.find", "--table"], "did you mean `Users`?", 4),
         (&["call", "Users.find", "id=1"], r#"{"id":1,"name":"Ada\u001b[2J\u202e"}"#, 0),
         (&["call", "Users.find", "2"], "null", 0),
+        (&["call", "Users.find", "2", "--timeout", "1m"], "null", 0),
         (&["call", "Users.names", "3"], "\"0\"\n\"1\"\n\"2\"\n", 0),
         (&["call", "Users.rename", "1", "42"], "null", 0),
-        (&["call", "Users.rename", "id=2", "name=Bob"], "nobody is Bob", 1),
+        (&["call", "Users.rename", "id=2", "name=Bob"], "no user Bob", 1),
         (&["call", "Users.find", "--on", "&web", "1"], "db-1", 4),
         (&["call", "Users.hang"], "deadline", 5),
         (&["describe", "users"], "`users` (did you mean `Users`?)", 4),
@@ -84,7 +86,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["call", "Users.find", "ID=1"], "there is no argument `ID`", 4),
         (&["events"], r#""event":"Message","published":1,"publishers":["db-1"]"#, 0),
         (&["events", "Message", "--key", "a..b"], "--key", 2),
-        (&["leaders", "--table"], "mail  db-1", 0),
+        (&["locks", "--table"], "mail  db-1", 0),
         (&["top"], "\"name\":\"db-1\"", 0),
         (&["doctor"], "the clocks of all nodes agree", 0),
         (&["gateway"], "--expose Users.find", 2),
@@ -127,7 +129,7 @@ mod forum {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_names_both_places_once_when_two_contracts_have_one_name() {
+async fn doctor_reports_a_contract_name_conflict_once() {
     let cluster = TestCluster::start(&format!("cli-contracts-{}", std::process::id())).await;
     let other = cluster.join("forum-1").await;
     other.serve(forum::Forum).await.unwrap();
@@ -159,7 +161,7 @@ async fn hidden_node_takes_locks_and_publishes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_printed_as_they_come_when_a_type_is_followed() {
+async fn followed_events_are_streamed() {
     let cluster = TestCluster::start(&format!("cli-events-{}", std::process::id())).await;
     let mut command = cluster.nebula();
     command.args(["events", "Message", "--key", "kitchen"]).stdout(Stdio::piped());
@@ -208,13 +210,13 @@ async fn call_keeps_all_digits_when_an_integer_has_more_than_64_bits() {
         (format!("[{before}]"), 0),
         (last.clone(), 1),
     ] {
-        assert_says(&run(&cluster, &["call", "Numbers.next", &argument]).await, status, &last);
+        assert_output(&run(&cluster, &["call", "Numbers.next", &argument]).await, status, &last);
     }
 }
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn status_is_not_0_when_ctrl_c_cuts_a_command_off() {
+async fn interrupted_call_exits_with_an_error() {
     let cluster = TestCluster::start(&format!("cli-ctrl-c-{}", std::process::id())).await;
     let waits = Waits::default();
     cluster.node.serve(waits.clone()).await.unwrap();
@@ -237,8 +239,8 @@ async fn status_is_not_0_when_ctrl_c_cuts_a_command_off() {
             }
             nebula.stdout = Some(first.await.unwrap().unwrap().into_inner());
         } else {
-            let patience = std::time::Duration::from_secs(60);
-            tokio::time::timeout(patience, waits.0.notified()).await.unwrap();
+            let wait_timeout = std::time::Duration::from_secs(60);
+            tokio::time::timeout(wait_timeout, waits.0.notified()).await.unwrap();
         }
         test_support::process::signal(nebula.id(), test_support::process::Signal::INT);
         let output = tokio::task::spawn_blocking(|| nebula.wait_with_output()).await.unwrap();

@@ -2,8 +2,8 @@
 
 use nebula_voter::Voter;
 
-use crate::common::{FOR_TERMINALS, Store, TestCluster, visits};
-use crate::{assert_says, output, run, text};
+use crate::common::{CONTROL_SEQUENCES, Store, TestCluster, visits};
+use crate::{assert_output, output, run, text};
 
 /// Retries a command until the change has reached the CLI's contact node.
 async fn expect_soon(cluster: &TestCluster, args: &[&str], status: i32, expected: &str) {
@@ -14,46 +14,46 @@ async fn expect_soon(cluster: &TestCluster, args: &[&str], status: i32, expected
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
-    assert_says(&run(cluster, args).await, status, expected);
+    assert_output(&run(cluster, args).await, status, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drain_asks_for_force_only_when_a_service_has_no_other_node() {
+async fn drain_requires_force_only_for_a_sole_provider() {
     let cluster = TestCluster::start(&format!("cli-drain-{}", std::process::id())).await;
-    assert_says(&run(&cluster, &["drain", "db-1"]).await, 4, "only db-1 serves Users");
-    assert_says(&run(&cluster, &["drain", "db"]).await, 4, "but these: db-1");
+    assert_output(&run(&cluster, &["drain", "db-1"]).await, 4, "only db-1 serves Users");
+    assert_output(&run(&cluster, &["drain", "db"]).await, 4, "live nodes: db-1");
     let other = cluster.join("db-2@h2").await;
     other.serve(Store).await.unwrap();
     expect_soon(&cluster, &["drain", "db-1", "--table"], 0, "db-1 is drained").await;
     assert!(cluster.node.is_drained());
     expect_soon(&cluster, &["why", "Users.find"], 0, r#""can_be_asked":["db-2@h2"]"#).await;
-    assert_says(&run(&cluster, &["drain", "db-2", "--force"]).await, 0, r#""state":"drained""#);
+    assert_output(&run(&cluster, &["drain", "db-2", "--force"]).await, 0, r#""state":"drained""#);
     expect_soon(&cluster, &["why", "Users.find"], 4, "").await;
-    assert_says(&run(&cluster, &["resume", "db-1"]).await, 0, r#""state":"up""#);
+    assert_output(&run(&cluster, &["resume", "db-1"]).await, 0, r#""state":"up""#);
     expect_soon(&cluster, &["call", "Users.find", "2"], 0, "null").await;
-    assert_says(&run(&cluster, &["history", "db-1", "--table"]).await, 0, "db-1 was resumed");
+    assert_output(&run(&cluster, &["history", "db-1", "--table"]).await, 0, "db-1 was resumed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_lists_the_objects_that_calls_with_a_key_have_made() {
+async fn keys_lists_activated_actors() {
     let cluster = TestCluster::start(&format!("cli-keys-{}", std::process::id())).await;
     cluster.node.serve(visits()).await.unwrap();
     let cases = [
         (&["call", "Visits.count", "--key", "home"][..], 0, "1"),
         (&["call", "Visits.count", "--key", "home"], 0, "2"),
-        (&["call", "Visits.count", "--key", FOR_TERMINALS], 0, "1"),
-        (&["call", "Visits.count"], 2, "name it with `--key KEY`"),
+        (&["call", "Visits.count", "--key", CONTROL_SEQUENCES], 0, "1"),
+        (&["call", "Visits.count"], 2, "select an actor with `--key KEY`"),
         (&["call", "Visits.count", "--key", ""], 4, "a key has 1 to 256 bytes"),
-        (&["call", "Users.find", "1", "--key", "a"], 2, "leave out `--key`"),
-        (&["keys", "Visits", "--table"], 0, "2 objects on 1 node"),
+        (&["call", "Users.find", "1", "--key", "a"], 2, "omit `--key`"),
+        (&["keys", "Visits", "--table"], 0, "2 actors on 1 node"),
         (&["keys", "Visits", "home", "--table"], 0, "home  db-1"),
-        (&["keys", "Visits", "help", "--table"], 0, "has an object of `help`"),
+        (&["keys", "Visits", "help", "--table"], 0, "has an actor with key `help`"),
         (&["keys", "Visits"], 0, r#""node":"db-1","objects":2"#),
         (&["keys", "Users"], 4, "is not keyed"),
     ];
     for (args, status, expected) in cases {
         let ran = run(&cluster, args).await;
-        assert_says(&ran, status, expected);
+        assert_output(&ran, status, expected);
         assert!(!ran.stdout.contains(&0x1b), "{args:?}");
     }
 }
@@ -61,7 +61,7 @@ async fn keys_lists_the_objects_that_calls_with_a_key_have_made() {
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_are_added_and_removed() {
     let cluster = TestCluster::start(&format!("cli-voters-{}", std::process::id())).await;
-    assert_says(&run(&cluster, &["voters", "add", "db-2"]).await, 4, "db-2");
+    assert_output(&run(&cluster, &["voters", "add", "db-2"]).await, 4, "db-2");
     let mut nodes = Vec::new();
     for name in ["db-2", "db-3"] {
         let node = cluster.join(name).await;
@@ -74,10 +74,14 @@ async fn voters_are_added_and_removed() {
     let added = run(&cluster, &["voters", "add", "db-2", "db-3", "--table"]).await;
     assert!(added.status.success() && !text(&added.stdout).contains("no vote"), "{added:?}");
     assert!(!text(&added.stdout).contains("grants no locks"), "{added:?}");
-    assert_says(&run(&cluster, &["voters", "remove", "db-9"]).await, 4, "is not among the voters");
-    assert_says(&run(&cluster, &["voters", "recover"]).await, 4, "nothing to recover");
+    assert_output(
+        &run(&cluster, &["voters", "remove", "db-9"]).await,
+        4,
+        "is not among the voters",
+    );
+    assert_output(&run(&cluster, &["voters", "recover"]).await, 4, "nothing to recover");
     let removed = run(&cluster, &["voters", "remove", "db-2", "db-3", "--table"]).await;
-    assert_says(&removed, 0, "db-1");
+    assert_output(&removed, 0, "db-1");
     expect_soon(&cluster, &["voters", "--table"], 0, "db-3   no vote").await;
     cluster.node.lock("mail").await.unwrap().release().await;
 }

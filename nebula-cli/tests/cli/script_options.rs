@@ -10,9 +10,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::common::{TestCluster, visits};
-use crate::{assert_says, output};
+use crate::{assert_output, output};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The sorted values of `key` in the rows that a command prints, with `NEBULA_LIVE` set to `live`.
 async fn listed(cluster: &TestCluster, args: &[&str], live: &str, key: &str) -> Vec<String> {
@@ -30,14 +30,14 @@ async fn live_omits_a_lost_node_and_its_service() {
     let cluster = TestCluster::start(&format!("cli-live-{}", std::process::id())).await;
     let lost = cluster.join("web-1").await;
     lost.serve(visits()).await.unwrap();
-    cluster.node.wait_for_services(["Visits"], PATIENCE).await.unwrap();
+    cluster.node.wait_for_services(["Visits"], WAIT_TIMEOUT).await.unwrap();
     lost.mesh().abort();
     let is_listed_as_lost = async {
         while listed(&cluster, &["nodes"], "", "state").await != ["lost", "up"] {
             sleep(Duration::from_millis(200)).await;
         }
     };
-    timeout(PATIENCE, is_listed_as_lost).await.unwrap();
+    timeout(WAIT_TIMEOUT, is_listed_as_lost).await.unwrap();
 
     for (command, key, live, all) in [
         ("nodes", "name", ["db-1"], ["db-1", "web-1"]),
@@ -55,7 +55,7 @@ async fn why_exits_with_0_and_still_explains_when_its_variable_is_set() {
     let cluster = TestCluster::start(&format!("cli-why-{}", std::process::id())).await;
     let mut nebula = cluster.nebula();
     nebula.env("NEBULA_WHY_EXIT_ZERO", "1");
-    assert_says(&output(nebula, &["why", "Users.fnd"]).await, 0, "has no method `fnd`");
+    assert_output(&output(nebula, &["why", "Users.fnd"]).await, 0, "has no method `fnd`");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +84,7 @@ async fn gateway_compresses_unless_its_variable_is_set() {
 
 fn get(address: &str, path: &str) -> std::io::Result<String> {
     let mut connection = TcpStream::connect(address)?;
-    connection.set_read_timeout(Some(PATIENCE))?;
+    connection.set_read_timeout(Some(WAIT_TIMEOUT))?;
     let headers = format!("host: {address}\r\naccept-encoding: gzip\r\nconnection: close");
     connection.write_all(format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())?;
     let mut response = Vec::new();

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const COOKIE: &str = "the cookie of the tests of the tool";
 
 /// A name that contains terminal control sequences.
-pub(crate) const FOR_TERMINALS: &str = "Ada\u{1b}[2J\u{202e}";
+pub(crate) const CONTROL_SEQUENCES: &str = "Ada\u{1b}[2J\u{202e}";
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct User {
@@ -39,11 +39,11 @@ pub(crate) struct Store;
 
 impl Users for Store {
     async fn find(&self, id: u64) -> Option<User> {
-        (id == 1).then(|| User { id, name: FOR_TERMINALS.into() })
+        (id == 1).then(|| User { id, name: CONTROL_SEQUENCES.into() })
     }
 
     async fn rename(&self, id: u64, name: String) -> Result<(), String> {
-        if id == 1 { Ok(()) } else { Err(format!("nobody is {name}")) }
+        if id == 1 { Ok(()) } else { Err(format!("no user {name}")) }
     }
 
     async fn names(&self, count: usize) -> impl Stream<Item = String> {
@@ -74,7 +74,7 @@ pub(crate) fn visits() -> nebula::Service {
     nebula::Service::keyed(|_: String| async { Ok::<_, String>(Page(0)) })
 }
 
-/// What somebody says in a room.
+/// A chat message.
 #[event(key = room)]
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct Message {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use test_support::require;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// WebDriver key codes.
 pub(crate) const TAB: &str = "\u{e004}";
@@ -37,7 +37,8 @@ impl Server {
         }
         let server = Self(child);
         loop {
-            let line = lines.recv_timeout(PATIENCE).expect("the program says where it is");
+            let line =
+                lines.recv_timeout(WAIT_TIMEOUT).expect("the program should print its address");
             if let Some((_, rest)) = line.split_once(mark) {
                 return (server, rest.to_owned());
             }
@@ -95,8 +96,8 @@ impl Browser {
         while self.get(expression) != true {
             let page = self.get("document.body.innerText");
             assert!(
-                began.elapsed() < PATIENCE,
-                "never: {expression}\n{}",
+                began.elapsed() < WAIT_TIMEOUT,
+                "timed out waiting for: {expression}\n{}",
                 page.as_str().unwrap_or("")
             );
             sleep(Duration::from_millis(50));
@@ -145,16 +146,19 @@ impl Browser {
         // A window cannot be as narrow as a phone.
         let size =
             json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
-        self.tell_chromium("Emulation.setDeviceMetricsOverride", &size);
+        self.send_devtools_command("Emulation.setDeviceMetricsOverride", &size);
     }
 
     /// Runs a script in each page that is opened from now on, before the scripts of the page.
     pub(crate) fn run_first(&self, script: &str) {
-        self.tell_chromium("Page.addScriptToEvaluateOnNewDocument", &json!({ "source": script }));
+        self.send_devtools_command(
+            "Page.addScriptToEvaluateOnNewDocument",
+            &json!({ "source": script }),
+        );
     }
 
     /// Sends a command of the DevTools protocol.
-    fn tell_chromium(&self, command: &str, parameters: &Value) {
+    fn send_devtools_command(&self, command: &str, parameters: &Value) {
         let body = json!({ "cmd": command, "params": parameters });
         send(&format!("{}/goog/cdp/execute", self.session), &body);
     }
@@ -169,8 +173,8 @@ impl Drop for Browser {
 /// Sends a command to the driver.
 fn send(url: &str, body: &Value) -> Value {
     let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
-    let mut response = agent.post(url).send_json(body).expect("the driver answers");
-    let mut answer: Value = response.body_mut().read_json().expect("the answer is JSON");
+    let mut response = agent.post(url).send_json(body).expect("the driver should respond");
+    let mut answer: Value = response.body_mut().read_json().expect("the response should be JSON");
     assert!(response.status().is_success(), "{url}: {answer}");
     answer["value"].take()
 }

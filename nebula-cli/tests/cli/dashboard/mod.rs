@@ -24,9 +24,9 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     users.find(1).await.unwrap();
     users.hang().await.unwrap_err();
     cluster.node.serve(common::visits()).await.unwrap();
-    let patience = std::time::Duration::from_secs(120);
-    other.wait_for_services(["Visits"], patience).await.unwrap();
-    common::VisitsClient::new(&other).key(MARKUP).count().timeout(patience).await.unwrap();
+    let wait_timeout = std::time::Duration::from_secs(120);
+    other.wait_for_services(["Visits"], wait_timeout).await.unwrap();
+    common::VisitsClient::new(&other).key(MARKUP).count().timeout(wait_timeout).await.unwrap();
     let message = Message { room: "kitchen".into(), text: MARKUP.into() };
     cluster.node.publish(message.clone()).await.unwrap();
 
@@ -67,7 +67,7 @@ async fn dashboard_shows_what_is_wrong_when_a_large_cluster_fails() {
         browser.open(&url);
         wait_for_slow_answers(&browser);
         read_failures(&browser);
-        keep_place_during_changes(&browser);
+        keep_focus_during_updates(&browser);
         visit_what_has_failed(&browser);
         lose_connection(&browser);
     });
@@ -98,7 +98,7 @@ fn read_overview(browser: &Browser) {
     browser.wait_for_text("#map", MARKUP);
     browser.wait_for(r"/:\d+$/m.test(document.querySelector('#map').innerText)");
     browser.wait_for_text("#services", "Users");
-    browser.wait_for_text("#services", "one node only");
+    browser.wait_for_text("#services", "single node");
     browser.wait_for_text("#failures", "Users.hang");
     browser.wait_for_text("#voters", "db-1");
     browser.wait_for_text("#voters", "leads");
@@ -201,7 +201,7 @@ fn read_failures(browser: &Browser) {
 }
 
 /// A focused and selected row moves to the top.
-fn keep_place_during_changes(browser: &Browser) {
+fn keep_focus_during_updates(browser: &Browser) {
     browser.get("window.link = document.querySelector('#services tr:nth-child(50) a')");
     browser.get("link.focus(), getSelection().selectAllChildren(link)");
     browser.get("made.fail(link.innerText)");

@@ -111,20 +111,20 @@ impl Machines {
     /// Runs the CLI once. Its output must contain these [parts](has).
     #[track_caller]
     pub(crate) fn expect(&self, args: &str, status: i32, expected: &[&str]) {
-        let (ended, said) = self.nebula("r", args);
-        println!("$ nebula {args}\n{said}");
-        let is_right = ended == status && has(&said, expected);
+        let (ended, printed) = self.nebula("r", args);
+        println!("$ nebula {args}\n{printed}");
+        let is_right = ended == status && has(&printed, expected);
         assert!(is_right, "status {ended}, or not {expected:?}\n{}", self.log("db-1"));
     }
 
     /// Waits until `doctor` fails on a machine and its output contains these [parts](has).
     #[track_caller]
     pub(crate) fn expect_problem(&self, case: &str, machine: &str, expected: &[&str]) {
-        self.wait_for_doctor(case, machine, MINUTE, |status, said| {
-            let first = said.lines().position(|line| line.starts_with('✗'));
+        self.wait_for_doctor(case, machine, MINUTE, |status, printed| {
+            let first = printed.lines().position(|line| line.starts_with('✗'));
             let is_last =
-                |first| said.lines().skip(first).all(|line| !line.starts_with(['✓', '!']));
-            status == 1 && first.is_some_and(is_last) && has(said, expected)
+                |first| printed.lines().skip(first).all(|line| !line.starts_with(['✓', '!']));
+            status == 1 && first.is_some_and(is_last) && has(printed, expected)
         });
     }
 
@@ -132,8 +132,8 @@ impl Machines {
     #[track_caller]
     pub(crate) fn expect_health(&self, nodes: usize) {
         let expected = [&*format!("has {nodes} nodes"), "✓ voters: 3 of 3", "✓ services"];
-        self.wait_for_doctor("healthy", "r", 2 * MINUTE, |status, said| {
-            status == 0 && !said.contains('✗') && has(said, &expected)
+        self.wait_for_doctor("healthy", "r", 2 * MINUTE, |status, printed| {
+            status == 0 && !printed.contains('✗') && has(printed, &expected)
         });
     }
 
@@ -147,9 +147,9 @@ impl Machines {
     ) {
         let began = Instant::now();
         loop {
-            let (status, said) = self.nebula(machine, "doctor");
-            if is_right(status, &said) {
-                let lines = said.lines().filter(|line| !line.starts_with('✓'));
+            let (status, printed) = self.nebula(machine, "doctor");
+            if is_right(status, &printed) {
+                let lines = printed.lines().filter(|line| !line.starts_with('✓'));
                 println!("== {case}, after {} s", began.elapsed().as_secs());
                 return lines.for_each(|line| println!("{line}"));
             }
@@ -159,7 +159,9 @@ impl Machines {
                     let last = Vec::from_iter(log.lines().rev().take(6));
                     last.iter().rev().for_each(|line| println!("{label}: {line}"));
                 }
-                panic!("{case}: on {machine}, `doctor` ends with {status} and says:\n{said}");
+                panic!(
+                    "{case}: on {machine}, `doctor` exited with {status} and printed:\n{printed}"
+                );
             }
             sleep(Duration::from_secs(2));
         }

@@ -62,7 +62,7 @@ fn cause_outages() {
     cut_network(&mut all);
     break_voters(&mut all, &votes);
     set_up_wrongly(&mut all);
-    let history = ["db-3…was lost", "refused a node", "came"];
+    let history = ["db-3…was lost", "rejected a node", "joined"];
     all.expect("history", 0, &history);
     sh(&format!("umount -l {}", votes[2]));
 }
@@ -75,8 +75,8 @@ fn watch_while_busy(all: &Machines) {
     }
     let machines = ["r", "r2", "a"].iter().cycle().take_while(|_| Instant::now() < until);
     let checks = machines.inspect(|machine| {
-        let (status, said) = all.nebula(machine, "doctor");
-        assert!(status == 0 && !said.contains('✗'), "on {machine}: {said}");
+        let (status, printed) = all.nebula(machine, "doctor");
+        assert!(status == 0 && !printed.contains('✗'), "on {machine}: {printed}");
     });
     println!("== no problem in {} checks of {seconds} s on a busy machine", checks.count());
 }
@@ -86,13 +86,13 @@ fn lose_nodes(all: &mut Machines) {
     let lost = "✗ lost: db-3 on r2 (10.99.0.2) was lost…with Orders…→…restart it";
     all.expect_problem("killed", "r", &[lost, "✗ services: `Orders` has no node"]);
     all.expect("nodes", 0, &["db-3…lost…10.99.0.2", "db-3 served Orders"]);
-    all.expect("why Orders.place", 4, &["The last one was db-3"]);
+    all.expect("why Orders.place", 4, &["its last provider was db-3"]);
 
     all.end("db-2", "KILL");
-    let voters =
-        "✗ voters: no lock can be taken…db-2 is missing; db-3 is missing…→ bring them back";
+    let voters = "✗ voters: locks are unavailable…db-2 is missing; db-3 is missing…→ restart the \
+        missing";
     all.expect_problem("two of three voters killed", "r", &[voters, "✗ services: `Billing`"]);
-    all.expect("leaders", 4, &["2 of 3 voters are needed"]);
+    all.expect("locks", 4, &["2 of 3 voters are needed"]);
     all.start_again("db-2");
     all.start_again("db-3");
     all.expect_health(NODES);
@@ -101,7 +101,7 @@ fn lose_nodes(all: &mut Machines) {
     assert!(!all.log("db-2").contains("a peer was refused"), "{}", all.log("db-2"));
 
     all.signal("db-2", "STOP");
-    all.expect_problem("frozen", "r", &["✗…db-2 on r2 (10.99.0.2)…→…stand"]);
+    all.expect_problem("frozen", "r", &["✗…db-2 on r2 (10.99.0.2)…→…frozen"]);
     all.signal("db-2", "CONT");
     all.expect_health(NODES);
 
@@ -115,10 +115,10 @@ fn lose_nodes(all: &mut Machines) {
 
 fn cut_network(all: &mut Machines) {
     sh("ip -n wan link set to-r2 nomaster");
-    let lost = "✗ lost: db-2, db-3 on r2 (10.99.0.2) were lost…→…down or cut off";
-    all.expect_problem("machine cut off", "r", &[lost]);
-    let lost = "✗ lost: db-1, relay-1… on r (10.99.0.1) were lost…→…down or cut off";
-    all.expect_problem("machine cut off, seen from there", "r2", &[lost]);
+    let lost = "✗ lost: db-2, db-3 on r2 (10.99.0.2) were lost…→…down or partitioned";
+    all.expect_problem("machine partitioned", "r", &[lost]);
+    let lost = "✗ lost: db-1, relay-1… on r (10.99.0.1) were lost…→…down or partitioned";
+    all.expect_problem("machine partitioned, seen from there", "r2", &[lost]);
     sh("ip -n wan link set to-r2 master bridge");
     all.expect_health(NODES);
 
@@ -131,7 +131,7 @@ fn cut_network(all: &mut Machines) {
 
 fn break_voters(all: &mut Machines, votes: &[String; 3]) {
     sh(&format!("cat /dev/zero >{}/filler 2>/dev/null || true", votes[2]));
-    let stopped = "✗ voters: db-3 does not vote…disk is full…→ make room…restart db-3";
+    let stopped = "✗ voters: db-3 has stopped voting…disk is full…→ free disk space…restart db-3";
     all.expect_problem("disk of a voter full", "r", &[stopped]);
     thread::sleep(Duration::from_secs(5));
     assert!(all.log("db-3").matches("ERROR").count() < 10, "{}", all.log("db-3"));
@@ -143,7 +143,7 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
     all.end("db-2", "KILL");
     sh(&format!("rm -r {}", votes[1]));
     all.start_again("db-2");
-    let lost = "✗ voters: db-2 has lost its directory…→ run `nebula voters replace db-2 db-2`";
+    let lost = "✗ voters: db-2 has lost its data directory…→ run `nebula voters replace db-2 db-2`";
     all.expect_problem("voter has lost its directory", "r", &[lost]);
     all.expect("voters replace db-2 db-2", 0, &["leads"]);
     all.expect_health(NODES);
@@ -152,16 +152,20 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
         all.end(name, "KILL");
         sh(&format!("rm -r {dir}/*"));
     }
-    all.expect_problem("two voters lost for good", "r", &["is missing…`nebula voters recover`"]);
+    all.expect_problem("two voters permanently lost", "r", &["is missing…`nebula voters recover`"]);
     all.expect("voters", 1, &["db-2…missing"]);
-    all.expect("voters recover", 2, &["db-1 would go on without db-2, db-3", "All locks are free"]);
+    all.expect(
+        "voters recover",
+        2,
+        &["db-1 would continue without db-2, db-3", "releases all locks"],
+    );
     all.expect("voters recover --force", 0, &["db-1…leads"]);
     all.expect("lock backup --timeout 30 -- echo done", 0, &["done"]);
     // The recovered state is persisted on disk.
     all.end("db-1", "KILL");
     ["db-1", "db-2", "db-3"].iter().for_each(|name| all.start_again(name));
-    all.wait_for_doctor("new voters wait", "r", MINUTE, |_, said| {
-        has(said, &["✓ voters: 1 of 1", "`nebula voters add db-2`", "`nebula voters add db-3`"])
+    all.wait_for_doctor("new voters wait", "r", MINUTE, |_, printed| {
+        has(printed, &["✓ voters: 1 of 1", "`nebula voters add db-2`", "`nebula voters add db-3`"])
     });
     all.expect("voters add db-2 db-3", 0, &["leads"]);
     all.expect_health(NODES);
@@ -174,22 +178,22 @@ fn set_up_wrongly(all: &mut Machines) {
     let key = all.path("twin.key");
     sh(&format!("cp {} {key}", all.path("till-1.key")));
     all.start_node("r2", "twin", &[("NODE__IDENTITY", &key)]);
-    let same = "✗ keys…has the same key as…→…a key of its own";
+    let same = "✗ keys…has the same node key as…→…a unique key";
     all.expect_problem("two nodes with one key", "r", &[same]);
     all.end("twin", "TERM");
 
     all.start_node("r2", "stranger", &[("MACULA_COOKIE", "the cookie of another cluster")]);
-    let refused = "✗ cookies…refused a node at 10.99.0.2…cookie…→ give the node there";
+    let refused = "✗ cookies…rejected a node at 10.99.0.2…cookie…→ give that node";
     all.expect_problem("wrong cookie", "r", &[refused]);
     all.end("stranger", "TERM");
 
     all.start_node("b", "tester", &[("NODE__REALM", "staging")]);
-    all.expect_problem("wrong realm", "r", &["✗ cookies…refused a node at 10.99.0.12…realm"]);
+    all.expect_problem("wrong realm", "r", &["✗ cookies…rejected a node at 10.99.0.12…realm"]);
     all.end("tester", "TERM");
 
     // The router of `a` is a machine without other nodes.
     all.start_node("na", "hermit", &[(seed, "10.99.0.1:9999"), (runtime, &all.path("hermit"))]);
-    let silent = "✗ seeds: no seed of hermit answers; 10.99.0.1:9999…→ correct or remove the seed";
+    let silent = "✗ seeds: no seed of hermit responds; 10.99.0.1:9999…→ correct or remove the seed";
     all.expect_problem("wrong seed", "na", &[silent]);
     all.end("hermit", "TERM");
 
@@ -200,13 +204,13 @@ fn set_up_wrongly(all: &mut Machines) {
 
     all.start_node("r2", "namesake", &[("NAME", "web-1")]);
     let places =
-        ["✗ names: 2 nodes are called web-1…→…of its own", "names…on r2", "names…10.99.0.1"];
+        ["✗ names: 2 nodes are named web-1…→…unique name", "names…on r2", "names…10.99.0.1"];
     all.expect_problem("two nodes with one name", "r", &places);
     all.end("namesake", "TERM");
     all.expect_health(NODES);
 
     all.end("till-2", "KILL");
-    all.expect_problem("node gone for good", "r", &["✗ lost: till-2…`nebula forget till-2`"]);
+    all.expect_problem("node permanently lost", "r", &["✗ lost: till-2…`nebula forget till-2`"]);
     all.expect("forget till-2", 0, &["till-2 is forgotten"]);
     all.expect_health(NODES - 1);
 }

@@ -1,28 +1,26 @@
 //! The `jobs` command, which shows and changes background jobs. It calls their runners, so it needs
 //! no database access.
 
-use std::collections::BTreeSet;
+mod change;
+
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
-use nebula::{CallError, Executed, Node};
+use nebula::{CallError, Node};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{
-    self, Change, Job, JobAdminClient, JobCount, JobDetails, JobFilter, JobState, KnownQueue,
-    MAX_ROWS,
+    self, Job, JobAdminClient, JobCount, JobDetails, JobFilter, JobState, KnownQueue, MAX_ROWS,
 };
 use serde_json::json;
 
+use self::change::{DELETE, HOLD, RETRY, Selection};
 use crate::error::{CommandError, CommandResult};
-use crate::output::{self, Output, age, count_of, some_of};
-
-/// Maximum number of job keys for which `repeat` looks up the blocking job.
-const MAX_BLOCKED_KEYS: usize = 10;
+use crate::output::{self, Output, age, join_limited};
 
 #[derive(Args, Debug)]
 pub(crate) struct JobsCommand {
-    /// The name of the queue, if the cluster has several; by default a queue has that of its database
+    /// Queue name, if the cluster has several; a queue is named after its database by default
     #[arg(long, global = true, value_name = "NAME")]
     queue: Option<String>,
     #[command(subcommand)]
@@ -31,58 +29,53 @@ pub(crate) struct JobsCommand {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Lists jobs, the oldest first
+    /// List jobs, oldest first
     List {
         #[command(flatten)]
         filter: Filter,
-        /// Only those with a greater id
+        /// List only jobs with a greater id, for pagination
         #[arg(long, value_name = "ID", default_value = "0")]
         after: JobId,
-        /// So many at most
-        #[arg(long, default_value = "100")]
+        /// Maximum number of jobs to list, up to 1000
+        #[arg(long, value_name = "N", default_value = "100")]
         #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_ROWS)))]
         limit: u32,
     },
-    /// Shows a job with its arguments and the log of its attempts
+    /// Show a job with its arguments and attempts
     Show {
-        /// Its id
+        /// Job id
         id: JobId,
     },
-    /// Makes jobs due now, also those that have failed or are held
-    #[command(alias = "retry")]
-    Repeat(Selection),
-    /// Lets no further attempt of jobs begin until they are repeated
+    /// Make jobs due immediately, including failed and held jobs
+    ///
+    /// On a terminal, asks for confirmation if the jobs are selected by a filter.
+    #[command(alias = "repeat")]
+    Retry(Selection),
+    /// Pause jobs until they are retried
     Hold(Selection),
-    /// Deletes jobs that do not run
+    /// Delete jobs, except those that are running
+    ///
+    /// On a terminal, asks for confirmation if the jobs are selected by a filter.
     Delete(Selection),
 }
 
 #[derive(Args, Debug)]
 struct Filter {
-    /// Those in this state: due, running, scheduled, retrying, blocked, held or failed
+    /// Select jobs in this state: due, running, scheduled, retrying, blocked, held or failed
     #[arg(long)]
     state: Option<JobState>,
-    /// Those of this method, such as `Mail.send`
+    /// Select jobs that call this method, such as `Mail.send`
     #[arg(long, value_name = "SERVICE.METHOD", value_parser = full_method)]
     method: Option<String>,
-    /// Those with this key
+    /// Select jobs with this ordering key
     #[arg(long)]
     key: Option<String>,
-}
-
-#[derive(Args, Debug)]
-struct Selection {
-    /// Their ids
-    #[arg(required_unless_present = "Filter", conflicts_with = "Filter")]
-    ids: Vec<JobId>,
-    #[command(flatten)]
-    filter: Filter,
 }
 
 fn full_method(text: &str) -> Result<String, &'static str> {
     match text.contains('.') {
         true => Ok(text.to_owned()),
-        false => Err("write the service and the method, such as `Mail.send`"),
+        false => Err("expected SERVICE.METHOD, such as `Mail.send`"),
     }
 }
 
@@ -95,7 +88,10 @@ impl Filter {
 
 impl JobsCommand {
     pub(crate) fn is_change(&self) -> bool {
-        matches!(self.action, Some(Action::Repeat(_) | Action::Hold(_) | Action::Delete(_)))
+        match &self.action {
+            Some(Action::Retry(jobs) | Action::Hold(jobs) | Action::Delete(jobs)) => !jobs.dry_run,
+            _ => false,
+        }
     }
 }
 
@@ -106,28 +102,28 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         [queue] => queue.client(node).map_err(CommandError::NotRun)?,
         _ => {
             return Err(CommandError::Usage(format!(
-                "add `--queue` with one of {}",
+                "the cluster has several queues; select one with `--queue`: {}",
                 names(&queues)
             )));
         }
     };
     match action {
         Action::List { filter, after, limit } => {
-            let jobs = runners.list(filter.page(*after, *limit)).await.map_err(unanswered)?;
+            let jobs = runners.list(filter.page(*after, *limit)).await.map_err(query_error)?;
             list(&jobs, *limit, output)
         }
-        Action::Show { id } => match runners.show(*id).await.map_err(unanswered)? {
+        Action::Show { id } => match runners.show(*id).await.map_err(query_error)? {
             Some(details) => {
                 let blocker = blocker_of(&runners, &details.job).await;
                 show(&details, blocker.as_ref(), output)
             }
             None => {
-                Err(CommandError::Own(format!("there is no job {id}: one that is done is deleted")))
+                Err(CommandError::Failed(format!("no job {id} exists; completed jobs are deleted")))
             }
         },
-        Action::Repeat(jobs) => change(&runners, (Change::Repeat, "repeated"), jobs, output).await,
-        Action::Hold(jobs) => change(&runners, (Change::Hold, "held"), jobs, output).await,
-        Action::Delete(jobs) => change(&runners, (Change::Delete, "deleted"), jobs, output).await,
+        Action::Retry(jobs) => change::run(&runners, RETRY, jobs, output).await,
+        Action::Hold(jobs) => change::run(&runners, HOLD, jobs, output).await,
+        Action::Delete(jobs) => change::run(&runners, DELETE, jobs, output).await,
     }
 }
 
@@ -137,9 +133,9 @@ fn chosen_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, Com
         .partition(|queue| name.is_none_or(|name| name == queue.name));
     match (chosen.is_empty(), others.is_empty()) {
         (false, _) => Ok(chosen),
-        (true, true) => Err(CommandError::NotRun("no node runs stored jobs".to_owned())),
+        (true, true) => Err(CommandError::NotRun("no node runs background jobs".to_owned())),
         (true, false) => Err(CommandError::NotRun(format!(
-            "the queue `{}` has no runner. These queues have one: {}",
+            "queue `{}` has no runner; available queues: {}",
             name.unwrap_or_default(),
             names(&others)
         ))),
@@ -147,10 +143,10 @@ fn chosen_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, Com
 }
 
 fn names(queues: &[KnownQueue]) -> String {
-    some_of(&Vec::from_iter(queues.iter().map(|queue| &queue.name)), 10)
+    join_limited(&Vec::from_iter(queues.iter().map(|queue| &queue.name)), 10)
 }
 
-fn unanswered(error: CallError<String>) -> CommandError {
+fn query_error(error: CallError<String>) -> CommandError {
     CommandError::NotRun(error.to_string())
 }
 
@@ -159,8 +155,8 @@ pub(crate) async fn counts_of(node: &Node, queue: &KnownQueue) -> Result<Vec<Job
 }
 
 async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandResult {
-    let answers = join_all(queues.iter().map(|queue| counts_of(node, queue))).await;
-    let all = || queues.iter().zip(&answers);
+    let responses = join_all(queues.iter().map(|queue| counts_of(node, queue))).await;
+    let all = || queues.iter().zip(&responses);
     if output == Output::Json {
         let queue = |(queue, counts): (&KnownQueue, &Result<Vec<JobCount>, String>)| {
             json!({ "queue": queue.name, "runners": queue.runners,
@@ -169,7 +165,7 @@ async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandRe
         output::json(&all().map(queue).collect(), output)?;
     } else {
         for (queue, counts) in all() {
-            output::text(&format!("{}, run by {}", queue.name, some_of(&queue.runners, 5)))?;
+            output::text(&format!("{}, run by {}", queue.name, join_limited(&queue.runners, 5)))?;
             counts.as_ref().map_or(Ok(()), |counts| print_counts(counts))?;
         }
     }
@@ -219,13 +215,13 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
             format!("{}/{}", job.attempts, job.max_attempts),
             due(job),
             job.key.clone().or(job.name.clone()).unwrap_or_else(|| "-".to_owned()),
-            output::cut(job.error.as_deref().unwrap_or_default(), 200),
+            output::truncate(job.error.as_deref().unwrap_or_default(), 200),
         ]
     });
     let headings = ["ID", "METHOD", "STATE", "ATTEMPTS", "DUE", "KEY OR NAME", "LAST ERROR"];
     output::table(&headings, &["KEY OR NAME", "ATTEMPTS"], rows)?;
     match jobs.len() >= limit as usize {
-        true => output::line(&format!("there may be more: add `--after {last}`")),
+        true => output::line(&format!("more jobs may follow; continue with `--after {last}`")),
         false => Ok(()),
     }
 }
@@ -236,26 +232,6 @@ async fn blocker_of(runners: &JobAdminClient, job: &Job) -> Option<Job> {
     let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
     let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;
     jobs.into_iter().find(|other| other.state != JobState::Blocked && other.id != job.id)
-}
-
-/// Fails if a job in `ids`, which must be sorted, is blocked by a job that is not running.
-async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandResult {
-    let Some(first) = ids.first() else { return Ok(()) };
-    let blocked = Filter { state: Some(JobState::Blocked), method: None, key: None };
-    // The change has been applied, even if this query fails.
-    let blocked = runners.list(blocked.page(first.saturating_sub(1), MAX_ROWS)).await;
-    let (mut blocked, mut keys) = (blocked.unwrap_or_default(), BTreeSet::new());
-    blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));
-    for job in blocked.iter().take(MAX_BLOCKED_KEYS) {
-        let Some(Job { id, state, .. }) = blocker_of(runners, job).await else { continue };
-        if !matches!(state, JobState::Due | JobState::Running) {
-            return Err(CommandError::Own(format!(
-                "job {} stays blocked by job {id} ({state}), which has the same key: repeat or delete that one",
-                job.id
-            )));
-        }
-    }
-    Ok(())
 }
 
 fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandResult {
@@ -295,67 +271,5 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         vec![entry.attempt.to_string(), relative(entry.at_ms), runner, outcome, error]
     });
     output::line("")?;
-    output::table(&["ATTEMPT", "ENDED", "RUNNER", "OUTCOME", "ERROR"], &["RUNNER"], rows)
-}
-
-async fn change(
-    runners: &JobAdminClient,
-    (change, done): (Change, &str),
-    Selection { ids, filter }: &Selection,
-    output: Output,
-) -> CommandResult {
-    let mut changed = Vec::new();
-    let ended = match ids.is_empty() {
-        true => change_matching(runners, change, filter, &mut changed).await,
-        false => change_ids(runners, change, ids, &mut changed).await,
-    };
-    match output {
-        Output::Json => output::json(&json!({ done: changed }), output)?,
-        Output::Table => output::line(&format!("{} {done}", count_of(changed.len(), "job")))?,
-    }
-    ended?;
-    changed.sort_unstable();
-    let left = ids.iter().filter(|id| changed.binary_search(id).is_err());
-    match &Vec::from_iter(left.map(JobId::to_string))[..] {
-        [] if change == Change::Repeat => check_not_blocked(runners, &changed).await,
-        [] => Ok(()),
-        left => Err(CommandError::Own(format!(
-            "running or gone, and not {done}: {}",
-            some_of(left, 10)
-        ))),
-    }
-}
-
-async fn change_ids(
-    runners: &JobAdminClient,
-    change: Change,
-    ids: &[JobId],
-    changed: &mut Vec<JobId>,
-) -> CommandResult {
-    for ids in ids.chunks(MAX_ROWS as usize) {
-        let answer = runners.change(change, ids.to_vec()).await;
-        changed.extend(answer.map_err(|error| match error.executed() {
-            Executed::No => CommandError::NotRun(error.to_string()),
-            _ => CommandError::MayHaveRun(error.to_string()),
-        })?);
-    }
-    Ok(())
-}
-
-async fn change_matching(
-    runners: &JobAdminClient,
-    change: Change,
-    filter: &Filter,
-    changed: &mut Vec<JobId>,
-) -> CommandResult {
-    let mut after = 0;
-    loop {
-        let jobs = runners.list(filter.page(after, MAX_ROWS)).await.map_err(unanswered)?;
-        let ids = Vec::from_iter(jobs.iter().map(|job| job.id));
-        change_ids(runners, change, &ids, changed).await?;
-        match ids.last() {
-            Some(last) if *last > after && ids.len() == MAX_ROWS as usize => after = *last,
-            _ => return Ok(()),
-        }
-    }
+    output::table(&["ATTEMPT", "FINISHED", "RUNNER", "OUTCOME", "ERROR"], &["RUNNER"], rows)
 }

@@ -1,0 +1,178 @@
+//! The examples on the help pages.
+
+/// A description and a command line.
+pub(super) type Example = (&'static str, &'static str);
+
+/// The examples of the command at `path`, such as `nebula jobs list`.
+pub(super) fn examples(path: &str) -> &'static [Example] {
+    match path {
+        "nebula" => &[
+            ("Check a cluster on this machine", "nebula doctor"),
+            (
+                "List the nodes of a remote cluster",
+                "nebula --realm shop --seed h1.example:9443 nodes",
+            ),
+            ("Call a method", "nebula call Users.find id=42"),
+        ],
+        "nebula nodes" => &[
+            ("List live and lost nodes", "nebula nodes"),
+            ("Count the current members", "nebula nodes --live | jq length"),
+        ],
+        "nebula services" => &[
+            ("List services and their providers", "nebula services"),
+            ("Include services that were shut down", "nebula services --all"),
+        ],
+        "nebula routes" => &[
+            ("Show the routing table", "nebula routes"),
+            ("Watch it during a deployment", "nebula routes --watch"),
+        ],
+        "nebula describe" => {
+            &[("Show the methods and types of a service", "nebula describe Users")]
+        }
+        "nebula why" => {
+            &[("Show the eligible nodes, and why the others are excluded", "nebula why Users.find")]
+        }
+        "nebula call" => &[
+            ("Pass arguments by name", "nebula call Users.rename id=9 name=Eve"),
+            (
+                "Call a node with the tag `db`, with a timeout",
+                "nebula call Users.find 42 --on '&db' --timeout 2s",
+            ),
+            ("Call an actor of a keyed service", "nebula call Cart.add tea --key ada"),
+        ],
+        "nebula events" => &[
+            ("List event types", "nebula events"),
+            (
+                "Follow the events whose key matches a pattern",
+                "nebula events Reading --key 'sensors.*'",
+            ),
+        ],
+        "nebula jobs" => &[
+            ("Count jobs by method and state", "nebula jobs"),
+            ("List the failed jobs of one queue", "nebula jobs list --state failed --queue shop"),
+        ],
+        "nebula jobs list" => &[
+            ("List failed jobs", "nebula jobs list --state failed"),
+            ("Show the next page", "nebula jobs list --after 100 --limit 50"),
+        ],
+        "nebula jobs show" => &[("Show why a job failed", "nebula jobs show 17")],
+        "nebula jobs retry" => &[
+            ("Retry two jobs", "nebula jobs retry 17 18"),
+            ("Preview a retry of all failed jobs", "nebula jobs retry --state failed --dry-run"),
+        ],
+        "nebula jobs hold" => {
+            &[("Pause the existing jobs of a method", "nebula jobs hold --method Mail.send")]
+        }
+        "nebula jobs delete" => &[
+            ("Preview a bulk delete", "nebula jobs delete --method Mail.send --dry-run"),
+            (
+                "Delete all failed jobs without confirmation",
+                "nebula jobs delete --state failed --yes",
+            ),
+        ],
+        "nebula keys" => &[
+            ("List the five busiest actors", "nebula keys Cart --limit 5"),
+            ("Find the node of one actor", "nebula keys Cart ada"),
+        ],
+        "nebula locks" => &[("List holders, fencing tokens and waiters", "nebula locks")],
+        "nebula top" => {
+            &[("Open the live view", "nebula top"), ("Print one snapshot", "nebula top --json")]
+        }
+        "nebula doctor" => &[
+            ("Check the cluster", "nebula doctor"),
+            ("Check the cluster of a saved context", "nebula doctor --context production"),
+        ],
+        "nebula history" => &[
+            ("List the incidents of the last day", "nebula history"),
+            ("List the recent incidents of one node", "nebula history db-1 --since 15m"),
+        ],
+        "nebula voters" => &[
+            ("Show the state of each voter", "nebula voters"),
+            ("Grow the Raft group", "nebula voters add db-4 db-5"),
+        ],
+        "nebula voters add" => &[("Add two voters", "nebula voters add db-4 db-5")],
+        "nebula voters remove" => &[("Remove two voters", "nebula voters remove db-4 db-5")],
+        "nebula voters replace" => &[
+            ("Replace db-3 with db-4", "nebula voters replace db-3 db-4"),
+            ("Readmit a voter that lost its data directory", "nebula voters replace db-3 db-3"),
+        ],
+        "nebula voters recover" => &[
+            ("Show the consequences", "nebula voters recover"),
+            ("Recover, after stopping the lost voters", "nebula voters recover --force"),
+        ],
+        "nebula lock" => &[
+            (
+                "Wait up to five minutes for the lock",
+                "nebula lock migrate --timeout 5m -- ./migrate",
+            ),
+            (
+                "Run a cron job on only one machine",
+                "nebula lock backup --no-wait --at-least 1m -- ./backup",
+            ),
+        ],
+        "nebula drain" => &[("Drain a node before maintenance", "nebula drain db-2 --timeout 2m")],
+        "nebula resume" => &[("Return a node to service after maintenance", "nebula resume db-2")],
+        "nebula forget" => &[("Forget two decommissioned nodes", "nebula forget db-3 db-4")],
+        "nebula context" => &[
+            ("List contexts", "nebula context"),
+            ("Switch to another cluster", "nebula context use production"),
+        ],
+        "nebula context list" => &[("List contexts", "nebula context list")],
+        "nebula context add" => &[
+            (
+                "Save a cluster, with the secret in MACULA_COOKIE",
+                "nebula context add production --realm shop --seed h1.example:9443",
+            ),
+            (
+                "Read the secret from a file",
+                "nebula context add dev --realm shop --cookie-file shop.cookie",
+            ),
+        ],
+        "nebula context use" => &[
+            ("Set the current context", "nebula context use production"),
+            ("Unset the current context", "nebula context use"),
+        ],
+        "nebula context remove" => &[("Remove a context", "nebula context remove staging")],
+        "nebula dashboard" => &[
+            ("Serve the dashboard to this machine", "nebula dashboard"),
+            (
+                "Serve it to other machines, with an access token",
+                "nebula dashboard --listen 0.0.0.0:7070",
+            ),
+        ],
+        "nebula gateway" => &[
+            (
+                "Expose a method and an event type",
+                "nebula gateway --expose Users.find --events Message",
+            ),
+            ("Expose a method as an MCP tool", "nebula gateway --tool Users.find"),
+        ],
+        "nebula relay" => &[
+            (
+                "Run a relay behind a public address",
+                "nebula relay --realm shop --advertise 203.0.113.7:9443",
+            ),
+            (
+                "Add a TCP fallback and a rate limit",
+                "nebula relay --tcp 0.0.0.0:443 --max-bytes-per-second 1000000",
+            ),
+        ],
+        "nebula bridge" => &[
+            (
+                "Export a service from the cluster `hq`",
+                "nebula bridge hq --outer-realm world --export Stock",
+            ),
+            (
+                "Import it into the cluster `shop`",
+                "nebula bridge shop --outer-realm world --outer-seed hq.example:9444 --import Stock@hq",
+            ),
+        ],
+        "nebula cookie" => &[("Generate a cluster secret", "nebula cookie new")],
+        "nebula cookie new" => &[("Generate a cluster secret", "nebula cookie new")],
+        "nebula completions" => &[(
+            "Install completions for fish",
+            "nebula completions fish > ~/.config/fish/completions/nebula.fish",
+        )],
+        _ => &[],
+    }
+}

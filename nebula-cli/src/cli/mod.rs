@@ -1,0 +1,353 @@
+//! The commands and their options. Renamed commands and options keep their old names as hidden
+//! aliases, so that scripts continue to work.
+
+mod examples;
+mod help;
+mod servers;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::FalseyValueParser;
+use clap::{Args, Parser, Subcommand, ValueHint};
+use clap_complete::{ArgValueCandidates as Names, Shell};
+
+pub(crate) use self::help::command;
+pub(crate) use self::servers::{DashboardCommand, GatewayCommand, NodeOptions, RelayCommand};
+pub(crate) use self::values::{MethodName, context_name, realm, seed};
+use self::values::{connect_timeout, duration, method, seconds};
+use crate::complete;
+use crate::jobs::JobsCommand;
+
+/// Inspect and operate a nebula cluster, and call its services
+#[derive(Debug, Parser)]
+#[command(name = "nebula", version)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterOptions,
+    /// Print JSON (the default if stdout is not a terminal)
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Print tables (the default if stdout is a terminal)
+    #[arg(long, global = true, conflicts_with = "json")]
+    pub(crate) table: bool,
+    #[command(subcommand)]
+    pub(crate) command: CliCommand,
+}
+
+/// Options that select the cluster.
+#[derive(Args, Debug)]
+pub(crate) struct ClusterOptions {
+    /// Realm of the cluster; optional if all nodes on this machine share one realm
+    #[arg(long, global = true, env = "NEBULA_REALM", value_parser = realm)]
+    pub(crate) realm: Option<String>,
+    /// Address of a node to connect to, if no node runs on this machine (repeatable)
+    #[arg(long = "seed", global = true, value_name = "HOST:PORT", value_parser = seed)]
+    pub(crate) seeds: Vec<String>,
+    /// Saved context to use; see `nebula context`
+    #[arg(long, global = true, env = "NEBULA_CONTEXT", value_name = "NAME")]
+    #[arg(add = Names::new(complete::contexts))]
+    pub(crate) context: Option<String>,
+    /// Maximum time to wait for a node, such as `10s` or `2m`
+    #[arg(long, alias = "wait", global = true, value_name = "DURATION", default_value = "5s")]
+    #[arg(value_parser = connect_timeout)]
+    pub(crate) connect_timeout: Duration,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CliCommand {
+    /// List nodes, including lost nodes
+    ///
+    /// CPU is the utilization of the whole machine. The call rates count calls from other nodes in
+    /// the last second. The address of a node behind a NAT is marked `(relayed)`. A lost node stays
+    /// listed for a day.
+    ///
+    /// In a narrow terminal, columns are dropped and long names are shortened. `--json` prints
+    /// every field.
+    Nodes {
+        /// Include nodes that left gracefully
+        #[arg(long, short)]
+        all: bool,
+        /// List only current members, without lost nodes; `--all` takes precedence
+        #[arg(long, env = "NEBULA_LIVE", value_parser = FalseyValueParser::new())]
+        live: bool,
+    },
+    /// List services and the nodes that serve them
+    ///
+    /// A service whose last node was lost stays listed for a day.
+    Services {
+        /// Include services whose last node left gracefully
+        #[arg(long, short)]
+        all: bool,
+        /// List only services that a node currently serves; `--all` takes precedence
+        #[arg(long, env = "NEBULA_LIVE", value_parser = FalseyValueParser::new())]
+        live: bool,
+    },
+    /// Show which node serves which method
+    ///
+    /// With more than 16 nodes, the nodes of each service are listed instead of drawn as a matrix.
+    Routes {
+        /// Watch for changes
+        #[arg(long, short)]
+        watch: bool,
+    },
+    /// Show the methods and types of a service
+    Describe {
+        /// Service name
+        #[arg(add = Names::new(complete::services))]
+        service: String,
+    },
+    /// Explain which nodes are eligible for a call
+    Why {
+        /// Service and method, such as `Users.find`
+        #[arg(value_parser = method, add = Names::new(complete::methods))]
+        method: MethodName,
+        /// Exit with 0 instead of 4 if no node serves the method
+        #[arg(long, env = "NEBULA_WHY_EXIT_ZERO", value_parser = FalseyValueParser::new())]
+        exit_zero: bool,
+    },
+    /// Call a method
+    ///
+    /// Each argument is parsed as JSON, or else taken as a string. A streaming response is printed
+    /// as one line per item. The server must be built with the `json` Cargo feature.
+    Call(CallCommand),
+    /// List event types, or follow the events of one type
+    Events {
+        /// Event type to follow, such as `Message`
+        #[arg(add = Names::new(complete::events))]
+        name: Option<String>,
+        /// Show only events whose key matches this key or pattern, such as `sensors.*`
+        #[arg(long, requires = "name")]
+        key: Option<String>,
+    },
+    /// Inspect and manage background jobs
+    ///
+    /// Without a subcommand, counts the jobs by method and state. The CLI calls a job runner, so it
+    /// needs no database access.
+    Jobs(JobsCommand),
+    /// List the busiest actors of a keyed service
+    ///
+    /// CALLS/S covers the last 10 to 20 seconds. LOAD is the number of running and queued calls.
+    Keys(KeysCommand),
+    /// List locks and singletons with their holders
+    #[command(alias = "leaders")]
+    Locks,
+    /// Show live load, calls and errors for all nodes
+    ///
+    /// The view refreshes every second. The arrow keys select a node and the sort column. Enter
+    /// shows the node's busiest methods and actors, and its latest failed calls.
+    Top,
+    /// Diagnose cluster problems and suggest remedies
+    Doctor,
+    /// List incidents, such as lost nodes, failovers and overload
+    History {
+        /// Show only incidents that concern this node or service
+        #[arg(value_name = "NODE_OR_SERVICE")]
+        #[arg(add = Names::new(complete::nodes))]
+        about: Option<String>,
+        /// Show only incidents newer than this, such as `15m` or `2h`
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+        since: Duration,
+    },
+    /// Show or change the Raft voters that grant locks
+    Voters {
+        #[command(subcommand)]
+        command: Option<VotersCommand>,
+    },
+    /// Run a command while holding a distributed lock
+    ///
+    /// Exits with the status of the command, or with 75 if `--no-wait` or `--timeout` is given and
+    /// the lock is already held.
+    Lock(LockCommand),
+    /// Move calls and singletons off a node
+    Drain(DrainCommand),
+    /// Return a drained node to service
+    Resume {
+        /// Node name or id
+        #[arg(add = Names::new(complete::nodes))]
+        node: String,
+    },
+    /// Stop reporting lost nodes that will not return
+    Forget {
+        /// Names of the lost nodes
+        #[arg(required = true, add = Names::new(complete::lost_nodes))]
+        nodes: Vec<String>,
+    },
+    /// Manage saved connection settings
+    ///
+    /// A context stores the realm, seeds and cluster secret of a cluster under a name. Without a
+    /// subcommand, lists the contexts.
+    Context {
+        #[command(subcommand)]
+        command: Option<ContextCommand>,
+    },
+    /// Serve a web dashboard
+    ///
+    /// The page starts with the findings of `doctor`. Charts show failed calls, calls, p99 latency,
+    /// CPU and the node count for up to four hours, including the time before the page was opened;
+    /// a dashed line marks a lost node. Below the charts are incidents, nodes, services (unhealthy
+    /// services first), failed calls by cause, voters, the busiest methods, locks and events. A red
+    /// bar warns of stale data.
+    ///
+    /// Each node, service and event type has a page with a shareable URL, such as
+    /// `#/service/Users`. Press `/` to search everything, including addresses and machines, and
+    /// Escape to go back.
+    ///
+    /// By default, the dashboard is reachable only from this machine, as `127.0.0.1` or
+    /// `localhost`.
+    Dashboard(DashboardCommand),
+    /// Expose methods and events over HTTP
+    Gateway(GatewayCommand),
+    /// Run a relay for nodes behind NATs and firewalls
+    Relay(RelayCommand),
+    /// Run a bridge to other clusters
+    ///
+    /// The bridge joins this cluster and an outer realm that only bridges join. Set the secret of
+    /// the outer realm in NEBULA_OUTER_COOKIE or with `--outer-cookie-file`. Only the services and
+    /// events that you export or import are forwarded.
+    Bridge(Box<crate::bridge::BridgeCommand>),
+    /// Manage cluster secrets (cookies)
+    Cookie {
+        #[command(subcommand)]
+        command: CookieCommand,
+    },
+    /// Print a shell completion script
+    ///
+    /// The script completes commands, services, methods and nodes. To enable it in the current bash
+    /// session, run `source <(nebula completions bash)`.
+    Completions {
+        /// Shell to generate the script for
+        shell: Shell,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CallCommand {
+    /// Service and method, such as `Users.find`
+    #[arg(value_parser = method, add = Names::new(complete::methods))]
+    pub(crate) method: MethodName,
+    /// Arguments: by name (`id=42`), by position (`42`), or as one JSON object or array
+    pub(crate) arguments: Vec<String>,
+    /// Timeout of the call, such as `500ms` or `2s`
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    pub(crate) timeout: Option<f64>,
+    /// Call only nodes that match this selector, such as `&db`
+    #[arg(long, value_name = "SELECTOR")]
+    pub(crate) on: Option<nebula::Selector>,
+    /// Key of the actor to call, if the service is keyed
+    #[arg(long, conflicts_with = "on")]
+    pub(crate) key: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct KeysCommand {
+    /// Service name
+    #[arg(add = Names::new(complete::services))]
+    pub(crate) service: String,
+    /// Show only the actor with this key
+    pub(crate) key: Option<String>,
+    /// Maximum number of actors to list, up to 1000
+    #[arg(long, alias = "most", value_name = "N", default_value_t = 20)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) limit: u32,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VotersCommand {
+    /// Add nodes to the Raft group; each must already run a voter
+    Add {
+        /// Node names
+        #[arg(required = true, add = Names::new(complete::voters))]
+        nodes: Vec<String>,
+    },
+    /// Remove voters from the Raft group
+    Remove {
+        /// Node names
+        #[arg(required = true, add = Names::new(complete::voters))]
+        nodes: Vec<String>,
+    },
+    /// Replace one voter with another
+    Replace {
+        /// Voter to remove
+        #[arg(add = Names::new(complete::voters))]
+        old: String,
+        /// Node to add, which must run a voter; repeat the name if a voter lost its data directory
+        #[arg(add = Names::new(complete::voters))]
+        new: String,
+    },
+    /// Continue with the surviving voters after the permanent loss of a majority
+    Recover {
+        /// Perform the recovery; without this flag, only its consequences are printed
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct LockCommand {
+    /// Lock name
+    pub(crate) name: String,
+    /// Exit immediately if the lock is already held
+    #[arg(long, short, conflicts_with = "timeout")]
+    pub(crate) no_wait: bool,
+    /// Maximum time to wait for the lock, such as `30s` or `15m`
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Minimum time to hold the lock, so that a late cron job on another machine does not run the
+    /// command again
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) at_least: Option<Duration>,
+    /// Command to run; it receives the fencing token in NEBULA_LOCK_TOKEN
+    #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DrainCommand {
+    /// Node name or id
+    #[arg(add = Names::new(complete::nodes))]
+    pub(crate) node: String,
+    /// Maximum time to wait for calls in flight, such as `90s` or `15m`
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    pub(crate) timeout: Duration,
+    /// Drain the node even if it is the only provider of a service
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContextCommand {
+    /// List contexts
+    List,
+    /// Save `--realm`, `--seed` and MACULA_COOKIE as a context, replacing any of that name
+    Add {
+        /// Context name, such as `production`
+        #[arg(value_parser = context_name)]
+        name: String,
+        /// Read the cluster secret from this file instead of MACULA_COOKIE
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        cookie_file: Option<PathBuf>,
+    },
+    /// Set the current context, for commands that do not select a cluster
+    Use {
+        /// Context name; omit it to use the nodes on this machine again
+        #[arg(add = Names::new(complete::contexts))]
+        name: Option<String>,
+    },
+    /// Remove a context and its cluster secret
+    Remove {
+        /// Context name
+        #[arg(add = Names::new(complete::contexts))]
+        name: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CookieCommand {
+    /// Print a new random cluster secret
+    New,
+}

@@ -1,0 +1,82 @@
+//! Options of the commands that run a server.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::builder::FalseyValueParser;
+use clap::{Args, ValueHint};
+use clap_complete::ArgValueCandidates as Names;
+
+use super::values::{MethodName, method, token};
+use crate::complete;
+
+#[derive(Args, Debug)]
+pub(crate) struct DashboardCommand {
+    /// Address to listen on
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7070")]
+    #[arg(value_parser = macula::parse_listen)]
+    pub(crate) listen: SocketAddr,
+    /// Access token for browsers; generated if unset and the address is not loopback
+    #[arg(long, env = "NEBULA_TOKEN", hide_env_values = true, value_parser = token)]
+    pub(crate) token: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct GatewayCommand {
+    /// Address to listen on
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
+    #[arg(value_parser = macula::parse_listen)]
+    pub(crate) listen: SocketAddr,
+    /// Method to expose, such as `Users.find` (repeatable)
+    #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
+    #[arg(add = Names::new(complete::methods))]
+    pub(crate) expose: Vec<MethodName>,
+    /// Event type to expose, such as `Message` (repeatable)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) events: Vec<String>,
+    /// Method to expose to AI agents as an MCP tool at `/mcp` (repeatable)
+    #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
+    #[arg(add = Names::new(complete::methods))]
+    pub(crate) tool: Vec<MethodName>,
+    /// Origin whose pages may use the gateway, such as `https://shop.example` (repeatable)
+    #[arg(long, value_name = "URL")]
+    pub(crate) origin: Vec<String>,
+    /// Do not compress responses with gzip
+    #[arg(long, env = "NEBULA_NO_COMPRESSION", value_parser = FalseyValueParser::new())]
+    pub(crate) no_compression: bool,
+    /// Allow any client that can reach the address; required unless the address is loopback
+    #[arg(long)]
+    pub(crate) public: bool,
+    #[command(flatten)]
+    pub(crate) node: NodeOptions,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RelayCommand {
+    /// UDP address to listen on
+    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9443")]
+    #[arg(value_parser = macula::parse_listen)]
+    pub(crate) listen: SocketAddr,
+    /// Address at which nodes reach the relay, if it differs from `--listen`
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
+    pub(crate) advertise: Option<SocketAddr>,
+    /// Also listen on this TCP address, such as `0.0.0.0:443`, for networks that block UDP
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    pub(crate) tcp: Option<SocketAddr>,
+    /// Rate limit for the traffic forwarded for each node
+    #[arg(long, alias = "limit", value_name = "BYTES")]
+    pub(crate) max_bytes_per_second: Option<u64>,
+    #[command(flatten)]
+    pub(crate) node: NodeOptions,
+}
+
+/// Options of the commands that join the cluster as a visible node.
+#[derive(Args, Debug)]
+pub(crate) struct NodeOptions {
+    /// Node name
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// File with the node's private key; created if it does not exist
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub(crate) identity: Option<PathBuf>,
+}

@@ -1,0 +1,276 @@
+//! `jobs retry`, `jobs hold` and `jobs delete`, with their dry run and confirmation prompt.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+use nebula::Executed;
+use nebula_jobs::JobId;
+use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
+use serde_json::json;
+use tokio::sync::oneshot;
+
+use super::{Filter, blocker_of, query_error};
+use crate::error::{CommandError, CommandResult};
+use crate::output::{self, Output, count_of, join_limited};
+
+/// Maximum number of job keys for which `retry` looks up the blocking job.
+const MAX_BLOCKED_KEYS: usize = 10;
+/// Maximum number of job ids in a message.
+const MAX_LISTED_IDS: usize = 10;
+
+#[derive(Args, Debug)]
+pub(super) struct Selection {
+    /// Job ids; alternatively, select jobs with `--state`, `--method` or `--key`
+    #[arg(required_unless_present = "Filter", conflicts_with = "Filter")]
+    ids: Vec<JobId>,
+    #[command(flatten)]
+    filter: Filter,
+    /// Show which jobs would be affected, without changing them
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Never ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// A change and the words that describe it.
+#[derive(Clone, Copy)]
+pub(super) struct Operation {
+    change: Change,
+    verb: &'static str,
+    participle: &'static str,
+    json_key: &'static str,
+}
+
+/// The JSON key predates the name `retry`, and scripts depend on it.
+pub(super) const RETRY: Operation = Operation {
+    change: Change::Repeat,
+    verb: "retry",
+    participle: "retried",
+    json_key: "repeated",
+};
+pub(super) const HOLD: Operation =
+    Operation { change: Change::Hold, verb: "hold", participle: "held", json_key: "held" };
+pub(super) const DELETE: Operation = Operation {
+    change: Change::Delete,
+    verb: "delete",
+    participle: "deleted",
+    json_key: "deleted",
+};
+
+pub(super) async fn run(
+    runners: &JobAdminClient,
+    operation: Operation,
+    selection: &Selection,
+    output: Output,
+) -> CommandResult {
+    if selection.dry_run {
+        return dry_run(runners, operation, selection, output).await;
+    }
+    let Operation { change, verb, participle, json_key } = operation;
+    let mut confirmed = None;
+    let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if is_interactive && selection.needs_confirmation(change) {
+        let ids = preview(runners, change, selection).await?;
+        if !ids.is_empty() {
+            confirm(&format!("{verb} {} ({})?", count_of(ids.len(), "job"), listed(&ids))).await?;
+        }
+        confirmed = Some(ids);
+    }
+    let mut changed = Vec::new();
+    let result = if selection.ids.is_empty() {
+        let confirmed = confirmed.as_deref();
+        change_matching(runners, change, &selection.filter, confirmed, &mut changed).await
+    } else {
+        change_ids(runners, change, &selection.ids, &mut changed).await
+    };
+    match output {
+        Output::Json => output::json(&json!({ json_key: changed }), output)?,
+        Output::Table => output::line(&format!("{} {participle}", count_of(changed.len(), "job")))?,
+    }
+    result?;
+    changed.sort_unstable();
+    check_all_changed(verb, &selection.ids, &changed)?;
+    if change == Change::Repeat { check_not_blocked(runners, &changed).await } else { Ok(()) }
+}
+
+impl Selection {
+    /// Only a filter can match more jobs than the user expects, and a hold loses no data.
+    fn needs_confirmation(&self, change: Change) -> bool {
+        !self.yes && self.ids.is_empty() && change != Change::Hold
+    }
+}
+
+async fn dry_run(
+    runners: &JobAdminClient,
+    Operation { change, verb, participle, json_key }: Operation,
+    selection: &Selection,
+    output: Output,
+) -> CommandResult {
+    let ids = preview(runners, change, selection).await?;
+    let summary = format!("{} would be {participle}", count_of(ids.len(), "job"));
+    match output {
+        Output::Json => output::json(&json!({ json_key: ids, "dry_run": true }), output)?,
+        Output::Table if ids.is_empty() => output::line(&summary)?,
+        Output::Table => output::line(&format!("{summary}: {}", listed(&ids)))?,
+    }
+    check_all_changed(verb, &selection.ids, &ids)
+}
+
+/// The sorted ids of the selected jobs that `change` would affect now.
+async fn preview(
+    runners: &JobAdminClient,
+    change: Change,
+    selection: &Selection,
+) -> Result<Vec<JobId>, CommandError> {
+    let is_affected = |job: &&Job| change == Change::Hold || job.state != JobState::Running;
+    let mut ids = Vec::new();
+    for id in BTreeSet::from_iter(&selection.ids) {
+        let details = runners.show(*id).await.map_err(query_error)?;
+        ids.extend(details.iter().map(|it| &it.job).filter(is_affected).map(|job| job.id));
+    }
+    let mut cursor = selection.ids.is_empty().then_some(0);
+    while let Some(jobs) = next_page(runners, &selection.filter, &mut cursor).await? {
+        ids.extend(jobs.iter().filter(is_affected).map(|job| job.id));
+    }
+    Ok(ids)
+}
+
+/// Fetches the jobs after `cursor` and advances it. The cursor is `None` after the last page.
+async fn next_page(
+    runners: &JobAdminClient,
+    filter: &Filter,
+    cursor: &mut Option<JobId>,
+) -> Result<Option<Vec<Job>>, CommandError> {
+    let Some(after) = *cursor else { return Ok(None) };
+    let jobs = runners.list(filter.page(after, MAX_ROWS)).await.map_err(query_error)?;
+    let is_full = jobs.len() == MAX_ROWS as usize;
+    *cursor = jobs.last().map(|job| job.id).filter(|last| is_full && *last > after);
+    Ok(Some(jobs))
+}
+
+/// Prompts on the terminal, and fails unless the answer is yes.
+async fn confirm(question: &str) -> CommandResult {
+    eprint!("nebula: {question} [y/N] ");
+    let (sender, answer) = oneshot::channel();
+    // Not `spawn_blocking`: after ctrl-c, the runtime would wait for the read to finish.
+    std::thread::spawn(move || sender.send(io::stdin().lines().next().and_then(Result::ok)));
+    let answer = tokio::select! {
+        answer = answer => answer.ok().flatten(),
+        Ok(()) = tokio::signal::ctrl_c() => None,
+    };
+    match answer.map(|answer| answer.trim().to_lowercase()).as_deref() {
+        Some("y" | "yes") => return Ok(()),
+        Some(_) => {}
+        // Ctrl-c and ctrl-d leave the cursor on the line of the prompt.
+        None => eprintln!(),
+    }
+    Err(CommandError::NotRun("cancelled; no jobs were changed".to_owned()))
+}
+
+async fn change_ids(
+    runners: &JobAdminClient,
+    change: Change,
+    ids: &[JobId],
+    changed: &mut Vec<JobId>,
+) -> CommandResult {
+    for ids in ids.chunks(MAX_ROWS as usize) {
+        let response = runners.change(change, ids.to_vec()).await;
+        changed.extend(response.map_err(|error| match error.executed() {
+            Executed::No => CommandError::NotRun(error.to_string()),
+            _ => CommandError::MayHaveRun(error.to_string()),
+        })?);
+    }
+    Ok(())
+}
+
+/// Changes the jobs that match `filter`. Jobs can change while a prompt is open, so after a prompt
+/// a job must both still match and be among the sorted `confirmed` ids.
+async fn change_matching(
+    runners: &JobAdminClient,
+    change: Change,
+    filter: &Filter,
+    confirmed: Option<&[JobId]>,
+    changed: &mut Vec<JobId>,
+) -> CommandResult {
+    let is_confirmed = |id: &JobId| confirmed.is_none_or(|ids| ids.binary_search(id).is_ok());
+    let mut cursor = Some(0);
+    while let Some(jobs) = next_page(runners, filter, &mut cursor).await? {
+        let ids = Vec::from_iter(jobs.iter().map(|job| job.id).filter(is_confirmed));
+        change_ids(runners, change, &ids, changed).await?;
+    }
+    Ok(())
+}
+
+/// Fails if a `requested` job is missing from `changed`, which must be sorted.
+fn check_all_changed(verb: &str, requested: &[JobId], changed: &[JobId]) -> CommandResult {
+    let skipped = requested.iter().copied().filter(|id| changed.binary_search(id).is_err());
+    let skipped = Vec::from_iter(skipped);
+    if skipped.is_empty() {
+        return Ok(());
+    }
+    Err(CommandError::Failed(format!(
+        "cannot {verb} {} (running or not found): {}",
+        count_of(skipped.len(), "job"),
+        listed(&skipped)
+    )))
+}
+
+/// Fails if a job in `ids`, which must be sorted, is blocked by a job that is not running.
+async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandResult {
+    let Some(first) = ids.first() else { return Ok(()) };
+    let filter = Filter { state: Some(JobState::Blocked), method: None, key: None };
+    // The change has been applied, even if this query fails.
+    let blocked = runners.list(filter.page(first.saturating_sub(1), MAX_ROWS)).await;
+    let mut blocked = blocked.unwrap_or_default();
+    let mut keys = BTreeSet::new();
+    blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));
+    for job in blocked.iter().take(MAX_BLOCKED_KEYS) {
+        let Some(Job { id, state, .. }) = blocker_of(runners, job).await else { continue };
+        if !matches!(state, JobState::Due | JobState::Running) {
+            return Err(CommandError::Failed(format!(
+                "job {} is still blocked by job {id} ({state}), which has the same ordering key; \
+                 retry or delete job {id}",
+                job.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn listed(ids: &[JobId]) -> String {
+    join_limited(&Vec::from_iter(ids.iter().map(JobId::to_string)), MAX_LISTED_IDS)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        selection: Selection,
+    }
+
+    #[test]
+    fn only_bulk_deletes_and_retries_need_confirmation() {
+        for (change, line, expected) in [
+            (Change::Delete, "delete --state failed", true),
+            (Change::Repeat, "retry --key ada", true),
+            (Change::Delete, "delete --state failed --yes", false),
+            (Change::Delete, "delete 7 8", false),
+            (Change::Hold, "hold --key ada", false),
+        ] {
+            let selection = Line::try_parse_from(line.split(' ')).unwrap().selection;
+            assert_eq!(selection.needs_confirmation(change), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn flags_alone_select_no_jobs() {
+        assert!(Line::try_parse_from(["delete", "--yes", "--dry-run"]).is_err());
+    }
+}
