@@ -22,7 +22,7 @@ use nebula::Reach;
 use nebula::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::local::{Counter, CounterClient, SELECTORS, Incrementer, chained, node, thousand_nodes};
+use crate::local::{Counter, CounterClient, Incrementer, SELECTORS, chained, node, thousand_nodes};
 use crate::peers::keyed::Keys;
 use crate::peers::nebula::{EchoerClient, Nebula, Parrot, RenamedEchoerClient};
 use crate::peers::{Peer, ServerOptions};
@@ -158,7 +158,9 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
     let times: u32 = args.number("the number of repetitions")?;
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     match name.as_str() {
-        "snapshot" | "selector-parse" | "selector-match" => snapshots_and_selectors(&runtime, &name, times),
+        "snapshot" | "selector-parse" | "selector-match" => {
+            snapshots_and_selectors(&runtime, &name, times)
+        }
         _ if ["news-", "methods-", "rebuild-"].iter().any(|prefix| name.starts_with(prefix)) => {
             views::count(&name, times)
         }
@@ -329,8 +331,12 @@ async fn with_keys<const IS_KEYED: bool>(times: u32) -> Result<(), Failure> {
 /// Calls over UDP, one at a time. Each of the two nodes has one thread.
 fn over_udp(times: u32, bytes: usize) -> Result<(), Failure> {
     let serving = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let server =
-        serving.block_on(Nebula::serve(ServerOptions { nodes: 1, seed: None, services: 1, methods: 1 }))?;
+    let server = serving.block_on(Nebula::serve(ServerOptions {
+        nodes: 1,
+        seed: None,
+        services: 1,
+        methods: 1,
+    }))?;
     let (addr, payload) = (server.addr.clone(), Bytes::from(vec![7; bytes]));
     in_task(&Builder::new_current_thread().enable_all().build()?, async move {
         let client = Nebula::connect(&addr).await?;

@@ -78,7 +78,8 @@ impl ErlangNode {
         let mut command = Command::new("escript");
         command.args([SCRIPT, role]).env("ERL_FLAGS", flags);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let output = BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
+        let output =
+            BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
         let mut node = Self { child, output };
         match node.line()?.as_str() {
             "ready" => Ok(node),
@@ -138,9 +139,12 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let rate =
         |id| of("keyed-one").zip(of(id)).map(|(own, other)| own.per_second / other.per_second);
     let targets = [
-        row("CPU per call to an active actor, relative to a sticky call", "≤ 1.15 ×", cpu, |it| {
-            it <= 1.15
-        }),
+        row(
+            "CPU per call to an active actor, relative to a sticky call",
+            "≤ 1.15 ×",
+            cpu,
+            |it| it <= 1.15,
+        ),
         row("calls/s of one actor, relative to ractor_cluster", "≥ 2 ×", rate("ractor"), |it| {
             it >= 2.0
         }),
@@ -153,7 +157,9 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         "The targets are for 64 callers. Payloads are {BYTES} B, and only nebula's calls are encrypted."
     );
     for (workload, callers) in CALLERS.into_iter().enumerate() {
-        println!("\n| concurrency {callers} | calls/s | CPU µs per call | ± |\n|---|---:|---:|---:|");
+        println!(
+            "\n| concurrency {callers} | calls/s | CPU µs per call | ± |\n|---|---:|---:|---:|"
+        );
         for (_, name, _, series) in &pairs {
             let (median, spread) = (series[workload].median(), 100.0 * series[workload].spread());
             println!("| {name} | {:.0} | {:.2} | {spread:.0} % |", median.per_second, median.cpu);

@@ -78,7 +78,8 @@ pub async fn chained(before: usize, wraps: bool) -> Result<Node, Failure> {
     let node = node.start().await?;
     let names = ["a", "b", "c", "d", "e", "f", "g"];
     let service = names.into_iter().take(before);
-    let service = service.fold(Service::new(Incrementer), |service, name| service.plugin(Before(name)));
+    let service =
+        service.fold(Service::new(Incrementer), |service, name| service.plugin(Before(name)));
     let service = if wraps { service.plugin(AroundPlugin) } else { service };
     node.serve(service).await?;
     Ok(node)

@@ -43,7 +43,8 @@ impl Process {
         }
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let commands = child.stdin.take();
-        let output = BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
+        let output =
+            BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
         Ok(Self { child, commands, output })
     }
 
@@ -110,7 +111,12 @@ impl Client {
     ///
     /// # Errors
     /// The process exits before it is connected.
-    pub fn start_for(id: &str, addr: &str, pids: &[u32], core: Option<usize>) -> Result<Self, Failure> {
+    pub fn start_for(
+        id: &str,
+        addr: &str,
+        pids: &[u32],
+        core: Option<usize>,
+    ) -> Result<Self, Failure> {
         let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
         let mut words = vec!["drive", id, addr];
         words.extend(pids.iter().map(String::as_str));

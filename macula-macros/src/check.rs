@@ -78,7 +78,10 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Comp
         );
     }
     if marked > usize::from(u16::MAX) {
-        errors.at(&item.ident, format!("a service cannot have more than {} `#[api]` methods", u16::MAX));
+        errors.at(
+            &item.ident,
+            format!("a service cannot have more than {} `#[api]` methods", u16::MAX),
+        );
     }
 }
 
@@ -198,7 +201,10 @@ fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
             _ if takes_arc(sig) => {}
             _ => errors.at(receiver, WHY),
         },
-        _ => errors.at(&sig.ident, format!("{WHY} as its first parameter; write `{}(&self, ..)`", sig.ident)),
+        _ => errors.at(
+            &sig.ident,
+            format!("{WHY} as its first parameter; write `{}(&self, ..)`", sig.ident),
+        ),
     }
 }
 
@@ -215,18 +221,32 @@ fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
             None => {}
             Some(Pat::Ident(pat)) => {
                 if let Some(word) = pat.by_ref {
-                    errors.at(word, format!("`ref` is not allowed on `#[api]` parameters; write `{}`", pat.ident));
+                    errors.at(
+                        word,
+                        format!(
+                            "`ref` is not allowed on `#[api]` parameters; write `{}`",
+                            pat.ident
+                        ),
+                    );
                 }
                 if let Some((at, sub)) = &pat.subpat {
-                    errors.at(quote!(#at #sub), "patterns are not allowed in `#[api]` parameters; use a plain name");
+                    errors.at(
+                        quote!(#at #sub),
+                        "patterns are not allowed in `#[api]` parameters; use a plain name",
+                    );
                 }
             }
             Some(Pat::Wild(pat)) => {
-                errors.at(pat, "an `#[api]` parameter must have a name, because the client method uses it too");
+                errors.at(
+                    pat,
+                    "an `#[api]` parameter must have a name, because the client method uses it too",
+                );
             }
-            Some(pat) => errors
-                .at(pat, "patterns are not allowed in `#[api]` parameters; destructure the value in \
-                 the implementation"),
+            Some(pat) => errors.at(
+                pat,
+                "patterns are not allowed in `#[api]` parameters; destructure the value in \
+                 the implementation",
+            ),
         }
     }
 }
@@ -258,15 +278,19 @@ pub(crate) fn check_arguments(method: &Ident, args: &[Argument], errors: &mut Co
         let count = args.len();
         errors.at(
             method,
-            format!("`{method}` takes {count} arguments, but at most {MAX_ARGS} are supported; \
-             group them in a struct"),
+            format!(
+                "`{method}` takes {count} arguments, but at most {MAX_ARGS} are supported; \
+             group them in a struct"
+            ),
         );
     }
     if let Some(second) = args.iter().filter(|argument| argument.is_stream).nth(1) {
         errors.at(
             &second.declared,
-            format!("`{method}` cannot take more than one stream; merge them into one stream \
-             of an enum"),
+            format!(
+                "`{method}` cannot take more than one stream; merge them into one stream \
+             of an enum"
+            ),
         );
     }
 }
@@ -300,14 +324,21 @@ pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
             ),
         );
     } else if reply.style == Style::Stream && result_arguments(&reply.declared).is_some() {
-        errors.at(name, format!("a `transparent` method that returns a `Result` must be `async`; \
-         write `async fn {name}`"));
+        errors.at(
+            name,
+            format!(
+                "a `transparent` method that returns a `Result` must be `async`; \
+         write `async fn {name}`"
+            ),
+        );
     }
     if method.context.is_some() {
         errors.at(
             name,
-            format!("a `transparent` method cannot take `&Context`, because a client has none \
-             to pass; remove it from `{name}`, or remove `transparent`"),
+            format!(
+                "a `transparent` method cannot take `&Context`, because a client has none \
+             to pass; remove it from `{name}`, or remove `transparent`"
+            ),
         );
     }
 }

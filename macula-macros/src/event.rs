@@ -35,11 +35,17 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
         Ok(Item::Struct(item)) => Some(item.into()),
         Ok(Item::Enum(item)) => Some(item.into()),
         Ok(Item::Union(item)) => {
-            errors.at(item.union_token, "`#[event]` cannot be applied to a union; use a struct or an enum");
+            errors.at(
+                item.union_token,
+                "`#[event]` cannot be applied to a union; use a struct or an enum",
+            );
             None
         }
         Ok(other) => {
-            errors.at_span(recover::start(&other), "`#[event]` can only be applied to a struct or an enum");
+            errors.at_span(
+                recover::start(&other),
+                "`#[event]` can only be applied to a struct or an enum",
+            );
             None
         }
         Err(error) => return recover::unparsable_item(item, error, errors),
@@ -130,7 +136,10 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> S
     let name = syntax::on_wire(option, ident);
     let fault = name_error(&name, NAME_BYTES).or_else(|| {
         if name.contains('@') {
-            Some("an event name must not contain `@`, which separates the event from a group".to_owned())
+            Some(
+                "an event name must not contain `@`, which separates the event from a group"
+                    .to_owned(),
+            )
         } else if name.contains(':') {
             Some("an event name must not contain `:`".to_owned())
         } else {
@@ -139,9 +148,7 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> S
     });
     match (fault, option) {
         (Some(fault), Some(text)) => errors.at(text, fault),
-        (Some(fault), None) => {
-            errors.at(ident, format!("{fault}; add `#[event(name = \"..\")]`"))
-        }
+        (Some(fault), None) => errors.at(ident, format!("{fault}; add `#[event(name = \"..\")]`")),
         (None, _) => {}
     }
     name

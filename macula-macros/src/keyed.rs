@@ -24,8 +24,11 @@ pub(crate) fn check(
         );
     }
     if args.transparent {
-        errors.at(word, "`keyed` cannot be combined with `transparent`, because the client needs a \
-         key and so cannot implement the trait; remove `transparent`");
+        errors.at(
+            word,
+            "`keyed` cannot be combined with `transparent`, because the client needs a \
+         key and so cannot implement the trait; remove `transparent`",
+        );
     }
     no_routing_options(word, &args.calls, errors);
     for method in methods {
@@ -54,12 +57,7 @@ fn no_routing_options(at: &Ident, calls: &CallSettings, errors: &mut CompileErro
         ("stragglers", calls.stragglers.is_some()),
     ];
     for (option, _) in options.iter().filter(|(_, is_set)| *is_set) {
-        errors.at(
-            at,
-            format!(
-                "a `keyed` service routes each call by its key; remove `{option}`"
-            ),
-        );
+        errors.at(at, format!("a `keyed` service routes each call by its key; remove `{option}`"));
     }
 }
 
@@ -71,7 +69,10 @@ pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
             ReceiverKind::Reference(..) => {}
             _ => errors.at(receiver, WHY),
         },
-        _ => errors.at(&sig.ident, format!("{WHY} as its first parameter; write `{}(&mut self, ..)`", sig.ident)),
+        _ => errors.at(
+            &sig.ident,
+            format!("{WHY} as its first parameter; write `{}(&mut self, ..)`", sig.ident),
+        ),
     }
 }
 

@@ -7,7 +7,7 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{Attribute, ItemTrait, LitStr, Path, Signature, Type};
 
-use crate::options::{AttrOption, version_error, options};
+use crate::options::{AttrOption, options, version_error};
 use crate::recover::{CompileErrors, at, moved_to};
 use crate::signature::arguments::Argument;
 use crate::signature::concrete::{Binding, Concrete};

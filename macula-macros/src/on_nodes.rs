@@ -84,7 +84,10 @@ impl RoleChoice {
             self.arms.push(arm(tokens)?);
             let Some(word) = tokens.next() else { return Ok(()) };
             if !is("else")(&word) {
-                return Err(Error::new(word.span(), format!("expected `else` or end of input; {FORM}")));
+                return Err(Error::new(
+                    word.span(),
+                    format!("expected `else` or end of input; {FORM}"),
+                ));
             }
             if tokens.next_if(is("if")).is_some() {
                 continue;
@@ -99,7 +102,9 @@ impl RoleChoice {
             self.arms.push(RoleBranch { selector: None, braces });
             return match tokens.next() {
                 None => Ok(()),
-                Some(stray) => Err(Error::new(stray.span(), "unexpected token after the `else` block")),
+                Some(stray) => {
+                    Err(Error::new(stray.span(), "unexpected token after the `else` block"))
+                }
             };
         }
     }

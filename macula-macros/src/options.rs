@@ -159,16 +159,17 @@ impl AttrOption {
     }
 
     pub(crate) fn positive(&self, errors: &mut CompileErrors) -> Option<u32> {
-        let rule = |value| if value > 0 { Ok(value) } else { Err("must be greater than zero".into()) };
+        let rule =
+            |value| if value > 0 { Ok(value) } else { Err("must be greater than zero".into()) };
         self.number_with(rule, errors)
     }
 
     pub(crate) fn extensions(&self, errors: &mut CompileErrors) -> Option<u32> {
         let rule = |value| match value {
             ..=MAX_EXTENSIONS => Ok(value),
-            _ => Err(format!(
-                "must be at most {MAX_EXTENSIONS}; raise the timeout for longer calls"
-            )),
+            _ => {
+                Err(format!("must be at most {MAX_EXTENSIONS}; raise the timeout for longer calls"))
+            }
         };
         self.number_with(rule, errors)
     }
@@ -274,7 +275,10 @@ pub(crate) fn name_error(name: &str, most: usize) -> Option<String> {
     } else if let Some(bad) = name.chars().find(|c| c.is_whitespace() || is_hidden(*c)) {
         Some(format!("a name must not contain {bad:?}"))
     } else if name.contains('/') {
-        Some("a name must not contain `/`, which separates service and method on the wire".to_owned())
+        Some(
+            "a name must not contain `/`, which separates service and method on the wire"
+                .to_owned(),
+        )
     } else {
         None
     }

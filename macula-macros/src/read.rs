@@ -97,7 +97,10 @@ fn take_api(
             paths.push(meta.path().clone());
         }
         if !is_method {
-            errors.at(meta, "`#[api]` can only be applied to a method declared directly in the trait");
+            errors.at(
+                meta,
+                "`#[api]` can only be applied to a method declared directly in the trait",
+            );
             continue;
         }
         if apis.iter().any(|api| api.cfgs.is_empty() || predicates.is_empty()) {

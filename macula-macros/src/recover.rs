@@ -112,7 +112,10 @@ pub(crate) fn not_a_trait(
             );
         }
         other => {
-            errors.at_span(start(other), "`#[service]` can only be applied to a trait, such as `pub trait Users { .. }`");
+            errors.at_span(
+                start(other),
+                "`#[service]` can only be applied to a trait, such as `pub trait Users { .. }`",
+            );
         }
     }
     let errors = errors.into_tokens();
@@ -150,7 +153,11 @@ pub(crate) fn moved_to(place: Span, tokens: impl ToTokens) -> TokenStream {
 }
 
 /// Expands an item that cannot be parsed: the unchanged item and the error.
-pub(crate) fn unparsable_item(item: TokenStream, error: Error, mut errors: CompileErrors) -> TokenStream {
+pub(crate) fn unparsable_item(
+    item: TokenStream,
+    error: Error,
+    mut errors: CompileErrors,
+) -> TokenStream {
     errors.push(error);
     let errors = errors.into_tokens();
     quote!(#item #errors)

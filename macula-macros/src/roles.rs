@@ -61,7 +61,9 @@ fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErro
         let bare = || Some(SourceText::new(entry).ok()?.text).filter(|it| it.chars().all(is_bare));
         let text = text.or_else(bare).unwrap_or_default();
         let fault = match text.as_str() {
-            "" => Some("expected comma-separated role names, such as `roles![db, \"web-1\"]`".to_owned()),
+            "" => Some(
+                "expected comma-separated role names, such as `roles![db, \"web-1\"]`".to_owned(),
+            ),
             text if !seen.insert(text.to_owned()) => Some(format!("duplicate role `{text}`")),
             text => features.fault(text),
         };

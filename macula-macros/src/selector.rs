@@ -108,7 +108,10 @@ impl SourceText {
                     self.push(")", group.span_close());
                 }
                 TokenTree::Group(group) => {
-                    return Err(Error::new(group.span(), "unexpected delimiter; group clauses with `( )`"));
+                    return Err(Error::new(
+                        group.span(),
+                        "unexpected delimiter; group clauses with `( )`",
+                    ));
                 }
                 TokenTree::Ident(ident) => self.push(&ident.unraw().to_string(), ident.span()),
                 other => {

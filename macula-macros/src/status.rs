@@ -74,7 +74,10 @@ fn read(
             vec![StatusCase { path: quote!(Self), status }]
         }
         Data::Union(data) => {
-            errors.at(data.union_token, "`IntoStatus` cannot be derived for unions; use an enum or a struct");
+            errors.at(
+                data.union_token,
+                "`IntoStatus` cannot be derived for unions; use an enum or a struct",
+            );
             return None;
         }
     };
@@ -129,7 +132,10 @@ fn data(
             continue;
         };
         if transparent.is_some() {
-            errors.at(word, "`data` cannot be combined with `transparent`, which forwards the field's status");
+            errors.at(
+                word,
+                "`data` cannot be combined with `transparent`, which forwards the field's status",
+            );
             continue;
         }
         let key = match (key, &field.ident) {

@@ -229,7 +229,10 @@ pub(crate) fn split(tokens: TokenStream) -> syn::Result<(TokenStream, TokenStrea
             Some(token) => path.push(token),
             None => {
                 let last = path.last().map_or_else(Span::call_site, TokenTree::span);
-                return Err(Error::new(last, "expected `;` after the path, as in `crate = my::nebula; ..`"));
+                return Err(Error::new(
+                    last,
+                    "expected `;` after the path, as in `crate = my::nebula; ..`",
+                ));
             }
         }
     }

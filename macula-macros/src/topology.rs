@@ -141,7 +141,9 @@ fn nodes(path: &str) -> Result<NodeTags, String> {
         ));
     }
     let Some(base) = std::env::var_os("CARGO_MANIFEST_DIR") else {
-        return Err("cannot resolve the path: `CARGO_MANIFEST_DIR` is not set; build with Cargo".to_owned());
+        return Err(
+            "cannot resolve the path: `CARGO_MANIFEST_DIR` is not set; build with Cargo".to_owned()
+        );
     };
     let read = || -> io::Result<String> {
         let mut text = String::new();

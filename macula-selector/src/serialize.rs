@@ -20,7 +20,9 @@ impl Serialize for Selector {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let text = self.to_string();
         parse(&text).map_err(|error| {
-            ser::Error::custom(format_args!("cannot serialize a selector that would not parse back: {error}"))
+            ser::Error::custom(format_args!(
+                "cannot serialize a selector that would not parse back: {error}"
+            ))
         })?;
         to.serialize_str(&text)
     }

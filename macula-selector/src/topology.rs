@@ -255,7 +255,9 @@ fn word_fault(word: &str) -> Option<&'static str> {
         return Some("must not be empty or have an empty part");
     }
     if !word.chars().all(|c| is_bare(c) && !is_hidden(c)) {
-        return Some("must not contain white space, quotes, hidden characters or any of `&|!@(),;`");
+        return Some(
+            "must not contain white space, quotes, hidden characters or any of `&|!@(),;`",
+        );
     }
     None
 }

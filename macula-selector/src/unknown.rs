@@ -56,7 +56,8 @@ const MAX_LISTED_NAMES: usize = 20;
 
 fn hint(close: &Option<String>, kind: &str, known: &[String]) -> String {
     let close = close.as_ref().map(|word| format!(", did you mean `{word}`?"));
-    let mut list: Vec<String> = known.iter().take(MAX_LISTED_NAMES).map(|word| format!("`{word}`")).collect();
+    let mut list: Vec<String> =
+        known.iter().take(MAX_LISTED_NAMES).map(|word| format!("`{word}`")).collect();
     if known.len() > MAX_LISTED_NAMES {
         list.push(format!("{} more", known.len() - MAX_LISTED_NAMES));
     }

@@ -45,7 +45,12 @@ pub const TARGETS: &[Target] = &[
     Target { name: "message", run: message, samples: messages, memory: PEER_MEMORY_LIMIT },
     Target { name: "hello", run: hello, samples: hellos, memory: PEER_MEMORY_LIMIT },
     Target { name: "welcome", run: welcome, samples: welcomes, memory: PEER_MEMORY_LIMIT },
-    Target { name: "introduction", run: introduction, samples: introductions, memory: PEER_MEMORY_LIMIT },
+    Target {
+        name: "introduction",
+        run: introduction,
+        samples: introductions,
+        memory: PEER_MEMORY_LIMIT,
+    },
     Target { name: "record", run: record, samples: records, memory: PEER_MEMORY_LIMIT },
     Target { name: "digest", run: digest, samples: digests, memory: PEER_MEMORY_LIMIT },
     Target { name: "facts", run: facts, samples: batches, memory: PEER_MEMORY_LIMIT },
@@ -300,7 +305,11 @@ fn digest(bytes: &[u8]) {
 }
 
 fn digests() -> Vec<Vec<u8>> {
-    let entry = |n| NodeRecordVersion { node: sample_member(n).id, incarnation: 1 << 40, version: n.into() };
+    let entry = |n| NodeRecordVersion {
+        node: sample_member(n).id,
+        incarnation: 1 << 40,
+        version: n.into(),
+    };
     let digest: Vec<_> = (1..4).map(entry).collect();
     vec![encode_digest(&[]).unwrap_or_default(), encode_digest(&digest).unwrap_or_default()]
 }
@@ -325,7 +334,11 @@ fn batches() -> Vec<Vec<u8>> {
 
 fn packet(bytes: &[u8]) {
     if bytes.len() < 1100 && Packet::sender(bytes).is_some() {
-        feed(sample_member(1), sample_member(2), MembershipInput::Datagram(Bytes::copy_from_slice(bytes)));
+        feed(
+            sample_member(1),
+            sample_member(2),
+            MembershipInput::Datagram(Bytes::copy_from_slice(bytes)),
+        );
     }
 }
 
@@ -335,7 +348,8 @@ fn packets() -> Vec<Vec<u8>> {
         MemberClaim::new(sample_member(2), 4, foca::State::Suspect),
         MemberClaim::new(sample_member(1), 0, foca::State::Down),
     ];
-    let hint = RecordVersionHint { node: sample_member(3).id, incarnation: 1 << 40, version: 2 }.encode();
+    let hint =
+        RecordVersionHint { node: sample_member(3).id, incarnation: 1 << 40, version: 2 }.encode();
     let head = |message| {
         let (src, dst) = (sample_member(1), sample_member(2));
         let header = foca::Header { src, src_incarnation: 0, dst, message };

@@ -241,7 +241,10 @@ mod tests {
             log.note((Refused, &number.to_string(), &"é".repeat(MAX_TEXT_BYTES)), 1, now);
         }
         let read = log.read(now);
-        assert_eq!((read.len(), &*read[0].subject, read[MAX_PER_KIND].kind), (MAX_PER_KIND + 1, "9999", Lost));
+        assert_eq!(
+            (read.len(), &*read[0].subject, read[MAX_PER_KIND].kind),
+            (MAX_PER_KIND + 1, "9999", Lost)
+        );
         assert_eq!(read[0].detail.len(), MAX_TEXT_BYTES);
     }
 
@@ -252,7 +255,10 @@ mod tests {
             log.note((Overloaded, &method.to_string(), ""), 1, start + SECOND * second);
         }
         let read = log.read(start + SECOND * 9);
-        assert!(read.len() == MAX_PER_KIND && read.iter().all(|it| it.first == SECOND * 9), "{read:?}");
+        assert!(
+            read.len() == MAX_PER_KIND && read.iter().all(|it| it.first == SECOND * 9),
+            "{read:?}"
+        );
     }
 
     #[test]

@@ -189,13 +189,14 @@ impl DirectoryWatcher {
             let tried = outer.joining().borrow().tried.first().cloned();
             let why = match (import.split_once('@').map_or("", |(_, cluster)| cluster), tried) {
                 (_, Some(tried)) if view.nodes().len() < 2 => {
-                    format!("no other node found in the outer realm ({}: {})", tried.target, tried.outcome)
+                    format!(
+                        "no other node found in the outer realm ({}: {})",
+                        tried.target, tried.outcome
+                    )
                 }
                 ("*", _) => "no reachable cluster offers it".to_owned(),
                 (from, _) if clusters.any(|cluster| cluster == from) => {
-                    format!(
-                        "cluster `{from}` does not export it, or has no node that serves it"
-                    )
+                    format!("cluster `{from}` does not export it, or has no node that serves it")
                 }
                 (from, _) => format!("no bridge of cluster `{from}` is reachable"),
             };

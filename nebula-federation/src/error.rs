@@ -29,7 +29,7 @@ pub enum BridgeError {
     /// Both nodes have the same realm or the same cluster secret. Unless it is given its own
     /// secret, the outer node uses `MACULA_COOKIE`.
     #[error(
-    "the outer realm must have its own name and cluster secret (`cookie`), because \
+        "the outer realm must have its own name and cluster secret (`cookie`), because \
      both are shared with other clusters"
     )]
     SameRealm,

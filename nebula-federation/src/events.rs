@@ -52,7 +52,8 @@ impl EventFeed for ExportedEvents {
         let usage = cx.caller().and_then(|caller| usage(caller.id));
         let usage = usage.ok_or("the caller is not a known bridge")?;
         let permit = usage.admit(0, now).map_err(|_| "cluster quota exceeded")?;
-        let events = self.events.subscribe(MAX_BUFFERED_EVENTS).await.map_err(|error| error.to_string())?;
+        let events =
+            self.events.subscribe(MAX_BUFFERED_EVENTS).await.map_err(|error| error.to_string())?;
         let all = stream::unfold(
             (events, usage, permit),
             move |(mut events, usage, permit)| async move {
@@ -77,7 +78,11 @@ pub(crate) async fn export(bridge: &Arc<BridgeState>, list: &AllowList) -> Resul
     for name in &list.exports {
         let events = OpaqueEvents::new(&bridge.inner, name).map_err(BridgeError::node)?;
         let feed = Service::new(ExportedEvents { bridge: Arc::clone(bridge), events });
-        bridge.outer.serve(feed.name(format!("{FEED_PREFIX}{name}"))).await.map_err(BridgeError::node)?;
+        bridge
+            .outer
+            .serve(feed.name(format!("{FEED_PREFIX}{name}")))
+            .await
+            .map_err(BridgeError::node)?;
     }
     Ok(())
 }

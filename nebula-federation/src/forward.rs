@@ -99,7 +99,12 @@ impl Route {
 
     /// Picks the best node that is not in `asked`, and returns whether another responsive node
     /// exists.
-    fn choose(&self, view: &View, call: &ForwardedCall, asked: &[NodeId]) -> Option<(Target, bool)> {
+    fn choose(
+        &self,
+        view: &View,
+        call: &ForwardedCall,
+        asked: &[NodeId],
+    ) -> Option<(Target, bool)> {
         let (mesh, ids) = (self.mesh(), self.ids.get(call.method)?);
         let via = Via::read(call.headers.get(VIA_HEADER));
         let object = call.headers.get(KEY_HEADER);
@@ -139,7 +144,11 @@ impl Route {
     }
 
     /// Checks that the call may cross the bridge, and prepares it for forwarding.
-    fn admit(self: &Arc<Self>, call: Incoming, key: [u8; 8]) -> Result<ForwardedCall, HandlerError> {
+    fn admit(
+        self: &Arc<Self>,
+        call: Incoming,
+        key: [u8; 8],
+    ) -> Result<ForwardedCall, HandlerError> {
         let Incoming { method, body, mut headers, caller, lease: control } = call;
         let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
         let via = Via::read(headers.get(VIA_HEADER));

@@ -117,7 +117,9 @@ impl<'h> Via<'h> {
         let is_valid = self.clusters().count() <= MAX_HOPS && self.clusters().all(is_cluster_name);
         match is_valid && self.clusters().last() == Some(from) {
             true => Ok(()),
-            false => Err(format!("invalid call path: does not show that the call comes from cluster `{from}`")),
+            false => Err(format!(
+                "invalid call path: does not show that the call comes from cluster `{from}`"
+            )),
         }
     }
 }

@@ -156,7 +156,8 @@ pub(crate) struct AdmittedRequest {
 impl AdmittedRequest {
     /// Sets the trace context of the call, if it is valid and none is set yet.
     pub(crate) fn continue_trace(&mut self, parent: &str, state: &str) {
-        if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACEPARENT_HEADER).is_none() {
+        if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACEPARENT_HEADER).is_none()
+        {
             // If the headers are dropped, the call starts a new trace.
             self.headers.insert_optional(TRACEPARENT_HEADER, parent);
             if !state.is_empty() {
@@ -287,14 +288,18 @@ fn requested_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     match seconds.and_then(|seconds: f64| Duration::try_from_secs_f64(seconds).ok()) {
         Some(timeout) if !timeout.is_zero() => Ok(Some(timeout)),
         _ => {
-            let text = format!("the header `{TIMEOUT_HEADER}` must be a number of seconds, such as `2.5`");
+            let text =
+                format!("the header `{TIMEOUT_HEADER}` must be a number of seconds, such as `2.5`");
             Err(Status::parameter_invalid(TIMEOUT_HEADER).with("reason", text))
         }
     }
 }
 
 /// The smaller of the client's and the method's timeout.
-fn effective_timeout(wanted: Option<Duration>, method: Option<&MethodDescription>) -> Option<Duration> {
+fn effective_timeout(
+    wanted: Option<Duration>,
+    method: Option<&MethodDescription>,
+) -> Option<Duration> {
     match method {
         Some(method) => Some(wanted.map_or(method.timeout, |wanted| wanted.min(method.timeout))),
         None => wanted.map(|wanted| wanted.min(MAX_UNDESCRIBED_TIMEOUT)),
@@ -309,7 +314,8 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
         let progress = async {
             while read.len() < expected {
                 let Some(part) = parts.next().await else { return Ok::<_, Status>(true) };
-                let part = part.map_err(|_| Status::bad_request("the request body is truncated"))?;
+                let part =
+                    part.map_err(|_| Status::bad_request("the request body is truncated"))?;
                 read.extend_from_slice(&part);
                 if read.len() > limit {
                     return Ok(true);

@@ -199,7 +199,11 @@ pub(crate) async fn handle(
     request: Request,
 ) -> Response {
     let (request, _) = request.into_parts();
-    let last_id = request.headers.get(LAST_EVENT_ID_HEADER).and_then(|id| id.to_str().ok()).map(str::to_owned);
+    let last_id = request
+        .headers
+        .get(LAST_EVENT_ID_HEADER)
+        .and_then(|id| id.to_str().ok())
+        .map(str::to_owned);
     if let Some(identify) = &feed.caller
         && let Err(refused) = identify(request).await
     {

@@ -68,8 +68,7 @@ pub(crate) fn take_key_argument(
         serde_json::from_str(arguments.get()).unwrap_or_default();
     let Some(key) = fields.remove(KEY_HEADER) else {
         if service.is_some() && headers.get(KEY_HEADER).is_none() {
-            let text =
-                "this tool calls one of many actors; pass the actor key in the argument `nebula-key`";
+            let text = "this tool calls one of many actors; pass the actor key in the argument `nebula-key`";
             return Err(Status::new("key_required", 400, text));
         }
         return Ok(arguments);

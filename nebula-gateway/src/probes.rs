@@ -39,7 +39,9 @@ pub fn probes(node: &Node) -> Router {
 
 async fn live(State(node): State<Node>) -> (StatusCode, String) {
     let services = node.local_services();
-    probe_response(services.iter().filter(|service| has_failed_permanently(service)).map(describe).collect())
+    probe_response(
+        services.iter().filter(|service| has_failed_permanently(service)).map(describe).collect(),
+    )
 }
 
 fn has_failed_permanently(service: &ServiceHandle) -> bool {
@@ -72,7 +74,9 @@ fn describe(service: &ServiceHandle) -> String {
     let (name, status) = (service.name(), service.status());
     match status.running {
         ServiceState::Running if status.draining => format!("`{name}` is draining"),
-        ServiceState::Running => format!("`{name}` is running, but one of its plugins is not ready"),
+        ServiceState::Running => {
+            format!("`{name}` is running, but one of its plugins is not ready")
+        }
         state => format!("`{name}` is {state}"),
     }
 }

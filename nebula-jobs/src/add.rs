@@ -62,7 +62,9 @@ impl JobDraft {
             )));
         }
         if call.timeout().is_zero() || self.attempts == 0 {
-            return Err(JobsError::Invalid("job timeout and attempts must be greater than zero".into()));
+            return Err(JobsError::Invalid(
+                "job timeout and attempts must be greater than zero".into(),
+            ));
         }
         let since_epoch = |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH);
         let job = NewJob {
@@ -85,7 +87,8 @@ pub(crate) fn millis(time: Duration) -> i64 {
 
 fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains('\0') {
-        let text = format!("{what} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
+        let text =
+            format!("{what} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
         return Err(JobsError::Invalid(text));
     }
     Ok(())

@@ -196,7 +196,10 @@ impl Connection {
             Err(_) => {
                 // A statement blocked on a lock would otherwise keep its server connection.
                 let cancel = self.database.transport.cancel(session.client.cancel_token());
-                self.database.node.runtime().spawn(timeout(OPERATION_TIMEOUT, cancel).map(drop).boxed());
+                self.database
+                    .node
+                    .runtime()
+                    .spawn(timeout(OPERATION_TIMEOUT, cancel).map(drop).boxed());
                 JobsError::Unconfirmed(timeout_message())
             }
         };

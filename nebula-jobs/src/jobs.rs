@@ -244,7 +244,10 @@ impl JobsBuilder {
             true => Ok(()),
             false => Err(JobsError::Invalid(text.to_owned())),
         };
-        check((1..=MAX_CONCURRENCY).contains(&settings.concurrency), "`concurrency` must be 1 to 4096")?;
+        check(
+            (1..=MAX_CONCURRENCY).contains(&settings.concurrency),
+            "`concurrency` must be 1 to 4096",
+        )?;
         let shortest = settings.first_pause.min(settings.poll_interval);
         check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` must be at least 1 ms")?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';

@@ -135,7 +135,9 @@ impl Jobs {
     /// other jobs do not exist or are running.
     pub async fn change(&self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
         if ids.len() > MAX_ROWS as usize {
-            return Err(JobsError::Invalid(format!("cannot change more than {MAX_ROWS} jobs per request")));
+            return Err(JobsError::Invalid(format!(
+                "cannot change more than {MAX_ROWS} jobs per request"
+            )));
         }
         let statement = match change {
             Change::Hold => "update nebula_jobs set held = true from locked where",

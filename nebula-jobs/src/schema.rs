@@ -35,7 +35,8 @@ pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError>
         Some(table) if table.version >= CURRENT => table,
         _ => {
             connection.script(&migration()).await?;
-            let missing = || JobsError::Invalid("table `nebula_jobs_format` is unexpectedly empty".into());
+            let missing =
+                || JobsError::Invalid("table `nebula_jobs_format` is unexpectedly empty".into());
             read(connection).await?.ok_or_else(missing)?
         }
     };
@@ -47,7 +48,9 @@ pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError>
 async fn check_encoding(connection: &Connection) -> Result<(), JobsError> {
     let sql = "select where current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')";
     if connection.query(sql, &[]).await?.is_empty() {
-        return Err(JobsError::Invalid("the database encoding must be UTF8 for background jobs".into()));
+        return Err(JobsError::Invalid(
+            "the database encoding must be UTF8 for background jobs".into(),
+        ));
     }
     Ok(())
 }

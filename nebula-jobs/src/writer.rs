@@ -30,7 +30,8 @@ const FULL_BATCH_BYTES: usize = 4 << 20;
 /// polling.
 const MAX_WATCHED: usize = 4096;
 /// Initial and maximum interval for polling open transactions.
-const COMMIT_POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+const COMMIT_POLL_INTERVALS: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(50));
 
 /// Notifies the runners that a job of this queue may be due earlier than they expect.
 #[event(name = "nebula.jobs", key = queue)]

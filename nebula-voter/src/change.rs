@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::engine::VoterEngine;
 use crate::exchange::{
-    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, supports_new_commands, listed_voters, voter_on,
+    ChangeRefused, EARLY_REJECTION_WINDOW, VoterChange, listed_voters, supports_new_commands,
+    voter_on,
 };
 
 /// Timeout for new voters to catch up on the log.
@@ -80,7 +81,9 @@ impl VoterEngine {
             new.clone().into_iter().filter(|(id, _)| !now.contains_key(id)).collect();
         let expelled = self.state.borrow().table.expelled().to_vec();
         if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
-            return Err(failed(format!("{name} was expelled in a recovery; start it with an empty data directory")));
+            return Err(failed(format!(
+                "{name} was expelled in a recovery; start it with an empty data directory"
+            )));
         }
         let places = listed_voters(&self.node);
         let is_old = |id: &u64| !places.get(id).is_some_and(supports_new_commands);

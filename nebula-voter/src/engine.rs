@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, supports_new_commands, listed_voters};
+use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, listed_voters, supports_new_commands};
 use crate::pre_vote::LastLeaderContact;
 use crate::role::VoterRole;
 use crate::session_times::SessionTimes;
@@ -310,7 +310,8 @@ impl VoterEngine {
         if voters.len() - absent.len() >= needed {
             return "a leader election is in progress".to_owned();
         }
-        let mut text = format!("a majority of {needed} of {} voters must be connected", voters.len());
+        let mut text =
+            format!("a majority of {needed} of {} voters must be connected", voters.len());
         let unseen = absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
         let unseen = Vec::from_iter(unseen).join(", ");
         if !unseen.is_empty() {

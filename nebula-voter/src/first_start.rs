@@ -202,7 +202,9 @@ fn next_step(
         }
     }
     match own.among.first() {
-        Some(first) if first != name => Err(format!("{name} is waiting for {first} to bootstrap the Raft log")),
+        Some(first) if first != name => {
+            Err(format!("{name} is waiting for {first} to bootstrap the Raft log"))
+        }
         _ => Ok(voters),
     }
 }

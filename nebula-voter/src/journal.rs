@@ -88,7 +88,11 @@ impl<D: JournalDisk> Journal<D> {
         let records = match bytes.strip_prefix(FORMAT) {
             Some(records) => records,
             None if FORMAT.starts_with(bytes) => &[],
-            None => return Err(io::Error::other("unknown file format: not written by a voter of this release")),
+            None => {
+                return Err(io::Error::other(
+                    "unknown file format: not written by a voter of this release",
+                ));
+            }
         };
         let (mut rest, mut content) = (records, JournalContent::default());
         while let Some((changes, next)) = read_record(rest) {
@@ -99,7 +103,8 @@ impl<D: JournalDisk> Journal<D> {
             .any(|at| rest[at..].starts_with(MARK) && read_record(&rest[at..]).is_some())
         {
             let at = bytes.len() - rest.len();
-            let damaged = format!("the file is corrupt at byte {at}; delete it and replace this voter");
+            let damaged =
+                format!("the file is corrupt at byte {at}; delete it and replace this voter");
             return Err(io::Error::other(damaged));
         }
         let records = &records[..records.len() - rest.len()];

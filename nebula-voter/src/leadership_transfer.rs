@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::engine::VoterEngine;
-use crate::exchange::{self, VoterExchangeClient, supports_new_commands, listed_voters};
+use crate::exchange::{self, VoterExchangeClient, listed_voters, supports_new_commands};
 
 /// Timeout for each step: finishing in-flight writes, and waiting for the other voters' responses.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +56,8 @@ impl VoterEngine {
             (find_successor(&metrics), metrics.current_term, voters)
         };
         let Some((_, successor)) = successor else { return false };
-        let Some(step_down_message) = exchange::step_down_message(Vote::new(term + 1, successor)) else {
+        let Some(step_down_message) = exchange::step_down_message(Vote::new(term + 1, successor))
+        else {
             return false;
         };
         let client = VoterExchangeClient::new(&self.node);

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::VoterEngine;
-use crate::exchange::{VoterExchangeClient, supports_new_commands, listed_voters};
+use crate::exchange::{VoterExchangeClient, listed_voters, supports_new_commands};
 
 /// A follower considers the leader lost after this long without contact. `openraft` rejects other
 /// candidates for the same duration.

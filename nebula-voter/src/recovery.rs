@@ -52,7 +52,10 @@ impl VoterEngine {
         let mut table = self.log.whole_table(&self.state.borrow());
         let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
         table.expel(lost.keys().copied(), now);
-        let entry = Some(LogId::new(CommittedLeaderId::new(term, PLACEHOLDER_LEADER_ID), last + LOG_INDEX_GAP));
+        let entry = Some(LogId::new(
+            CommittedLeaderId::new(term, PLACEHOLDER_LEADER_ID),
+            last + LOG_INDEX_GAP,
+        ));
         let membership = Membership::new(vec![kept.keys().copied().collect()], kept);
         let meta = SnapshotMeta {
             last_log_id: entry,
@@ -60,8 +63,9 @@ impl VoterEngine {
             snapshot_id: format!("recovered-{term}"),
         };
         let snapshot = Snapshot { meta, snapshot: Box::new(table) };
-        let installed =
-            self.raft.install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);
+        let installed = self
+            .raft
+            .install_full_snapshot(Vote::new_committed(term, PLACEHOLDER_LEADER_ID), snapshot);
         if installed.await.is_err() || self.state.borrow().applied < entry {
             return refuse("the voter has stopped, or has just learned of an election");
         }

@@ -79,7 +79,8 @@ impl VoterEngine {
                 }
             }
             self.waiters.remove_closed();
-            let has_stopped = matches!(timeout(SESSION_CHECK_INTERVAL, changes.changed()).await, Ok(Err(_)));
+            let has_stopped =
+                matches!(timeout(SESSION_CHECK_INTERVAL, changes.changed()).await, Ok(Err(_)));
             let state = self.raft.metrics().borrow().running_state.clone();
             if has_stopped || state.is_err() {
                 // For example, the disk is full. The voter's persisted Raft state is then unknown.

@@ -145,7 +145,12 @@ mod tests {
     #[test]
     fn run_is_new_only_if_the_voter_was_caught_up() {
         use Step::{Applies, Committed};
-        assert!(was_new([(10, Committed(4)), (12, Applies(5)), (13, Committed(5)), (14, Committed(5))]));
+        assert!(was_new([
+            (10, Committed(4)),
+            (12, Applies(5)),
+            (13, Committed(5)),
+            (14, Committed(5))
+        ]));
         // The voter replays its log after a restart, and then catches up.
         assert!(!was_new([(9, Applies(5)), (10, Committed(5)), (11, Committed(5))]));
         assert!(!was_new([(9, Committed(5)), (10, Applies(5)), (11, Committed(5))]));
@@ -165,7 +170,12 @@ mod tests {
             (70_002, Applies(5)),
             (70_003, Committed(5))
         ]));
-        assert!(was_new([(10, Committed(4)), (11, Applies(5)), (12, Committed(5)), (70_000, Committed(5))]));
+        assert!(was_new([
+            (10, Committed(4)),
+            (11, Applies(5)),
+            (12, Committed(5)),
+            (70_000, Committed(5))
+        ]));
         // Writes are continuous, so the voter always lags slightly.
         let load = (5..50).flat_map(|entry| [(entry, Committed(entry)), (entry, Applies(entry))]);
         assert!(was_new([(4, Committed(4))].into_iter().chain(load)));

@@ -132,7 +132,12 @@ pub(crate) fn read<D: JournalDisk>(
     if let Some(bytes) = value("snapshot") {
         let (meta, table): (SnapshotMeta<u64, String>, LockTable) = decode(bytes)?;
         let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
-        state = CommittedState { applied, membership, table: table.clone(), ..CommittedState::default() };
+        state = CommittedState {
+            applied,
+            membership,
+            table: table.clone(),
+            ..CommittedState::default()
+        };
         snapshot = Some(Snapshot { meta, snapshot: Box::new(table) });
     }
     let memory = InMemoryLog { entries, purged, vote };
@@ -383,7 +388,8 @@ impl RaftStateMachine<VoterTypes> for TableStore {
     ) -> Result<(), StoreError> {
         self.store(Snapshot { meta: meta.clone(), snapshot: table.clone() }).await?;
         let (applied, membership) = (meta.last_log_id, meta.last_membership.clone());
-        let state = CommittedState { applied, membership, table: *table, ..CommittedState::default() };
+        let state =
+            CommittedState { applied, membership, table: *table, ..CommittedState::default() };
         self.state.send_replace(state);
         self.waiters.notify_all();
         Ok(())

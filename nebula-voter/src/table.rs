@@ -291,7 +291,8 @@ impl LockTable {
         self.locks.iter().filter_map(|(name, lock)| {
             let (holder, waiting) = (self.holder(name)?, lock.waiting.len() as u64);
             let node = |claim: &Claim| Some(self.sessions.get(&claim.session)?.node.clone());
-            let waiting_nodes = lock.waiting.iter().filter_map(node).take(MAX_NAMED_WAITERS).collect();
+            let waiting_nodes =
+                lock.waiting.iter().filter_map(node).take(MAX_NAMED_WAITERS).collect();
             Some(HeldLockInfo { name: name.clone(), holder, waiting, waiting_nodes })
         })
     }

@@ -113,13 +113,12 @@ impl Voters {
         let listed = self.query_all().await;
         let mut status = summarize(&listed).into_iter();
         if let Some(leader) = status.find(|voter| voter.state == VoterState::Leads) {
-            let reason = format!(
-                "{} is the leader; remove or replace voters as usual",
-                leader.name
-            );
+            let reason =
+                format!("{} is the leader; remove or replace voters as usual", leader.name);
             return Err(VoterError::NotChanged(reason));
         }
-        let voters = most_authoritative(&listed).map(|info| info.voters.clone()).unwrap_or_default();
+        let voters =
+            most_authoritative(&listed).map(|info| info.voters.clone()).unwrap_or_default();
         let works = |info: &&VoterInfo| {
             let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
             voters.contains_key(&info.id) && !has_stopped

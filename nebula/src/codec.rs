@@ -146,7 +146,9 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
     let by_name = encode_into(value, Format::Cbor, &mut named)
         .and_then(|()| round_trips::<T>(&named, Format::Cbor));
     let (reason, needs_names) = match (by_position, by_name) {
-        (Ok(_), Ok(true)) => ("without field names it would decode to a different value".to_owned(), true),
+        (Ok(_), Ok(true)) => {
+            ("without field names it would decode to a different value".to_owned(), true)
+        }
         // The type changes what it reads in each format.
         (Ok(_), _) => return Ok(()),
         (Err(error), Ok(_)) => (unreadable(error), true),

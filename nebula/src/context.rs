@@ -503,7 +503,11 @@ mod tests {
             assert_eq!(cx.extend(SECOND / 2), Ok(SECOND / 2));
         }
         assert_eq!(cx.extend(Duration::ZERO), Err(ExtendError::Nothing));
-        assert_eq!(cx.extend(9 * SECOND), Ok(11 * SECOND / 2), "the extension is capped at the limit");
+        assert_eq!(
+            cx.extend(9 * SECOND),
+            Ok(11 * SECOND / 2),
+            "the extension is capped at the limit"
+        );
         assert_eq!(cx.extend(SECOND), Err(ExtendError::Spent));
         waiting.await.unwrap();
         assert_eq!(start.elapsed(), 11 * SECOND);

@@ -126,7 +126,9 @@ fn columns(workload: &Workload) -> Vec<Column> {
         Measure::Calls => vec![
             column("p50 alone, µs", |all| format_number(median(all, |one| one.p50))),
             column("p99 alone, µs", |all| format_number(median(all, |one| one.p99))),
-            column("p99 during events, µs", |all| format_number(median(all, |one| one.p99_beside))),
+            column("p99 during events, µs", |all| {
+                format_number(median(all, |one| one.p99_beside))
+            }),
             column("ratio", |all| format!("{:.2}", p99_slowdown(all))),
             column("events/s", |all| thousands(median(all, |one| one.delivered))),
         ],

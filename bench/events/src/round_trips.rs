@@ -61,7 +61,9 @@ pub async fn measure(
             p99: percentile(&times, 99),
         })
     };
-    timeout(warm_up + slice + REPLY_TIMEOUT, all).await.map_err(|_| "timed out waiting for a reply")?
+    timeout(warm_up + slice + REPLY_TIMEOUT, all)
+        .await
+        .map_err(|_| "timed out waiting for a reply")?
 }
 
 async fn repeat(

@@ -59,7 +59,9 @@ async fn send(
         answer.clear();
         while !answer.ends_with(END) {
             if stream.read_buf(&mut answer).await? == 0 || answer.len() > 4000 {
-                return Err(format!("unexpected response: {}", String::from_utf8_lossy(&answer)).into());
+                return Err(
+                    format!("unexpected response: {}", String::from_utf8_lossy(&answer)).into()
+                );
             }
         }
         times.push(began.elapsed());

@@ -129,7 +129,8 @@ fn limits(connections: usize, name: &str, cpu: f64, rate: f64) -> Vec<TargetRow>
         met: Some(met),
     };
     let limit = format!("≤ {MAX_CPU} µs");
-    let mut all = vec![target("CPU overhead over axum", limit, format!("{cpu:.0} µs"), cpu <= MAX_CPU)];
+    let mut all =
+        vec![target("CPU overhead over axum", limit, format!("{cpu:.0} µs"), cpu <= MAX_CPU)];
     if connections > 1 {
         let limit = format!("≥ {MIN_RATE}");
         all.push(target("requests/s", limit, format!("{rate:.0}"), rate >= MIN_RATE));

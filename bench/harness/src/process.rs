@@ -28,7 +28,8 @@ impl Process {
         let command = command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let orders = child.stdin.take();
-        let output = BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
+        let output =
+            BufReader::new(child.stdout.take().ok_or("cannot capture the child's stdout")?);
         Ok(Self { child, orders, output })
     }
 

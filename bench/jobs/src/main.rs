@@ -99,7 +99,11 @@ async fn main() -> Result<(), Failure> {
     for (way, what, target) in [
         (EnqueueMode::SameNode, "from `add` to the start of the handler", Some(5.0)),
         (EnqueueMode::OtherNode, "the same, when another node enqueues", Some(5.0)),
-        (EnqueueMode::Transaction, "from `commit` to the start of the handler, with `within`", None),
+        (
+            EnqueueMode::Transaction,
+            "from `commit` to the start of the handler, with `within`",
+            None,
+        ),
     ] {
         rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?, target));
     }
@@ -116,10 +120,7 @@ async fn main() -> Result<(), Failure> {
          median of {turns} rounds. River is not measured.\n",
         server.sql("postgres", "show server_version"),
     );
-    println!(
-        "{}\n| apalis 1.0 setting | jobs/s |\n|---|---|",
-        harness::targets::table(&rows)
-    );
+    println!("{}\n| apalis 1.0 setting | jobs/s |\n|---|---|", harness::targets::table(&rows));
     for (setting, rate) in Setting::ALL.iter().zip(apalis) {
         println!("| {setting} | {rate:.0} |");
     }

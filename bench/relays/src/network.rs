@@ -126,7 +126,8 @@ pub fn move_to(machine: &str, mut args: Args) -> Result<(), Failure> {
 /// would be measured.
 fn faketime_library() -> Result<String, Failure> {
     let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
-    let asked = asked.map_err(|error| format!("cannot run `faketime` to slow the clocks: {error}"))?;
+    let asked =
+        asked.map_err(|error| format!("cannot run `faketime` to slow the clocks: {error}"))?;
     if !asked.status.success() {
         return Err(String::from_utf8_lossy(&asked.stderr).into());
     }

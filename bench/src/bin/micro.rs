@@ -5,7 +5,8 @@ use std::alloc::System;
 use std::hint::black_box;
 
 use bench::local::{
-    Counter, CounterClient, SELECTORS, Incrementer, best, chained, nanoseconds, node, thousand_nodes,
+    Counter, CounterClient, Incrementer, SELECTORS, best, chained, nanoseconds, node,
+    thousand_nodes,
 };
 use harness::Failure;
 use nebula::prelude::*;

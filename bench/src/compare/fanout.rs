@@ -13,7 +13,7 @@ use nebula::prelude::at_least;
 use super::{Plan, Results};
 use crate::load::{self, Load, Times};
 use crate::peers::nebula::Nebula;
-use crate::peers::{Peer, ServerOptions, Served};
+use crate::peers::{Peer, Served, ServerOptions};
 use crate::process::{Client, Server};
 use crate::sample::{Sample, Series};
 

@@ -94,7 +94,9 @@ impl Plan {
         };
         args.end()?;
         match plan.parts.iter().find(|part| !PARTS.contains(&part.as_str())) {
-            Some(part) => Err(format!("unknown part `{part}`; use one of {}", PARTS.join(", ")).into()),
+            Some(part) => {
+                Err(format!("unknown part `{part}`; use one of {}", PARTS.join(", ")).into())
+            }
             None => Ok(plan),
         }
     }

@@ -14,7 +14,7 @@ use noq::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use noq::{ClientConfig, Endpoint, ServerConfig, TransportConfig};
 use serde::{Deserialize, Serialize};
 
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 const STREAMS: u32 = 256;
 const WINDOW: u32 = 24 << 20;

@@ -11,7 +11,7 @@ use nebula::prelude::*;
 use nebula::{NodeBuilder, Policy, Service};
 
 use super::nebula::{EchoerClient, Parrot};
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 const COOKIE: &str = "for measurements on loopback only";
 

@@ -14,7 +14,7 @@ use macula::rpc::{
 use macula::{Mesh, MeshBuilder};
 
 use super::connects::PAYLOAD;
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 use crate::load::Times;
 
 /// The number of nodes that a server runs for measurements of connections.

@@ -9,7 +9,7 @@ use harness::Failure;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 const SUBJECT: &str = "echo";
 /// The prefix of the address in the broker's log.
@@ -38,7 +38,8 @@ async fn broker() -> Result<(Child, String), Failure> {
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let mut log = BufReader::new(child.stderr.take().ok_or("cannot capture the broker's stderr")?).lines();
+    let mut log =
+        BufReader::new(child.stderr.take().ok_or("cannot capture the broker's stderr")?).lines();
     while let Some(line) = log.next_line().await? {
         if let Some((_, addr)) = line.split_once(LISTENING) {
             let addr = addr.to_owned();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::connects::PAYLOAD;
 use super::macula::{CONNECT_NODES, SETTLE_TIME};
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 use crate::load::Times;
 
 const COOKIE: &str = "for measurements on loopback only";

@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 
 use super::mux::{Batch, Caller, Sink, Source, answer};
 use super::quic::{On, endpoint};
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 /// The maximum number of concurrent streams of a peer; one is used.
 const STREAMS: u32 = 64;

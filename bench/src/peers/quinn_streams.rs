@@ -8,7 +8,7 @@ use quinn::{Connection, Endpoint};
 use tokio::sync::OnceCell;
 
 use super::quic::{On, endpoint};
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 /// The maximum number of concurrent streams of a peer, which is the number of callers.
 const STREAMS: u32 = 256;

@@ -9,7 +9,7 @@ use ractor::rpc::CallResult;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, pg};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect};
 
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 const COOKIE: &str = "for measurements on loopback only";
 const GROUP: &str = "echo";

@@ -9,7 +9,7 @@ use tarpc::serde_transport::tcp;
 use tarpc::server::{BaseChannel, Channel};
 use tarpc::tokio_serde::formats::Bincode;
 
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 /// The maximum size of a frame; the default is 8 MiB.
 const FRAME: usize = 32 << 20;

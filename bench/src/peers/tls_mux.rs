@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::mux::{Batch, Caller, Sink, Source, answer};
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 
 /// The maximum size of a read.
 const READ: usize = 64 << 10;

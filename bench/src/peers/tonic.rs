@@ -7,7 +7,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status};
 
-use super::{Peer, ServerOptions, Served};
+use super::{Peer, Served, ServerOptions};
 use generated::echoer_client::EchoerClient;
 use generated::echoer_server::{Echoer, EchoerServer};
 use harness::Failure;

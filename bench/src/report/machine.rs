@@ -25,11 +25,8 @@ pub fn name() -> String {
 
 /// Describes the settings, and the load of other processes.
 pub fn describe(plan: &Plan, results: &Results) -> String {
-    let mut text = format!(
-        "Medians of {} rounds of {} ms each.\n",
-        plan.rounds,
-        plan.slice.as_millis(),
-    );
+    let mut text =
+        format!("Medians of {} rounds of {} ms each.\n", plan.rounds, plan.slice.as_millis(),);
     let series = results.calls.values().chain(results.connect.values());
     let samples = series.flat_map(|series| series.samples());
     let others: Vec<_> = samples.map(|sample| sample.others).collect();

@@ -43,7 +43,10 @@ impl Spans {
     pub fn to(endpoint: &str) -> Result<Self, ExporterBuildError> {
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(RuntimeHttpClient::new(HyperClient::with_default_connector(REQUEST_TIMEOUT, None)))
+            .with_http_client(RuntimeHttpClient::new(HyperClient::with_default_connector(
+                REQUEST_TIMEOUT,
+                None,
+            )))
             .with_endpoint(format!("{}/v1/traces", endpoint.trim_end_matches('/')))
             .build()?;
         let provider = SdkTracerProvider::builder()

@@ -25,6 +25,8 @@ fn identify(key: &Key, request: &Parts) -> Result<Headers, Status> {
     let user = token.and_then(|token| key.verify(token, SystemTime::now()));
     let user = user.ok_or_else(|| Status::unauthorized("log in first"))?;
     let mut headers = Headers::new();
-    headers.insert(USER_HEADER, user).map_err(|_| Status::bad_request("the user name is too long"))?;
+    headers
+        .insert(USER_HEADER, user)
+        .map_err(|_| Status::bad_request("the user name is too long"))?;
     Ok(headers)
 }

@@ -78,7 +78,10 @@ fn program_gives_the_same_answer_when_the_server_was_killed_in_between() {
     drop(server);
     let mut server = serve();
     assert_eq!(place("a", "6"), (0, "placed as order 1\n".into()));
-    assert_eq!(place("a", "1"), (2, "rejected: the request id is already used by another order\n".into()));
+    assert_eq!(
+        place("a", "1"),
+        (2, "rejected: the request id is already used by another order\n".into())
+    );
     assert_eq!(place("b", "4"), (0, "placed as order 2\n".into()));
     server.stop();
 }

@@ -54,7 +54,8 @@ impl LaunchError {
 /// # Errors
 /// See [`LaunchError`]. All processes and files of the run are removed in this case too.
 pub async fn run(data: Option<&Path>) -> Result<(), LaunchError> {
-    let stage = Stage::new(&read_and_validate(data)?).map_err(system("create a temporary directory"))?;
+    let stage =
+        Stage::new(&read_and_validate(data)?).map_err(system("create a temporary directory"))?;
     let mut client = client(&stage).map_err(system("start the client"))?;
     // Taken out of the child, since waiting for a child closes its standard input.
     let lifeline = client.stdin.take();

@@ -99,7 +99,9 @@ impl ServerProcess {
 
         let line = match timeout_at(deadline, first_line(stdout)).await {
             Ok(line) => line.map_err(system)?,
-            Err(_) => return Err(ProcessError::TimedOut { name: name.to_owned(), log: tail(&log) }),
+            Err(_) => {
+                return Err(ProcessError::TimedOut { name: name.to_owned(), log: tail(&log) });
+            }
         };
         if let Some(addr) = line.strip_prefix("ready ").and_then(|addr| addr.trim().parse().ok()) {
             return Ok(Self { name: name.to_owned(), pid, addr, child, lifeline });

@@ -14,7 +14,7 @@ use crate::contract::TimeZonesClient;
 use crate::process::ServerProcess;
 use crate::servers::{NAMES, Servers};
 use crate::serving::TAG;
-use crate::story::{Broken, DemoError, StepRunner, StepOutput};
+use crate::story::{Broken, DemoError, StepOutput, StepRunner};
 use crate::traffic::Traffic;
 use crate::zones::{Table, Zone};
 
@@ -106,10 +106,15 @@ impl Stage {
         DemoError::unless(zones == expected, format!("expected {expected:?}, got {zones:?}"))?;
         let nearest = self.zones.nearest(*lat, *lon).await?;
         let expected = self.table.nearest(*lat, *lon);
-        DemoError::unless(Some(&nearest) == expected.as_ref(), format!("got {nearest:?} for {name}"))?;
+        DemoError::unless(
+            Some(&nearest) == expected.as_ref(),
+            format!("got {nearest:?} for {name}"),
+        )?;
         let nowhere = self.zones.nearest(91.0, 0.0).await;
         let Err(CallError::App(error)) = nowhere else {
-            return Err(DemoError::new(format!("expected an error for latitude 91, got {nowhere:?}")));
+            return Err(DemoError::new(format!(
+                "expected an error for latitude 91, got {nowhere:?}"
+            )));
         };
         let names: Vec<_> = zones.iter().map(|zone| zone.name.as_str()).collect();
         Ok(StepOutput::lines([
@@ -149,7 +154,10 @@ impl Stage {
         for entry in replies {
             let zones = entry.result?;
             let kept = zones == expected;
-            DemoError::unless(kept, format!("{} has {zones} zones, expected {expected}", entry.node))?;
+            DemoError::unless(
+                kept,
+                format!("{} has {zones} zones, expected {expected}", entry.node),
+            )?;
             lines.push(format!("{} now has {zones} zones", entry.node));
         }
         Ok(StepOutput::lines(lines))
@@ -287,7 +295,9 @@ impl Stage {
             }
             if Instant::now() >= deadline {
                 let within = DETECTION_TIMEOUT.as_secs();
-                return Err(DemoError::new(format!("timed out after {within} s waiting for {what}: {nodes:?}")));
+                return Err(DemoError::new(format!(
+                    "timed out after {within} s waiting for {what}: {nodes:?}"
+                )));
             }
             sleep(Duration::from_millis(10)).await;
         }

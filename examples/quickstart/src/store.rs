@@ -122,7 +122,9 @@ mod tests {
         assert_eq!(store.reload().await, Ok(1));
         assert_eq!(store.read().revision, 2);
         std::fs::write(&data, "DE\tnowhere\tEurope/Berlin\n").unwrap();
-        let Err(ZoneError::Data(message)) = store.reload().await else { panic!("reload must fail") };
+        let Err(ZoneError::Data(message)) = store.reload().await else {
+            panic!("reload must fail")
+        };
         assert!(message.contains("data.tab line 1"), "{message}");
         assert_eq!((store.table().len(), store.read().revision), (1, 2));
     }

@@ -77,7 +77,10 @@ impl<W: Write> StepRunner<W> {
             Err(DemoError(mishap)) => {
                 self.print_line(&format!("    FAILED ({took} ms)"));
                 self.print_line(&format!("    expected: {promise}"));
-                self.print_line(&format!("    actual:   {}\n", mishap.replace('\n', "\n              ")));
+                self.print_line(&format!(
+                    "    actual:   {}\n",
+                    mishap.replace('\n', "\n              ")
+                ));
                 Err(Broken { step, mishap })
             }
         }
@@ -149,7 +152,8 @@ mod tests {
     async fn steps_are_numbered_and_timed() {
         let mut out = Vec::new();
         let mut story = StepRunner::new(&mut out);
-        let value = story.step("Three is found", async { Ok(StepOutput::with(["it is 3"], 3)) }).await;
+        let value =
+            story.step("Three is found", async { Ok(StepOutput::with(["it is 3"], 3)) }).await;
         assert_eq!(value, Ok(3));
         let slow = async {
             tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -185,7 +189,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hanging_step_times_out() {
         let scene = std::future::pending::<Result<StepOutput, DemoError>>();
-        let broken = StepRunner::new(Vec::new()).step("The step finishes", scene).await.unwrap_err();
+        let broken =
+            StepRunner::new(Vec::new()).step("The step finishes", scene).await.unwrap_err();
         assert_eq!(broken.mishap, "timed out after 45 s");
     }
 }

@@ -42,7 +42,8 @@ impl Cart for ShoppingCart {
         if item.contains('\n') {
             return Err(Status::bad_request("an item must not contain a line break"));
         }
-        let (file, version, line) = (CartFile::for_user(&self.user), self.items.len(), item.clone());
+        let (file, version, line) =
+            (CartFile::for_user(&self.user), self.items.len(), item.clone());
         let saved = spawn_blocking(move || file.append(version, &line)).await;
         if let Err(error) = saved.map_err(io::Error::from).flatten() {
             // The file may be ahead of this actor's state. The next call reloads it.

@@ -148,9 +148,7 @@ async fn run(args: &[&str]) -> nebula::Result<()> {
             println!("{} is complete; checksum matches the server's: {}", to.display(), copied?);
             Ok(())
         }
-        _ => Err(Error::msg(
-            "usage: `copy serve <existing folder>` or `copy get <name> <to>`",
-        )),
+        _ => Err(Error::msg("usage: `copy serve <existing folder>` or `copy get <name> <to>`")),
     }
 }
 

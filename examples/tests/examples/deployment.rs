@@ -66,9 +66,13 @@ async fn pid_1_shuts_down_on_a_signal_during_startup() {
 async fn start(path: &str, home: &Path, at: SocketAddr) -> Child {
     let mut child = program(path, home).arg(at.port().to_string()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-    while !timeout(WAIT_TIMEOUT, lines.next_line()).await.unwrap().unwrap().unwrap().starts_with("open")
-    {
-    }
+    while !timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap()
+        .starts_with("open")
+    {}
     child
 }
 

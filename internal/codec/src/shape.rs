@@ -113,7 +113,9 @@ fn find_shape(
         if let Some(found) = probe.end_pass(result.is_some()) {
             let hash = found.map_err(ShapeError::Unknown)?;
             if needs_names {
-                return Err(ShapeError::Unknown(format!("{name} omits default values when serialized")));
+                return Err(ShapeError::Unknown(format!(
+                    "{name} omits default values when serialized"
+                )));
             }
             return Ok((hash, probe));
         }

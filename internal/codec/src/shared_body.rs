@@ -73,7 +73,10 @@ mod tests {
         );
         assert!(!shares(&body, &share_or_copy(&body)), "the body is no longer being decoded");
         let other = Bytes::from(vec![9; MIN_SHARED]);
-        assert!(!shares(&other, &read(&body, |_| share_or_copy(&other))), "bytes of another body must be copied");
+        assert!(
+            !shares(&other, &read(&body, |_| share_or_copy(&other))),
+            "bytes of another body must be copied"
+        );
         let short = Bytes::from(vec![1; MIN_SHARED - 1]);
         assert!(!shares(&short, &read(&short, share_or_copy)));
     }

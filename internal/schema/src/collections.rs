@@ -7,7 +7,7 @@ use crate::explorer::{Explorer, Inferred, MAX_SAMPLES};
 use crate::notes::{Note, kinds};
 use crate::place::{Place, Step};
 use crate::sample::{Sample, UNKNOWN};
-use crate::wanted::{Kind, ExpectedType, pascal_case};
+use crate::wanted::{ExpectedType, Kind, pascal_case};
 
 /// The maximum number of tuple elements that are described.
 const MAX_ELEMENTS: usize = 128;
@@ -38,7 +38,11 @@ impl Explorer<'_, '_> {
         let least = self.first_accepted(place, &mut lists);
         let lists = item.samples.iter().map(|item| Sample::list([item.clone()]));
         let samples = lists.chain(least.clone()).collect();
-        Inferred { schema: object([("type", "array".into()), ("items", item.schema)]), least, samples }
+        Inferred {
+            schema: object([("type", "array".into()), ("items", item.schema)]),
+            least,
+            samples,
+        }
     }
 
     pub(super) fn tuple(&mut self, place: &Place, length: Option<usize>) -> Inferred {
@@ -66,7 +70,10 @@ impl Explorer<'_, '_> {
         };
         if !is_complete {
             let schema = json!({ "type": "array" });
-            return Inferred::new(with_gap(schema, "a tuple element rejects all sample values"), None);
+            return Inferred::new(
+                with_gap(schema, "a tuple element rejects all sample values"),
+                None,
+            );
         }
         let bounds = [("minItems", count.clone()), ("maxItems", count)];
         let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
@@ -121,7 +128,11 @@ impl Explorer<'_, '_> {
         all
     }
 
-    pub(super) fn enumeration(&mut self, place: &Place, listed: Option<&[&'static str]>) -> Inferred {
+    pub(super) fn enumeration(
+        &mut self,
+        place: &Place,
+        listed: Option<&[&'static str]>,
+    ) -> Inferred {
         if let Some(variants) = listed {
             let takes_others = self.accepts(place, &Sample::text(UNKNOWN));
             return self.enum_with(place, variants, takes_others);

@@ -8,7 +8,7 @@ use crate::definitions::{any_of, gap, reference, with_gap};
 use crate::notes::{Note, Observations};
 use crate::place::{Place, ReadValue, Step};
 use crate::sample::Sample;
-use crate::wanted::{ADJACENT, Kind, ExpectedType, pascal_case, schema_of};
+use crate::wanted::{ADJACENT, ExpectedType, Kind, pascal_case, schema_of};
 
 /// The maximum number of values read in one traversal of a type.
 const MAX_STEPS: usize = 1_000_000;
@@ -361,7 +361,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     /// Handles a type that declares its own schema. The schema's `examples` are the samples.
     fn stated(&mut self, place: &Place, schema: &str) -> Inferred {
-        let schema = serde_json::from_str(schema).ok().filter(crate::definitions::is_self_contained);
+        let schema =
+            serde_json::from_str(schema).ok().filter(crate::definitions::is_self_contained);
         let Some(mut schema) = schema else {
             return Inferred::gap("the declared schema is not a JSON object, or contains a `$ref`");
         };

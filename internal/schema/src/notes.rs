@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::de::{self, Expected, Unexpected};
 
 use crate::sample::{END, PROBE, UNKNOWN};
-use crate::wanted::{Kind, ExpectedType};
+use crate::wanted::{ExpectedType, Kind};
 
 /// The maximum number of values per sample.
 const MAX_VALUES: usize = 10_000;

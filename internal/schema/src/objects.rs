@@ -80,7 +80,12 @@ pub(super) fn missing(watch: &Observations) -> Vec<&'static str> {
 
 impl Explorer<'_, '_> {
     /// `variants` is the number of structs that are expected here: more than one in an `untagged` enum.
-    pub(super) fn object(&mut self, place: &Place, listed: FieldNames, variants: usize) -> Inferred {
+    pub(super) fn object(
+        &mut self,
+        place: &Place,
+        listed: FieldNames,
+        variants: usize,
+    ) -> Inferred {
         self.has_unlisted |= listed.is_none();
         let is_union = variants > 1;
         let (forms, is_complete) = self.forms(place, listed, is_union);
@@ -202,8 +207,10 @@ impl Explorer<'_, '_> {
                 }
             };
             if variants.is_empty() {
-                let tag =
-                    Rc::new(Inferred::new(json!({ "type": "string" }), Some(Sample::text(UNKNOWN))));
+                let tag = Rc::new(Inferred::new(
+                    json!({ "type": "string" }),
+                    Some(Sample::text(UNKNOWN)),
+                ));
                 let mut form = form.with_required(name, &tag, tag.least.as_ref());
                 form.least =
                     self.first_accepted(place, &mut [Sample::map(form.given.clone())].into_iter());
@@ -214,7 +221,8 @@ impl Explorer<'_, '_> {
         }
         let found = Rc::new(self.explore(field, &probed));
         if found.least.is_none() {
-            let gap = format!("which fields are required, because `{name}` rejects all sample values");
+            let gap =
+                format!("which fields are required, because `{name}` rejects all sample values");
             return vec![Form { gap: Some(gap), ..form.with_required(name, &found, None) }];
         }
         let choices = found.samples.iter().take(if is_union { MAX_CHOICES } else { 0 });
@@ -229,7 +237,9 @@ impl Explorer<'_, '_> {
     /// Whether some type has read the probe in a field of the form.
     fn is_read(&mut self, place: &Place, form: &Form, probed: &Observations) -> bool {
         let is_read = |note: &Note| match note {
-            Note::Asked(_) | Note::Expected(_) | Note::DeclaredSchema(_) | Note::Duplicate(_) => true,
+            Note::Asked(_) | Note::Expected(_) | Note::DeclaredSchema(_) | Note::Duplicate(_) => {
+                true
+            }
             Note::AskedAny { is_buffer } => !is_buffer,
             _ => false,
         };
@@ -237,8 +247,9 @@ impl Explorer<'_, '_> {
             return true;
         }
         // The type may have rejected the probe with a custom error.
-        let others =
-            |watch: &Observations| watch.notes.iter().filter(|it| matches!(it, Note::Other)).count();
+        let others = |watch: &Observations| {
+            watch.notes.iter().filter(|it| matches!(it, Note::Other)).count()
+        };
         let unknown = form.place_of(place, Sample::text(UNKNOWN), "", None);
         others(probed) > 0 && others(probed) > others(&self.offer(&unknown, Sample::Probe))
     }
@@ -351,7 +362,13 @@ impl Explorer<'_, '_> {
         probed.notes.iter().any(|note| matches!(note, Note::Expected(_))).then_some((rest, probed))
     }
 
-    fn finish(&mut self, place: &Place, form: &Form, listed: FieldNames, is_union: bool) -> Inferred {
+    fn finish(
+        &mut self,
+        place: &Place,
+        form: &Form,
+        listed: FieldNames,
+        is_union: bool,
+    ) -> Inferred {
         let properties = form.fields.iter().map(|(name, found)| (&**name, found.schema.clone()));
         let mut keywords = vec![("type", "object".into()), ("properties", object(properties))];
         let required = form.fields.iter().take(form.required).map(|(name, _)| &**name);

@@ -9,7 +9,7 @@
 
 use std::rc::Rc;
 
-use crate::notes::{self, Note, Refusal, Observations};
+use crate::notes::{self, Note, Observations, Refusal};
 use crate::reader::SampleReader;
 use crate::sample::{END, Sample};
 use crate::wanted::pascal_case;

@@ -10,7 +10,7 @@ use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 use crate::notes::{self, Note, Refusal, note};
 use crate::parts::{Entries, Items, Variant};
 use crate::sample::{PROBE, Sample, TEXT};
-use crate::wanted::{ADJACENT, Kind, ExpectedType};
+use crate::wanted::{ADJACENT, ExpectedType, Kind};
 
 /// The maximum nesting depth of a sample, as in `serde_json`. Newtypes count too.
 const MAX_DEPTH: usize = 128;
@@ -131,7 +131,11 @@ impl<'s> SampleReader<'s> {
         }
     }
 
-    fn variant(self, wanted: &dyn Fn() -> ExpectedType, expected: &dyn Expected) -> Read<Variant<'s>> {
+    fn variant(
+        self,
+        wanted: &dyn Fn() -> ExpectedType,
+        expected: &dyn Expected,
+    ) -> Read<Variant<'s>> {
         match self.sample {
             Sample::Text(_) => Ok(Variant { reader: self, name: self.sample, content: None }),
             Sample::Map(entries) => match &**entries {
@@ -227,7 +231,8 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
     }
 
     fn deserialize_unit<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
-        match matches!(self.sample, Sample::Null) || self.asks(&|| ExpectedType::plain(Kind::Null)) {
+        match matches!(self.sample, Sample::Null) || self.asks(&|| ExpectedType::plain(Kind::Null))
+        {
             true => visitor.visit_unit(),
             false => Err(self.refuse(&visitor)),
         }

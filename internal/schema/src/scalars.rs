@@ -7,7 +7,7 @@ use crate::explorer::{Explorer, Inferred};
 use crate::notes::Note;
 use crate::place::Place;
 use crate::sample::{PROBE, Sample, TEXT};
-use crate::wanted::{Kind, ExpectedType, schema_of};
+use crate::wanted::{ExpectedType, Kind, schema_of};
 
 const NUMBERS: [i64; 12] = [1, 0, 2, 3, 5, 10, 18, 50, 100, 404, 2000, 10_000];
 
@@ -122,7 +122,10 @@ impl Explorer<'_, '_> {
         if known.is_empty() && !object.is_accepted && !object.notes.iter().any(judges_type) {
             // The type may accept an object that resembles no sample.
             return Inferred {
-                schema: Inferred::gap("the type deserializes any value and validates it with custom code").schema,
+                schema: Inferred::gap(
+                    "the type deserializes any value and validates it with custom code",
+                )
+                .schema,
                 ..text
             };
         }

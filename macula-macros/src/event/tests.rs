@@ -153,6 +153,7 @@ fn invalid_item_errors_suggest_a_fix() {
 
 #[test]
 fn errors_are_reported_together_when_there_are_several() {
-    let found = error_messages("bogus, version = 0, name = \"a@b\", key = c", "struct E<T> { a: T }");
+    let found =
+        error_messages("bogus, version = 0, name = \"a@b\", key = c", "struct E<T> { a: T }");
     assert_eq!(found.len(), 5, "{found:?}");
 }

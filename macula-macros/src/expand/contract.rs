@@ -27,8 +27,10 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
         other => other.to_token_stream(),
     });
     let docs = service.usable.then(|| {
-        let link =
-            format!(" - [`{0}`]: the client, which calls this service on any provider.", service.client);
+        let link = format!(
+            " - [`{0}`]: the client, which calls this service on any provider.",
+            service.client
+        );
         quote!(#[doc = ""] #[doc = " # Generated items"] #[doc = ""] #[doc = #link])
     });
     let hint = transparent_hint(service);

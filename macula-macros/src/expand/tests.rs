@@ -307,6 +307,12 @@ fn service_methods_may_replace_named_and_version() {
     };
     assert!(of("tick").contains("-> ::core::result::Result<Self, ::nebula::BadVersion>"));
     assert!(of("version").contains("-> ::core::result::Result<Self, ::nebula::BadServiceName>"));
-    assert!(!of("version").contains("BadVersion"), "the service's method should replace the built-in one");
-    assert!(!of("named").contains("BadServiceName"), "the service's method should replace the built-in one");
+    assert!(
+        !of("version").contains("BadVersion"),
+        "the service's method should replace the built-in one"
+    );
+    assert!(
+        !of("named").contains("BadServiceName"),
+        "the service's method should replace the built-in one"
+    );
 }

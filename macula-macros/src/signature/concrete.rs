@@ -54,7 +54,10 @@ impl Concrete {
                 let all = item.generics.type_params().map(|it| format!("{} = String", it.ident));
                 let all = all.collect::<Vec<_>>().join(", ");
                 let advice = format!("specify each with `#[service(types = \"{all}\")]`");
-                errors.at(name, format!("the type parameters of a service must have concrete types; {advice}"));
+                errors.at(
+                    name,
+                    format!("the type parameters of a service must have concrete types; {advice}"),
+                );
                 return None;
             };
             parameters.push((bindings.remove(index), first_bound(item, name)));
@@ -63,7 +66,13 @@ impl Concrete {
             let is_it = |member: &_| matches!(member, TraitItem::Type(it) if it.ident == *name);
             let is_known = item.items.iter().any(is_it);
             if !is_known {
-                errors.at(name, format!("`{}` has no unspecified type parameter or associated type `{name}`", item.ident));
+                errors.at(
+                    name,
+                    format!(
+                        "`{}` has no unspecified type parameter or associated type `{name}`",
+                        item.ident
+                    ),
+                );
             }
             is_known
         });

@@ -117,8 +117,10 @@ fn style(sig: &Signature, errors: &mut CompileErrors) -> (Style, Type) {
         let name = &sig.ident;
         errors.at(
             sig.fn_token,
-            format!("an `#[api]` method must be `async`, because a call may cross the network; \
-             write `async fn {name}`, or remove `#[api]`"),
+            format!(
+                "an `#[api]` method must be `async`, because a call may cross the network; \
+             write `async fn {name}`, or remove `#[api]`"
+            ),
         );
     }
     (Style::Stream, returned)

@@ -20,14 +20,25 @@ pub(super) fn check(ty: &Type, what: &str, sized: bool, errors: &mut CompileErro
         Type::TraitObject(object) if bound(&object.bounds, "Error").is_some() => {}
         Type::TraitObject(object) => errors
             .at(object, format!("{what} cannot be a trait object; use a concrete type or an enum")),
-        Type::Infer(ty) => errors.at(ty, format!("{what} cannot use the placeholder `_`; specify the type")),
-        Type::FnPtr(ty) => errors.at(ty, format!("{what} cannot be a function pointer, which is not serializable")),
-        Type::Ptr(ty) => errors.at(ty, format!("{what} cannot be a raw pointer, which is not serializable")),
-        Type::Never(ty) => errors.at(ty, format!("{what} cannot have the type `!`, which has no values")),
+        Type::Infer(ty) => {
+            errors.at(ty, format!("{what} cannot use the placeholder `_`; specify the type"))
+        }
+        Type::FnPtr(ty) => {
+            errors.at(ty, format!("{what} cannot be a function pointer, which is not serializable"))
+        }
+        Type::Ptr(ty) => {
+            errors.at(ty, format!("{what} cannot be a raw pointer, which is not serializable"))
+        }
+        Type::Never(ty) => {
+            errors.at(ty, format!("{what} cannot have the type `!`, which has no values"))
+        }
         Type::Slice(slice) if !sized => check(&slice.elem, what, true, errors),
         Type::Slice(slice) => {
             let item = syntax::readable(&slice.elem);
-            errors.at(slice, format!("{what} must have a size known at compile time; write `Vec<{item}>`"));
+            errors.at(
+                slice,
+                format!("{what} must have a size known at compile time; write `Vec<{item}>`"),
+            );
         }
         Type::Array(array) => check(&array.elem, what, true, errors),
         Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| check(ty, what, true, errors)),
@@ -47,8 +58,10 @@ pub(super) fn must_be_owned(ty: &Type, what: &str, errors: &mut CompileErrors) {
 fn opaque_type(opaque: &TypeImplTrait, what: &str, errors: &mut CompileErrors) {
     match bound(&opaque.bounds, "Stream") {
         Some(stream) if associated_type(stream).is_none() => {
-            errors
-                .at(stream, "the item type of a stream must be specified; write `impl Stream<Item = T>`");
+            errors.at(
+                stream,
+                "the item type of a stream must be specified; write `impl Stream<Item = T>`",
+            );
         }
         Some(_) => errors.at(opaque, format!("{what} cannot contain a stream; {STREAM_PLACES}")),
         None => errors.at(

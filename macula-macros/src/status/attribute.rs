@@ -36,7 +36,10 @@ pub(super) fn status_options(attrs: &[Attribute], errors: &mut CompileErrors) ->
         found = Some(match &attr.meta {
             Meta::List(list) => options(list.tokens.clone(), errors),
             other => {
-                errors.at(other, "expected options in parentheses, such as `#[status(code = 404, public)]`");
+                errors.at(
+                    other,
+                    "expected options in parentheses, such as `#[status(code = 404, public)]`",
+                );
                 Vec::new()
             }
         });
@@ -135,7 +138,9 @@ fn message_error(text: &str) -> Option<String> {
 
 fn key_error(text: &str) -> Option<String> {
     let fine = (1..=KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
-    (!fine).then(|| format!("a data key must be 1 to {KEY_BYTES} bytes long, without control characters"))
+    (!fine).then(|| {
+        format!("a data key must be 1 to {KEY_BYTES} bytes long, without control characters")
+    })
 }
 
 fn word(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> {

@@ -552,7 +552,11 @@ mod tests {
         let comparison = left.compare(&right.digest());
         for node in &comparison.wanted {
             let sealed = right.get(node).unwrap().clone();
-            assert_ne!(left.insert(sealed, now), RecordInsertResult::Stale, "requested record is stale");
+            assert_ne!(
+                left.insert(sealed, now),
+                RecordInsertResult::Stale,
+                "requested record is stale"
+            );
         }
         for node in &comparison.newer_here {
             let sealed = left.get(node).unwrap().clone();

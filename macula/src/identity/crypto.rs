@@ -131,7 +131,10 @@ mod tests {
         let suites = provider().cipher_suites.clone();
         let suites: Vec<_> = suites.iter().map(|suite| suite.suite()).collect();
         assert_eq!(suites.first(), Some(&CipherSuite::TLS13_AES_128_GCM_SHA256));
-        assert!(suites.contains(&CipherSuite::TLS13_AES_256_GCM_SHA384), "older nodes prefer AES-256");
+        assert!(
+            suites.contains(&CipherSuite::TLS13_AES_256_GCM_SHA384),
+            "older nodes prefer AES-256"
+        );
     }
 
     #[test]

@@ -53,9 +53,7 @@ pub enum KeyError {
         path: PathBuf,
     },
     /// The environment variable is unset or does not contain a valid key.
-    #[error(
-        "invalid key in environment variable `{variable}`: expected 64 hexadecimal digits"
-    )]
+    #[error("invalid key in environment variable `{variable}`: expected 64 hexadecimal digits")]
     Variable {
         /// The name of the variable.
         variable: String,

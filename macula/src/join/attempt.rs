@@ -281,14 +281,21 @@ mod tests {
         assert_eq!(waits[99], 15);
         assert_eq!(seed.outcome(), Some("1 is silent"));
         seed.finish(result(&[1], &[], &[1]), &nobody, now, 0.0);
-        assert_eq!(wait(&seed, &nobody, now), Some(8), "jitter spans the upper half of the backoff");
+        assert_eq!(
+            wait(&seed, &nobody, now),
+            Some(8),
+            "jitter spans the upper half of the backoff"
+        );
         // An answer resets the backoff, and a loss is detected immediately.
         assert!(!seed.finish(result(&[1], &[(1, 1)], &[]), &nobody, now, 1.0));
         assert_eq!((seed.outcome(), wait(&seed, &nobody, now)), (None, Some(1)));
         assert_eq!(seed.progress(&nobody), None);
         seed.begin();
         assert_eq!(seed.progress(&nobody), Some("no answer yet"));
-        assert!(!seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0), "the seed may be restarting");
+        assert!(
+            !seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0),
+            "the seed may be restarting"
+        );
         assert!(seed.finish(result(&[1], &[], &[1]), &nobody, now, 1.0));
     }
 

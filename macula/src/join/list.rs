@@ -29,8 +29,10 @@ impl SeedLists {
         variable: Option<OsString>,
         files: Vec<PathBuf>,
     ) -> Result<Self, SeedError> {
-        let mut fixed =
-            parse_host_name.iter().map(|text| Seed::parse(text, "")).collect::<Result<Vec<_>, _>>()?;
+        let mut fixed = parse_host_name
+            .iter()
+            .map(|text| Seed::parse(text, ""))
+            .collect::<Result<Vec<_>, _>>()?;
         fixed.extend(variable.map_or(Ok(Vec::new()), |value| parse_variable(&value))?);
         let files = files.into_iter().map(|path| Ok((path.clone(), read_file(&path)?)));
         let lists = Self { fixed, files: files.collect::<Result<_, SeedError>>()? };

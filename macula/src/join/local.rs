@@ -116,7 +116,8 @@ impl RealmDir {
                 return Ok(published);
             }
         }
-        Err(failed("create an address file in", &self.path, io::ErrorKind::WouldBlock.into()).into())
+        Err(failed("create an address file in", &self.path, io::ErrorKind::WouldBlock.into())
+            .into())
     }
 
     /// Returns the live nodes that others have published here, by id. Removes the files of dead

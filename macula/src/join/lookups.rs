@@ -79,8 +79,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         }
         let (sender, receiver) = oneshot::channel();
         let receiver = receiver.map(|receiver| {
-            receiver
-                .unwrap_or_else(|_| Err(Arc::new(io::Error::other("lookup did not complete"))))
+            receiver.unwrap_or_else(|_| Err(Arc::new(io::Error::other("lookup did not complete"))))
         });
         let answer = receiver.boxed().shared();
         hosts.insert(

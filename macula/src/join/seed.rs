@@ -68,7 +68,10 @@ pub enum SeedError {
         text: String,
     },
     /// The list is not valid UTF-8.
-    #[error("{}invalid seed list: not UTF-8; write one seed per line, such as `host:port`", prefix(at))]
+    #[error(
+        "{}invalid seed list: not UTF-8; write one seed per line, such as `host:port`",
+        prefix(at)
+    )]
     Text {
         /// The file, or the variable.
         at: String,
@@ -188,7 +191,9 @@ fn place(text: &str) -> Option<SeedLocation> {
             let port = port.parse().ok().filter(|port| digits && *port > 0)?;
             Some(SeedLocation::Host { host: parse_host_name(host)?, port })
         }
-        None => Some(SeedLocation::Service { service: SERVICE.into(), host: parse_host_name(text)? }),
+        None => {
+            Some(SeedLocation::Service { service: SERVICE.into(), host: parse_host_name(text)? })
+        }
     }
 }
 

@@ -381,7 +381,8 @@ mod tests {
     #[test]
     fn only_one_claim_about_a_node_is_verified_at_a_time() {
         let mut filter = ClaimFilter::new(8);
-        let (me, known) = (member_with_generation(9, 5), MemberClaim::alive(member_with_generation(2, 5)));
+        let (me, known) =
+            (member_with_generation(9, 5), MemberClaim::alive(member_with_generation(2, 5)));
         let judge = |filter: &mut ClaimFilter, generation| {
             let claim = MemberClaim::down(member_with_generation(2, generation));
             filter.judge(&claim, None, &me, (Some(&known), 1), origin())
@@ -390,8 +391,15 @@ mod tests {
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Drop);
         assert_eq!(filter.settle(&member_with_generation(2, 5), false), None);
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Verify);
-        assert_eq!(filter.settle(&member_with_generation(2, 5), true), None, "a different generation is pending");
-        assert_eq!(filter.settle(&member_with_generation(2, 6), true), Some(MemberClaim::down(member_with_generation(2, 6))));
+        assert_eq!(
+            filter.settle(&member_with_generation(2, 5), true),
+            None,
+            "a different generation is pending"
+        );
+        assert_eq!(
+            filter.settle(&member_with_generation(2, 6), true),
+            Some(MemberClaim::down(member_with_generation(2, 6)))
+        );
         assert_eq!(filter.settle(&member_with_generation(2, 6), true), None);
     }
 
@@ -403,7 +411,9 @@ mod tests {
         assert!(filter.may_renew(now + RENEWAL_INTERVAL));
         for n in 20..30 {
             let claim = MemberClaim::alive(member_with_generation(n, 1));
-            let mut judge = |nodes| filter.judge(&claim, None, &member_with_generation(9, 5), (None, nodes), now);
+            let mut judge = |nodes| {
+                filter.judge(&claim, None, &member_with_generation(9, 5), (None, nodes), now)
+            };
             assert_eq!((judge(1), judge(2)), (ClaimVerdict::Accept, ClaimVerdict::Drop));
         }
         assert_eq!(filter.unconfirmed.len(), 2);
@@ -415,7 +425,12 @@ mod tests {
         let state = prop::sample::select(vec![State::Alive, State::Suspect, State::Down]);
         let claim = (any::<u8>(), any::<u64>(), any::<u16>(), state);
         let claim = claim.prop_map(|(n, generation, incarnation, state)| {
-            postcard::to_stdvec(&MemberClaim::new(member_with_generation(n, generation), incarnation, state)).unwrap()
+            postcard::to_stdvec(&MemberClaim::new(
+                member_with_generation(n, generation),
+                incarnation,
+                state,
+            ))
+            .unwrap()
         });
         let claims = prop::collection::vec(claim, 0..10);
         let tail = prop::collection::vec(any::<u8>(), 0..60);

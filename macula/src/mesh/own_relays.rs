@@ -41,7 +41,10 @@ const REBINDING_CHECK_DELAY: Duration = Duration::from_millis(2);
 impl MeshInner {
     /// Asks a node that is being dialled for this node's observed address, unless this node already
     /// knows that it needs relays.
-    pub(super) fn request_observed_addr(&self, of: SocketAddr) -> Option<oneshot::Receiver<SocketAddr>> {
+    pub(super) fn request_observed_addr(
+        &self,
+        of: SocketAddr,
+    ) -> Option<oneshot::Receiver<SocketAddr>> {
         let may_change = self.reach.may_need_relay && !needs_relay(&self.me());
         let is_far = !of.ip().to_canonical().is_loopback() && NodeIdPrefix::at(&of).is_none();
         let relays = self.endpoint.relays.as_ref().filter(|_| may_change && is_far)?;

@@ -45,7 +45,8 @@ impl SharedKeyDetector {
     /// Checks a newer record of this node. `is_elsewhere` means that the record contains another
     /// address.
     pub(super) fn judge(&mut self, is_elsewhere: bool, now: Instant) -> SharedKeyVerdict {
-        let is_recent = self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);
+        let is_recent =
+            self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);
         let is_shared = self.seen > 0 && (is_elsewhere || self.seen >= MAX_EARLIER_RUNS);
         if !is_recent {
             self.since = Some(now);

@@ -11,7 +11,8 @@ use crate::membership::MembershipInput;
 use crate::wire::Message;
 
 /// Bounds of the time for which a leaving node keeps rejecting calls, which is two round trips.
-const REJECTION_PERIOD: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const REJECTION_PERIOD: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_millis(500));
 /// The time that shutdown waits for peers to receive the goodbye message.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for the last packets of closed connections to be sent.
@@ -47,7 +48,8 @@ impl Mesh {
                 // caller knows they did not run. A closed connection would leave that unknown.
                 let trip = self.0.channels().iter().map(|channel| channel.link.round_trip()).max();
                 if let Some(trip) = trip {
-                    tokio::time::sleep((2 * trip).clamp(REJECTION_PERIOD.0, REJECTION_PERIOD.1)).await;
+                    tokio::time::sleep((2 * trip).clamp(REJECTION_PERIOD.0, REJECTION_PERIOD.1))
+                        .await;
                 }
                 self.0.server.idle().await;
             };

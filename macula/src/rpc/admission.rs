@@ -398,7 +398,11 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 impl Gate {
     /// Whether a call would finish in time if it waited, or whether there are too few samples to
     /// decide.
-    fn meets_deadline(&self, inner: Option<&Self>, fits: impl Fn(Duration, Duration) -> bool) -> bool {
+    fn meets_deadline(
+        &self,
+        inner: Option<&Self>,
+        fits: impl Fn(Duration, Duration) -> bool,
+    ) -> bool {
         if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {
             self.held.expire();
         }

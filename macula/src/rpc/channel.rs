@@ -101,7 +101,9 @@ impl Channel {
             }
         }
         let lost = match self.is_done() {
-            true => RpcError::Unreachable("peer closed the connection before the call arrived".into()),
+            true => {
+                RpcError::Unreachable("peer closed the connection before the call arrived".into())
+            }
             false => RpcError::Disconnected,
         };
         let lost = self.calls().close(|call| call.end(Err(lost.clone())));

@@ -164,7 +164,8 @@ impl Directory {
     /// After a random delay, `observer` learns whether `subject` is up or down at that time.
     fn schedule_membership_update(&mut self, observer: usize, subject: usize) {
         if observer != subject {
-            let at = self.world.now() + self.world.rng.random_range(MEMBERSHIP_DELAY.0..MEMBERSHIP_DELAY.1);
+            let at = self.world.now()
+                + self.world.rng.random_range(MEMBERSHIP_DELAY.0..MEMBERSHIP_DELAY.1);
             self.world.plan(at, Event::News { observer, subject });
         }
     }

@@ -205,7 +205,10 @@ mod tests {
                 let bursts = Some(Bursts { share: 250, longest: 1000 * MS, of_nodes });
                 let share = share_lost(Conditions { bursts, ..Conditions::good() }, apart);
                 let wanted = if of_nodes { 1.0 - 0.75 * 0.75 } else { 0.25 };
-                assert!(near(share, wanted), "loss {share}, expected {wanted}, at interval {apart}");
+                assert!(
+                    near(share, wanted),
+                    "loss {share}, expected {wanted}, at interval {apart}"
+                );
             }
         }
     }

@@ -190,7 +190,8 @@ impl Endpoint {
             let is_off = self.relays.is_none();
             return is_off.then(|| {
                 "peer is reachable only through relays, which this node does not use; start \
-                 this node with `Reach::Auto`".to_owned()
+                 this node with `Reach::Auto`"
+                    .to_owned()
             });
         }
         let own = self.local_addr().ok().filter(|_| self.is_udp)?;

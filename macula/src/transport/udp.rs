@@ -72,7 +72,9 @@ impl AsyncUdpSocket for LinuxSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // The send fails only if it would block.
-        self.state.send(self.io.get_ref().into(), transmit).inspect_err(|_| self.wait_until_writable())
+        self.state
+            .send(self.io.get_ref().into(), transmit)
+            .inspect_err(|_| self.wait_until_writable())
     }
 
     fn poll_recv(

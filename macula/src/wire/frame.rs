@@ -62,7 +62,9 @@ impl FrameDecoder {
     /// The next complete frame, if any. Zero-copy unless the frame spans several reads.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, WireError> {
         if self.begun.is_empty() {
-            let Some(prefix) = self.rest.first_chunk::<LENGTH_PREFIX_BYTES>() else { return Ok(None) };
+            let Some(prefix) = self.rest.first_chunk::<LENGTH_PREFIX_BYTES>() else {
+                return Ok(None);
+            };
             let length = self.length(*prefix)?;
             if self.rest.len() < LENGTH_PREFIX_BYTES + length {
                 return Ok(None);

@@ -130,7 +130,10 @@ async fn old_release_gets_a_started_status_only_when_the_method_is_known_to_have
     let victim = Victim::new().await;
     for (name, id, has_begun) in [("Unknown", TOKEN, false), ("Begun", TOKEN + 1, true)] {
         let method = Method::new("pass", id, KEY, Gate::new(1, 0));
-        victim.mesh.serve(Service::new(name, [method], Arc::new(FailedForwarder(has_begun)))).unwrap();
+        victim
+            .mesh
+            .serve(Service::new(name, [method], Arc::new(FailedForwarder(has_begun))))
+            .unwrap();
     }
     let (_old, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&long_request(2, TOKEN)).await;

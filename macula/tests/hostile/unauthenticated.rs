@@ -32,7 +32,10 @@ async fn idle_unauthenticated_peer_is_disconnected_after_the_admission_timeout()
     let rude = RawPeer::connect(&victim, 9).await;
     assert_eq!(rude.closed().await, REFUSED);
     let took = began.elapsed();
-    assert!((ADMISSION_TIMEOUT..ADMISSION_TIMEOUT + ADMISSION_TIMEOUT / 2).contains(&took), "{took:?}");
+    assert!(
+        (ADMISSION_TIMEOUT..ADMISSION_TIMEOUT + ADMISSION_TIMEOUT / 2).contains(&took),
+        "{took:?}"
+    );
     assert_eq!(victim.refusal(rude.addr).await, "it took too long to prove itself");
     victim.expect_healthy(0).await;
 }

@@ -164,7 +164,8 @@ async fn all_crashed_nodes_are_detected_immediately_when_one_was_called() {
     let crashed = Instant::now();
     let lost = timeout(PATIENCE, call).await.unwrap().unwrap().result.unwrap_err();
     assert_eq!(lost, RpcError::Disconnected);
-    until(&client, PATIENCE, "all servers are removed", |mesh| mesh.view().nodes().len() == 1).await;
+    until(&client, PATIENCE, "all servers are removed", |mesh| mesh.view().nodes().len() == 1)
+        .await;
     println!("all servers were removed after {:?}", crashed.elapsed());
     assert!(crashed.elapsed() < DETECTION_TIMEOUT, "{:?}", crashed.elapsed());
 }

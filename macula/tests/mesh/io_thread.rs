@@ -34,7 +34,9 @@ impl Handler for Tester {
         call: Incoming,
     ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
         let home = self.0;
-        let look = move || HANDLERS_ON_WRONG_RUNTIME.fetch_add((Handle::current().id() != home).into(), SeqCst);
+        let look = move || {
+            HANDLERS_ON_WRONG_RUNTIME.fetch_add((Handle::current().id() != home).into(), SeqCst)
+        };
         look();
         Box::pin(async move {
             look();

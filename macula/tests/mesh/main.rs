@@ -213,8 +213,10 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
         let later = Arc::new(Semaphore::new(0));
         let server = site.server_until("server", later.clone()).0.start().await.unwrap();
         for mesh in [&client, &other] {
-            until(mesh, PATIENCE, "the service is known", |mesh| !mesh.view().providers(LATER).is_empty())
-                .await;
+            until(mesh, PATIENCE, "the service is known", |mesh| {
+                !mesh.view().providers(LATER).is_empty()
+            })
+            .await;
         }
         let body = Bytes::from(vec![7; size]);
         let calls: tokio::task::JoinSet<_> = (0..CALLS)
@@ -236,7 +238,8 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
             assert_eq!(result.map(|reply| reply.len()), Ok(size));
         }
         for mesh in [&client, &other] {
-            until(mesh, PATIENCE, "the server has left", |mesh| mesh.view().nodes().len() == 2).await;
+            until(mesh, PATIENCE, "the server has left", |mesh| mesh.view().nodes().len() == 2)
+                .await;
         }
     }
 }

@@ -91,7 +91,10 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
     told.extend_from_slice(&log.0.lock().unwrap());
 
     assert!(told.len() > 10_000, "the log was not captured: {} bytes", told.len());
-    assert!(contains_secret(&told, keys[0].id().as_bytes()), "the search must find the public node id");
+    assert!(
+        contains_secret(&told, keys[0].id().as_bytes()),
+        "the search must find the public node id"
+    );
     let text = String::from_utf8_lossy(&told);
     assert_eq!(text.matches("the cookie has fewer than 16 bytes").count(), 1, "one warning");
     for secret in [&cookie, &other, &short] {

@@ -193,7 +193,9 @@ pub(crate) fn until(is_so: impl Fn() -> bool) -> impl Future<Output = ()> {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(60 * SECOND, wait).await.unwrap_or_else(|_| panic!("timed out waiting for the condition at {place}"));
+        timeout(60 * SECOND, wait)
+            .await
+            .unwrap_or_else(|_| panic!("timed out waiting for the condition at {place}"));
     }
 }
 

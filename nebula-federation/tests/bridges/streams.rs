@@ -22,7 +22,11 @@ async fn items_arrive_in_order_in_both_directions() {
         assert_eq!(numbers.try_collect::<Vec<_>>().await.unwrap(), Vec::from_iter(0..count));
     }
     assert_eq!(shop.stock.sum(usize::MAX, stream::iter(1..=10_000)).await.unwrap(), 50_005_000);
-    assert_eq!(shop.stock.sum(3, stream::iter(1..)).await.unwrap(), 6, "the handler should stop reading");
+    assert_eq!(
+        shop.stock.sum(3, stream::iter(1..)).await.unwrap(),
+        6,
+        "the handler should stop reading"
+    );
     let slow = stream::iter([1, 2]).then(async |number: u64| {
         sleep(10 * SECOND).await;
         number

@@ -82,7 +82,8 @@ impl<'j> Message<'j> {
             RpcError::new(400, PARSE_ERROR, format!("invalid JSON body: {error}"))
         })?;
         let invalid = |text: &str| RpcError::new(400, INVALID_REQUEST, text);
-        let fields = Fields::from_object(json).ok_or_else(|| invalid("the body must be one object, not a batch"))?;
+        let fields = Fields::from_object(json)
+            .ok_or_else(|| invalid("the body must be one object, not a batch"))?;
         if fields.text("jsonrpc").as_deref() != Some("2.0") {
             return Err(invalid("`jsonrpc` must be \"2.0\""));
         }
@@ -107,7 +108,9 @@ impl<'j> Message<'j> {
             return Ok(ProtocolFamily::Handshake);
         }
         // The oldest version has no such header.
-        let Some(version) = headers.get(VERSION_HEADER) else { return Ok(ProtocolFamily::Handshake) };
+        let Some(version) = headers.get(VERSION_HEADER) else {
+            return Ok(ProtocolFamily::Handshake);
+        };
         let version = String::from_utf8_lossy(version.as_bytes());
         if HANDSHAKE_VERSIONS.contains(&&*version) {
             return Ok(ProtocolFamily::Handshake);
@@ -117,7 +120,9 @@ impl<'j> Message<'j> {
             let data = Some(json!({ "supported": versions(), "requested": version }));
             return Err(RpcError { data, ..RpcError::new(400, UNSUPPORTED_VERSION, text) });
         }
-        if stated.is_none() || self.meta.get(META_CAPABILITIES).and_then(Fields::from_object).is_none() {
+        if stated.is_none()
+            || self.meta.get(META_CAPABILITIES).and_then(Fields::from_object).is_none()
+        {
             let text = format!("`_meta` must contain `{META_VERSION}` and `{META_CAPABILITIES}`");
             return Err(RpcError::new(400, INVALID_PARAMS, text));
         }

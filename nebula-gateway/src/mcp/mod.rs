@@ -19,8 +19,10 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use self::message::{ProtocolFamily, HANDSHAKE_VERSIONS, Message, RpcError, versions};
-use crate::call::{AdmittedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER};
+use self::message::{HANDSHAKE_VERSIONS, Message, ProtocolFamily, RpcError, versions};
+use crate::call::{
+    AdmittedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER,
+};
 use crate::descriptions::MAX_AGE;
 use crate::response::{CallFailure, json_response};
 
@@ -171,7 +173,8 @@ impl McpServer {
         })?;
         let arguments = message.arguments()?;
         if let Some(parent) = message.meta.text(TRACEPARENT_HEADER) {
-            request.continue_trace(&parent, &message.meta.text(TRACESTATE_HEADER).unwrap_or_default());
+            request
+                .continue_trace(&parent, &message.meta.text(TRACESTATE_HEADER).unwrap_or_default());
         }
         let (text, structured) =
             match tool::call(tool, arguments, &mut request, self.reader.max_body).await {

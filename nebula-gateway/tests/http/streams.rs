@@ -24,7 +24,12 @@ struct ObservedResponse {
     seconds: (u64, u64),
 }
 
-async fn play(app: &axum::Router, script: &str, version: Version, asks_end: bool) -> ObservedResponse {
+async fn play(
+    app: &axum::Router,
+    script: &str,
+    version: Version,
+    asks_end: bool,
+) -> ObservedResponse {
     let request = Request::post("/Player/play").header("content-type", "application/json");
     let request = if asks_end { request.header("nebula-end", "line") } else { request };
     let request = request.version(version).body(Body::from(json!([script]).to_string())).unwrap();

@@ -72,9 +72,18 @@ impl Attempt {
         let (outcome, error) = made.catch_unwind().await.unwrap_or_else(panicked);
         let pause = self.history.pause(outcome, &queue.settings, rand::random());
         let Self { id, token, has_key, is_recurring, .. } = self;
-        let (is_finished, error) = (outcome == Outcome::Done && !is_recurring, sanitize_error(&error));
-        let end =
-            AttemptResult { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() };
+        let (is_finished, error) =
+            (outcome == Outcome::Done && !is_recurring, sanitize_error(&error));
+        let end = AttemptResult {
+            id,
+            token,
+            has_key,
+            is_finished,
+            outcome,
+            error,
+            pause,
+            at: Instant::now(),
+        };
         // The process's panic hook has already reported any panic.
         let _ = catch_unwind(AssertUnwindSafe(|| report(queue, call.as_ref().ok(), &end)));
         end
@@ -90,7 +99,10 @@ impl Attempt {
             return (Outcome::Refused, "the runner of the final attempt was lost".to_owned());
         }
         let Some(timeout) = time_for_call(self.timeout, self.asked.elapsed()) else {
-            return (Outcome::Refused, "the lease had nearly expired when the job arrived".to_owned());
+            return (
+                Outcome::Refused,
+                "the lease had nearly expired when the job arrived".to_owned(),
+            );
         };
         tokio::select! {
             // Check the lease first, so that a handler does not resume after the process was

@@ -74,7 +74,11 @@ impl Runner {
     }
 
     /// Stores the results, with retries. Returns how many had a valid token.
-    async fn store(&self, connection: &Connection, ends: &[AttemptResult]) -> Result<usize, JobsError> {
+    async fn store(
+        &self,
+        connection: &Connection,
+        ends: &[AttemptResult],
+    ) -> Result<usize, JobsError> {
         let mut stored = send(connection, ends).await;
         if stored.is_ok() {
             return stored;
@@ -97,7 +101,8 @@ impl Runner {
 }
 
 async fn send(connection: &Connection, ends: &[AttemptResult]) -> Result<usize, JobsError> {
-    let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) = ends.iter().partition(|end| end.is_finished);
+    let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
+        ends.iter().partition(|end| end.is_finished);
     let ids = |ends: &[&AttemptResult]| Vec::from_iter(ends.iter().map(|end| end.id));
     let tokens = |ends: &[&AttemptResult]| Vec::from_iter(ends.iter().map(|end| end.token));
     let params: [(&(dyn ToSql + Sync), Type); 8] = [

@@ -109,7 +109,9 @@ impl History {
             Outcome::Done => return None,
             Outcome::Refused if self.is_exhausted() => return None,
             Outcome::Refused if self.refused_for >= settings.give_up_after => return None,
-            Outcome::Refused => self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF),
+            Outcome::Refused => {
+                self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF)
+            }
             _ if self.attempts >= self.max_attempts => return None,
             Outcome::Failed | Outcome::Unknown => {
                 let factor = 2_u32.saturating_pow(self.attempts.saturating_sub(1));

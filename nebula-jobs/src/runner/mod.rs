@@ -72,7 +72,11 @@ async fn run(jobs: Jobs, stop: CancellationToken) {
     let ((ended, ends), (renew, renewals)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     let ends = tokio::sync::Mutex::new(ends);
     let work = async {
-        tokio::join!(runner.store_results(&ends), runner.store_results(&ends), runner.take(ended, renew))
+        tokio::join!(
+            runner.store_results(&ends),
+            runner.store_results(&ends),
+            runner.take(ended, renew)
+        )
     };
     let support = async {
         let renew = leases::renew(runner.queue.database.connection(), renewals);
@@ -87,7 +91,11 @@ async fn run(jobs: Jobs, stop: CancellationToken) {
 
 impl Runner {
     /// Claims jobs until the runner stops, then waits for the in-flight calls.
-    async fn take(&self, ended: mpsc::UnboundedSender<AttemptResult>, renew: mpsc::UnboundedSender<Renewal>) {
+    async fn take(
+        &self,
+        ended: mpsc::UnboundedSender<AttemptResult>,
+        renew: mpsc::UnboundedSender<Renewal>,
+    ) {
         let Queue { node, name, database, .. } = &*self.queue;
         let (connection, mut running, mut is_failing) =
             (database.connection(), JoinSet::new(), false);

@@ -80,7 +80,10 @@ impl Runs {
     }
 
     pub(crate) async fn next(&self) -> Run {
-        timeout(TEST_TIMEOUT, self.0.lock().await.recv()).await.expect("no handler started").unwrap()
+        timeout(TEST_TIMEOUT, self.0.lock().await.recv())
+            .await
+            .expect("no handler started")
+            .unwrap()
     }
 
     pub(crate) async fn expect(&self, name: &str) -> Run {

@@ -130,10 +130,17 @@ fn check_journal(journal: &[(String, u32, u64)]) -> JournalSummary {
     for (what, process, job) in journal {
         match what.as_str() {
             "began" => {
-                assert_eq!(running.insert(*job, *process), None, "job {job} ran concurrently with itself");
+                assert_eq!(
+                    running.insert(*job, *process),
+                    None,
+                    "job {job} ran concurrently with itself"
+                );
                 if let Some(last) = key_of(*job).and_then(|key| last_of_key.insert(key, *job)) {
                     let is_over = verdict.completed.contains(&last) && !running.contains_key(&last);
-                    assert!(last == *job || last < *job && is_over, "job {job} started after {last}");
+                    assert!(
+                        last == *job || last < *job && is_over,
+                        "job {job} started after {last}"
+                    );
                 }
             }
             "completed" | "dropped" => {

@@ -8,7 +8,9 @@ use nebula::prelude::*;
 use nebula_jobs::admin::{self, Change, JobFilter, JobState};
 use nebula_jobs::{Jobs, JobsError, Priority};
 
-use crate::fixture::{HOUR, Runs, TestQueue, WorkClient, eventually, node_in, outcomes, shared_server};
+use crate::fixture::{
+    HOUR, Runs, TestQueue, WorkClient, eventually, node_in, outcomes, shared_server,
+};
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 

@@ -12,7 +12,9 @@ pub(crate) const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
 /// Runs a test in virtual time with a timeout, since a stuck test would otherwise run forever.
 pub(crate) fn run(seed: u64, test: impl AsyncFnOnce(Cluster)) {
     let limit = Duration::from_secs(600);
-    testing::run(seed, async |cluster| timeout(limit, test(cluster)).await.expect("test timed out"));
+    testing::run(seed, async |cluster| {
+        timeout(limit, test(cluster)).await.expect("test timed out")
+    });
 }
 
 /// Starts the voters, and waits until they grant locks.

@@ -100,7 +100,11 @@ fn shards_move_immediately_with_greater_tokens_on_graceful_joins_and_leaves() {
             assert_eq!(before.cmp(after).is_lt(), home.id() == second.id());
         }
         let calls = [&first, &second].into_iter().flat_map(|node| node.mesh().served_calls());
-        assert_eq!(calls.map(|it| it.counts.failed).sum::<u64>(), 0, "callers should know the shards");
+        assert_eq!(
+            calls.map(|it| it.counts.failed).sum::<u64>(),
+            0,
+            "callers should know the shards"
+        );
         cluster.shutdown(&first).await.unwrap();
         assert!(tokens().await.iter().zip(&after).all(|(last, after)| last >= after));
     });

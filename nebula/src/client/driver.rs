@@ -237,7 +237,10 @@ impl CallDriver {
     /// Abandons the attempt on the only candidate if that node has become unresponsive, another
     /// candidate has appeared, and the call may be retried. If there were several candidates from
     /// the start, the connection aborts the attempt instead.
-    fn abandon_unresponsive_node(&mut self, payload: &dyn CallPayload) -> Option<Box<FailedAttempt>> {
+    fn abandon_unresponsive_node(
+        &mut self,
+        payload: &dyn CallPayload,
+    ) -> Option<Box<FailedAttempt>> {
         let Self { own_node, plan, candidates, running, failover, .. } = self;
         let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
         else {

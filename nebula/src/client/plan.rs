@@ -298,7 +298,9 @@ fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), C
     let (mut headers, fault) =
         headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
     let is_nested = !trace.is_empty() && !spec.is_cast;
-    let cycle = is_nested.then(|| propagate_call_chain(&mut headers, spec.method.names().0).err()).flatten();
+    let cycle = is_nested
+        .then(|| propagate_call_chain(&mut headers, spec.method.names().0).err())
+        .flatten();
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
     };

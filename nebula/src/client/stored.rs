@@ -125,7 +125,9 @@ impl StoredCall {
     ) -> Result<Self, String> {
         let CallSpec { shared, options, .. } = spec;
         if !matches!(spec.target, CallTarget::Unsaid) || shared.options.requirement().is_some() {
-            return Err("`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned());
+            return Err(
+                "`to`, `pick` and `version` are not supported; select nodes with `on`".to_owned()
+            );
         }
         if let Some(refusal) = options.refusal() {
             return Err(refusal.to_string());
@@ -328,8 +330,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stored_call_keeps_the_trace_but_not_the_bridge_path_of_its_handler()
-    {
+    async fn stored_call_keeps_the_trace_but_not_the_bridge_path_of_its_handler() {
         let builder = Node::builder("a").cookie("of this test");
         let network = macula::MemoryNetwork::new(1);
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();

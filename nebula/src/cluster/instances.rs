@@ -108,7 +108,12 @@ impl ServiceInstance {
 
     /// Creates a local instance from a contract, without version, class, metadata or status.
     /// `started` is in milliseconds since the Unix epoch.
-    pub(crate) fn from_contract(info: &ServiceInfo, node: NodeId, node_name: &str, started: u64) -> Self {
+    pub(crate) fn from_contract(
+        info: &ServiceInfo,
+        node: NodeId,
+        node_name: &str,
+        started: u64,
+    ) -> Self {
         let methods = info.methods().iter().map(|method| InstanceMethod {
             name: method.method_name().to_owned(),
             key: SignatureKey::from_bytes(method.key()),
@@ -236,7 +241,9 @@ impl fmt::Display for MissingServices {
         }
         write!(f, " after {:?}: ", self.waited)?;
         f.write_str(match self.stopped {
-            false => "check that their nodes are running and have joined this cluster, or wait longer",
+            false => {
+                "check that their nodes are running and have joined this cluster, or wait longer"
+            }
             true => "this node has been shut down",
         })
     }

@@ -184,7 +184,10 @@ fn check_tags(name: &str, own: &BTreeSet<String>, topology: &Topology) -> Result
 fn check_selectors(info: &'static ServiceInfo, topology: &Topology) -> Result<()> {
     for text in selectors(info) {
         topology.check(&parse_selector(text)).map_err(|unknown| {
-            Error::msg(format!("invalid selector `{text}` on service `{}`: {unknown}", info.service_name()))
+            Error::msg(format!(
+                "invalid selector `{text}` on service `{}`: {unknown}",
+                info.service_name()
+            ))
         })?;
     }
     Ok(())

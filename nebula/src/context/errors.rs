@@ -21,7 +21,9 @@ pub enum ExtendError {
     )]
     Latest,
     /// The call has finished or was cancelled, or its deadline has passed.
-    #[error("cannot extend the deadline: the caller is no longer waiting; stop working on the call")]
+    #[error(
+        "cannot extend the deadline: the caller is no longer waiting; stop working on the call"
+    )]
     Over,
     /// The requested time is less than a microsecond.
     #[error("the deadline extension must be at least one microsecond")]

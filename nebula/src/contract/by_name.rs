@@ -104,7 +104,8 @@ enum BadServiceNameReason {
 
 /// The renamed contracts, by the type of their client and the new name. Entries are never removed,
 /// like the contracts themselves. There are few, since the names are part of the program.
-static RENAMED_CONTRACTS: Mutex<BTreeMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(BTreeMap::new());
+static RENAMED_CONTRACTS: Mutex<BTreeMap<(TypeId, &str), &ServiceInfo>> =
+    Mutex::new(BTreeMap::new());
 
 impl ServiceInfo {
     /// Returns this contract under another wire name. `client` is the type of its client.

@@ -167,7 +167,9 @@ pub(crate) enum ProviderWaitLimit {
 pub fn parse_selector(text: &'static str) -> Selector {
     match text.parse() {
         Ok(selector) => selector,
-        Err(error) => panic!("invalid selector `{text}`, although it was valid at compile time: {error}"),
+        Err(error) => {
+            panic!("invalid selector `{text}`, although it was valid at compile time: {error}")
+        }
     }
 }
 

@@ -120,7 +120,9 @@ pub enum UnknownPolicy {
     )]
     Name(Box<str>),
     /// `sticky` needs a key, which a string cannot provide.
-    #[error("cannot parse policy `sticky` from a string: it needs a key; use `Policy::sticky(key)`")]
+    #[error(
+        "cannot parse policy `sticky` from a string: it needs a key; use `Policy::sticky(key)`"
+    )]
     LacksKey,
 }
 

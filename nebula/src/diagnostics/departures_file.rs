@@ -67,7 +67,8 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
 }
 
 fn decode_departures(bytes: &[u8]) -> Result<StoredDepartures, String> {
-    let content = bytes.strip_prefix(FORMAT).ok_or("unknown file format: not written by this release")?;
+    let content =
+        bytes.strip_prefix(FORMAT).ok_or("unknown file format: not written by this release")?;
     codec::decode(content, Format::Cbor).map_err(|error| error.to_string())
 }
 

@@ -118,7 +118,8 @@ impl HistoryRecorder {
         let mut table = self.history.table.lock();
         self.newcomers.retain(|(id, came)| {
             let is_waiting = |node: NodeInfo| !table.replace_by(&node, *came);
-            now.saturating_sub(*came) < REPLACEMENT_STARTUP_WINDOW && nodes.get(*id).is_some_and(is_waiting)
+            now.saturating_sub(*came) < REPLACEMENT_STARTUP_WINDOW
+                && nodes.get(*id).is_some_and(is_waiting)
         });
         let living = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
         table.prune(living, now);

@@ -65,7 +65,9 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn cluster_history(&self) -> ClusterHistory {
-        self.node().map(|node| node.history().local_cluster_history(node.mesh())).unwrap_or_default()
+        self.node()
+            .map(|node| node.history().local_cluster_history(node.mesh()))
+            .unwrap_or_default()
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {

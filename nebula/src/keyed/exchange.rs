@@ -79,7 +79,12 @@ impl Site {
 }
 
 pub(super) fn service<T: Send + 'static>(objects: &Arc<Actors<T>>, name: &str) -> rpc::Service {
-    let method = rpc::Method::new("ask", method_id(name), VERSION, Gate::new(MAX_CONCURRENT_MESSAGES, MAX_CONCURRENT_MESSAGES));
+    let method = rpc::Method::new(
+        "ask",
+        method_id(name),
+        VERSION,
+        Gate::new(MAX_CONCURRENT_MESSAGES, MAX_CONCURRENT_MESSAGES),
+    );
     rpc::Service::new(name, [method], Arc::new(ClaimHandler(Arc::downgrade(objects))))
 }
 
@@ -89,8 +94,7 @@ impl<T: Send + 'static> ClaimHandler<T> {
     fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, HandlerError> {
         let objects = self.0.upgrade().ok_or(HandlerError::Draining)?;
         let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
-        let (is_exclusive, message) =
-            read(body).ok_or_else(|| malformed("unknown message"))?;
+        let (is_exclusive, message) = read(body).ok_or_else(|| malformed("unknown message"))?;
         objects.read_status();
         let written = objects.with_table(|table| {
             let settings = table.settings();

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Key;
 use super::exchange::Message;
-use super::logic::claims::{CLAIM_RESTART_TIMEOUT, Answer, Claim, Question, Verdict};
+use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
 use super::logic::peers::PeerLiveness;
 use super::objects::{ActiveActor, Actors, Turn, not_hosted_here};
 use super::upkeep::Site;
@@ -43,7 +43,8 @@ impl<T: Send + 'static> Turn<T> {
             None => make.await,
             Some(lock) => lock.hold(make).await.map_err(|_| not_hosted_here())?,
         };
-        let panicked = |_| Refusal::Failed("cannot activate the actor: its factory panicked".into());
+        let panicked =
+            |_| Refusal::Failed("cannot activate the actor: its factory panicked".into());
         self.object = Some(Box::new(ActiveActor { value: made.map_err(panicked)??, key, lock }));
         Ok(self)
     }

@@ -20,7 +20,7 @@ use crate::client::key::EXCLUSIVE_METADATA;
 use crate::context::Context;
 use crate::contract::ServiceInfo;
 use crate::keyed::logic::table::Settings;
-use crate::keyed::objects::{Entering, Make, Actors, Turn};
+use crate::keyed::objects::{Actors, Entering, Make, Turn};
 use crate::keyed::upkeep::KeyedPlugin;
 use crate::keyed::{Key, LeaveReason};
 use crate::payload::method::Service as Contract;
@@ -94,8 +94,9 @@ impl Service {
         K: From<Key>,
         E: Display + 'static,
     {
-        let make: Make<T> =
-            Box::new(move |key| make(key.into()).map(|made| made.map_err(activation_error)).boxed());
+        let make: Make<T> = Box::new(move |key| {
+            make(key.into()).map(|made| made.map_err(activation_error)).boxed()
+        });
         let objects = Arc::new(Actors::new(make, T::Provider::leave));
         let settings = Arc::new(Mutex::new(Settings::DEFAULT));
         let mut service = Self::from_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&objects)));

@@ -194,7 +194,11 @@ impl<T: Send + 'static> Turn<T> {
     /// For a dispatcher that starts no method.
     pub(crate) const NONE: Self = Self { objects: None, id: 0, object: None, is_running: false };
 
-    pub(super) fn new(objects: Arc<Actors<T>>, id: u32, object: Option<Box<ActiveActor<T>>>) -> Self {
+    pub(super) fn new(
+        objects: Arc<Actors<T>>,
+        id: u32,
+        object: Option<Box<ActiveActor<T>>>,
+    ) -> Self {
         Self { objects: Some(objects), id, object, is_running: false }
     }
 

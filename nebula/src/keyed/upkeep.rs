@@ -116,7 +116,8 @@ impl<T: Send + 'static> KeyedPlugin<T> {
         let node = host.node().ok_or_else(|| Error::msg("the node has stopped"))?;
         let (name, settings) = (host.service(), *self.settings.lock());
         if name.len() > MAX_NAME_BYTES {
-            let advice = format!("a keyed service name must be at most {MAX_NAME_BYTES} bytes long");
+            let advice =
+                format!("a keyed service name must be at most {MAX_NAME_BYTES} bytes long");
             return Err(Error::msg(advice));
         }
         let mut others = node.cluster().instances(name).into_iter().filter(|other| !other.local);

@@ -164,8 +164,9 @@ impl Node {
         let serves = infos().any(ServiceInfo::is_global);
         self.calls().topology.replace(self.mesh(), DeclaredTopology::new(topology), |old, new| {
             let warning = UncountedVotesWarning::for_node(self.name(), serves, &new.topology);
-            let before =
-                old.and_then(|old| UncountedVotesWarning::for_node(self.name(), serves, &old.topology));
+            let before = old.and_then(|old| {
+                UncountedVotesWarning::for_node(self.name(), serves, &old.topology)
+            });
             warning.filter(|warning| before != Some(*warning))
         })
     }

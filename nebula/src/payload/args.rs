@@ -202,9 +202,7 @@ const MAX_NAME: usize = 64;
 pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malformed> {
     let (given, mut rest) = read::take_map_head(bytes)?;
     if given > MAX_ARGS {
-        return Err(Malformed::of(format!(
-            "expected at most {MAX_ARGS} arguments, got {given}"
-        )));
+        return Err(Malformed::of(format!("expected at most {MAX_ARGS} arguments, got {given}")));
     }
     let (mut names, mut values) = (Vec::new(), Vec::new());
     for _ in 0..given {

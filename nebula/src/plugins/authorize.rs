@@ -258,7 +258,10 @@ mod tests {
             let config = AuthorizeConfig { rules, others, judge_this_node: false };
             let decide = |caller| config.decide(Some(caller), "find").map(|(verdict, _)| verdict);
             assert_eq!((decide(&unknown), decide(&known)), (on_unknown, on_known), "{config:?}");
-            assert!(config.decide(None, "find").is_some(), "a caller without a node has no name to wait for");
+            assert!(
+                config.decide(None, "find").is_some(),
+                "a caller without a node has no name to wait for"
+            );
         }
     }
 }

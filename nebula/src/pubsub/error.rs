@@ -123,7 +123,9 @@ impl fmt::Display for NotReceived {
         match &self.delivery {
             DeliveryOutcome::NotDelivered => f.write_str(" did not receive it"),
             DeliveryOutcome::Failed(error) => write!(f, " failed: {error:?}"),
-            DeliveryOutcome::Done | DeliveryOutcome::Unknown => f.write_str(" may have received it"),
+            DeliveryOutcome::Done | DeliveryOutcome::Unknown => {
+                f.write_str(" may have received it")
+            }
         }
     }
 }

@@ -72,7 +72,8 @@ impl<'n, E: Event> Publish<'n, E> {
 
     /// An event, or the reason why it cannot be published.
     pub(super) fn checked(node: &'n Node, event: Result<E, PublishError>) -> Self {
-        let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
+        let options =
+            Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
         Self { node, event, options }
     }
 
@@ -221,7 +222,8 @@ pub(super) async fn publish_encoded(
 ) -> Result<(), PublishError> {
     // A publishing loop must yield to the tasks that send events.
     tokio::task::coop::consume_budget().await;
-    let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
+    let options =
+        Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
     PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
 }
 
@@ -248,9 +250,11 @@ impl PendingPublish {
     ) -> Result<Published, PublishError> {
         let deadline = Instant::now() + self.options.timeout;
         if !self.topic.is_published() {
-            let begin = start_publishing(EventHub::for_node(node), Arc::clone(&self.topic), node.clone());
+            let begin =
+                start_publishing(EventHub::for_node(node), Arc::clone(&self.topic), node.clone());
             let begun = timeout_at(deadline, run_in_task(node, begin)).await;
-            begun.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
+            begun
+                .map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
         }
         let needed = self.topic.outbox.lock().needed();
         let outgoing = match (self.encode)(&self.event, &self.topic, needed, trace) {
@@ -360,7 +364,9 @@ fn encode<E: Event>(
     }
     let outgoing = OutgoingEvent { key, compact, named };
     match outgoing.len() {
-        bytes if bytes > MAX_EVENT_BYTES => Err(PublishError::TooLarge { bytes, limit: MAX_EVENT_BYTES }),
+        bytes if bytes > MAX_EVENT_BYTES => {
+            Err(PublishError::TooLarge { bytes, limit: MAX_EVENT_BYTES })
+        }
         _ => Ok(outgoing),
     }
 }

@@ -72,7 +72,14 @@ impl<'n, E: Event> Subscribe<'n, E> {
     pub(super) fn new(node: &'n Node) -> Self {
         let wanted = Ok(KeySelection::Everything);
         let (is_lossless, skips_own) = (false, false);
-        Self { node, wanted, buffer: DEFAULT_BUFFER_CAPACITY, is_lossless, skips_own, kind: PhantomData }
+        Self {
+            node,
+            wanted,
+            buffer: DEFAULT_BUFFER_CAPACITY,
+            is_lossless,
+            skips_own,
+            kind: PhantomData,
+        }
     }
 
     /// Joins a queue group: each event goes to one worker of the group, on any node.
@@ -80,7 +87,8 @@ impl<'n, E: Event> Subscribe<'n, E> {
     /// Call this first. Groups do not support the other options, and the worker fails to start if
     /// any is set.
     pub fn group(self, name: impl Into<String>) -> JoinGroup<'n, E> {
-        let has_options = self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.skips_own;
+        let has_options =
+            self.buffer != DEFAULT_BUFFER_CAPACITY || self.is_lossless || self.skips_own;
         JoinGroup::new(self.node, name.into(), has_options)
     }
 }

@@ -28,7 +28,7 @@ use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEA
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
-use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TYPES_HEADER, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
 use crate::payload::values::TypedPayload;
 
 /// Handles remote calls to the service in a slot. The plugins of the service may change at any

@@ -47,10 +47,7 @@ impl SharedMetrics {
                 metrics::Unit::Bytes,
                 "size of the shared object entries, as counted against the limit",
             ),
-            sent: counter(
-                "nebula_shared_sent_total",
-                "shared object changes sent to other nodes",
-            ),
+            sent: counter("nebula_shared_sent_total", "shared object changes sent to other nodes"),
             received: counter(
                 "nebula_shared_received_total",
                 "shared object changes received from other nodes",

@@ -200,7 +200,10 @@ mod tests {
         for name in ["d", "a", "b", "d"] {
             set(&mut table, name, true);
         }
-        assert_eq!(reported_keys(&mut table, id), ["b", "c", "d", "a"].map(|name| (key(name), false)));
+        assert_eq!(
+            reported_keys(&mut table, id),
+            ["b", "c", "d", "a"].map(|name| (key(name), false))
+        );
         set(&mut table, "b", false);
         assert_eq!(reported_keys(&mut table, id), [(key("b"), true)]);
         assert_eq!(reported_keys(&mut table, id), []);
@@ -217,7 +220,10 @@ mod tests {
             [("b", false), ("c", false), ("d", false), ("d", true), ("a", true), ("e", true)];
         changes.into_iter().for_each(|(name, is_there)| set(&mut table, name, is_there));
         let expected = [("e", false), ("b", true), ("d", false), ("a", true)];
-        assert_eq!(reported_keys(&mut table, id), expected.map(|(name, was_there)| (key(name), was_there)));
+        assert_eq!(
+            reported_keys(&mut table, id),
+            expected.map(|(name, was_there)| (key(name), was_there))
+        );
     }
 
     #[test]

@@ -80,11 +80,12 @@ impl Status {
         let StatusFields { code, http, message, data, reference, internal } = &*self.0;
         let mut room = MAX_BYTES.saturating_sub(HEAD);
         let pairs = data.iter().filter(|(key, _)| key.len() <= MAX_KEY_BYTES);
-        let pairs = pairs.map(|(key, value)| (key, cut(value, MAX_VALUE_BYTES))).filter(|(key, value)| {
-            let left = room.checked_sub(key.len() + value.len() + LENGTHS);
-            room = left.unwrap_or(room);
-            left.is_some()
-        });
+        let pairs =
+            pairs.map(|(key, value)| (key, cut(value, MAX_VALUE_BYTES))).filter(|(key, value)| {
+                let left = room.checked_sub(key.len() + value.len() + LENGTHS);
+                room = left.unwrap_or(room);
+                left.is_some()
+            });
         let data = pairs.map(|(key, value)| (key.clone(), value)).collect();
         let message = cut(message, MAX_MESSAGE_BYTES).into();
         let (code, http, reference, internal) = (code.clone(), *http, *reference, *internal);

@@ -15,7 +15,7 @@ use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
 use crate::error::{Error, Result};
-use crate::keyed::report::{ErasedActors, ActorList};
+use crate::keyed::report::{ActorList, ErasedActors};
 use crate::node::Node;
 
 /// The minimum time for which the clock is observed to check whether it is paused.

@@ -88,7 +88,10 @@ async fn node_keeps_few_connections_and_can_still_call_all_nodes() {
     assert!(ended > 500, "{ended} connections closed");
     for watched in &mut watched {
         while let Ok(event) = watched.try_recv() {
-            assert!(!matches!(event, MemberEvent::Down(_)), "a closed connection must not mark a node down");
+            assert!(
+                !matches!(event, MemberEvent::Down(_)),
+                "a closed connection must not mark a node down"
+            );
         }
     }
 }
@@ -124,7 +127,10 @@ async fn call_runs_once_when_its_connection_closes_meanwhile() {
     for n in 1..=300 {
         let told = client.more().to(server.id()).await;
         assert_eq!(told.unwrap_or_else(|error| panic!("call {n}: {error:#}")), n);
-        sleep(MIN_IDLE_TIMEOUT - Duration::from_millis(100) + Duration::from_millis(n * 7919 % 2200)).await;
+        sleep(
+            MIN_IDLE_TIMEOUT - Duration::from_millis(100) + Duration::from_millis(n * 7919 % 2200),
+        )
+        .await;
     }
     assert_eq!(counter.0.load(SeqCst), 300);
     let ended = web.mesh().traffic().unused + server.mesh().traffic().unused;

@@ -92,7 +92,9 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(60), wait).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    timeout(Duration::from_secs(60), wait)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 /// Waits until each of these nodes knows exactly these nodes.
@@ -262,7 +264,8 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     until("the conflicts are known", || names(&web.cluster().topology_conflicts()) == ["r2"]).await;
     let conflicts = web.cluster().topology_conflicts();
     assert_eq!((conflicts[0].ours, conflicts[0].theirs), (new, old));
-    until("r2 knows the conflicts", || names(&r2.cluster().topology_conflicts()) == ["r1", "web"]).await;
+    until("r2 knows the conflicts", || names(&r2.cluster().topology_conflicts()) == ["r1", "web"])
+        .await;
     assert_eq!(r3.cluster().topology_conflicts(), []);
 
     let refused = ledger.write().quorum(majority()).await.unwrap_err();

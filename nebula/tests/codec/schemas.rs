@@ -48,7 +48,10 @@ fn check_schema_with(schema: &Value, again: &dyn Fn(&str) -> Option<Value>, valu
         assert_eq!(written.is_some(), verdict == "+", "serde: {line}");
         let value = serde_json::from_str(json).unwrap();
         assert_eq!(accepts(&value), verdict != "-", "{line} in {schema:#}");
-        assert!(written.iter().all(&accepts), "serialized value {written:?} does not match {schema:#}");
+        assert!(
+            written.iter().all(&accepts),
+            "serialized value {written:?} does not match {schema:#}"
+        );
     }
 }
 

@@ -214,7 +214,11 @@ async fn new_caller_and_old_server_exchange_changed_types_or_reject_the_call() {
         let user = new::User { name: "Ada".into(), mail: Some("a@b".into()) };
         let reply = shop.user(user.clone()).to(id).await;
         let without = new::User { mail: None, ..user };
-        assert_eq!(seen(reply, r#"User { name: "Ada" }"#), without, "the old release lacks the field");
+        assert_eq!(
+            seen(reply, r#"User { name: "Ada" }"#),
+            without,
+            "the old release lacks the field"
+        );
         refused(
             shop.renamed(new::Renamed { email: "a@b".into() }).to(id).await,
             "missing field `mail`",

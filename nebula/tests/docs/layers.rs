@@ -53,7 +53,9 @@ fn no_module_imports_one_above_it() {
             continue;
         }
         let own = parts[0];
-        let layer = *layers.get(own).unwrap_or_else(|| panic!("the architecture page does not list `{own}`"));
+        let layer = *layers
+            .get(own)
+            .unwrap_or_else(|| panic!("the architecture page does not list `{own}`"));
         let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
         // The top row re-exports everything, and the root's re-exports belong to it.
         let is_below = |name: &String| layers.get(name).is_some_and(|other| *other > layer);

@@ -58,7 +58,10 @@ async fn check_one_free_slot(workers: usize, at_once: u32, seed: u64) {
         let began = Instant::now();
         shop.publish(Order { id: 0, seconds: 0 }).acknowledged().await.unwrap();
         let took = began.elapsed();
-        assert!(took < ms(100), "{workers} workers with concurrency {at_once}, round {round}: {took:?}");
+        assert!(
+            took < ms(100),
+            "{workers} workers with concurrency {at_once}, round {round}: {took:?}"
+        );
     }
 }
 

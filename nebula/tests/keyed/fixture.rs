@@ -184,7 +184,9 @@ impl Drop for CounterActor {
 /// Runs a test in virtual time with a timeout, since a stuck test would otherwise run forever.
 pub(crate) fn run(seed: u64, test: impl AsyncFnOnce(Cluster, Database)) {
     testing::run(seed, async |cluster| {
-        timeout(3600 * SECOND, test(cluster, Database::default())).await.expect("the test timed out");
+        timeout(3600 * SECOND, test(cluster, Database::default()))
+            .await
+            .expect("the test timed out");
     });
 }
 

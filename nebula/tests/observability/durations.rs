@@ -39,14 +39,22 @@ async fn client_metrics_record_the_duration_and_outcome_of_each_kind_of_call() {
     server.serve::<SlowClient>(Sleeps).await.unwrap();
     let builder = site.builder("caller").intercept(ClientMetrics::new());
     let caller = builder.start().await.unwrap();
-    until("the service is discovered", || !SlowClient::new(&caller).waits(0).available_nodes().is_empty()).await;
+    until("the service is discovered", || {
+        !SlowClient::new(&caller).waits(0).available_nodes().is_empty()
+    })
+    .await;
     assert_each_call_kind_is_recorded(&caller, &recorder, "server", 1).await;
     caller.serve::<SlowClient>(Sleeps).await.unwrap();
     assert_each_call_kind_is_recorded(&caller, &recorder, "caller", 2).await;
     recorder.assert_names_are_documented();
 }
 
-async fn assert_each_call_kind_is_recorded(caller: &Node, recorder: &TestRecorder, at: &str, times: usize) {
+async fn assert_each_call_kind_is_recorded(
+    caller: &Node,
+    recorder: &TestRecorder,
+    at: &str,
+    times: usize,
+) {
     let client = SlowClient::new(caller);
     let waits = |seconds| client.waits(seconds).on(node(at));
     let took = |service: &str, method: &str, kind: &str, outcome: &str| {

@@ -91,7 +91,9 @@ async fn slow_event_reader_receives_the_number_of_missed_events() {
         }
     }
     assert!(told > 300, "{told}");
-    let Some(NodeEvent::Missed(missed)) = slow.next().await else { panic!("expected a `Missed` event") };
+    let Some(NodeEvent::Missed(missed)) = slow.next().await else {
+        panic!("expected a `Missed` event")
+    };
     let mut left = 0;
     while let Ok(event) = timeout(QUIET_INTERVAL, slow.next()).await {
         assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");

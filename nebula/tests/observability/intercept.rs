@@ -78,7 +78,9 @@ async fn pair(notes: &Notes) -> [Node; 2] {
     for name in ["server", "caller"] {
         let builder = site.builder(name);
         let builder = builder.intercept(RecordingInterceptor("first", notes.clone()));
-        nodes.push(builder.intercept(RecordingInterceptor("second", notes.clone())).start().await.unwrap());
+        nodes.push(
+            builder.intercept(RecordingInterceptor("second", notes.clone())).start().await.unwrap(),
+        );
     }
     nodes[0].serve::<EchoClient>(Twice(notes.clone())).await.unwrap();
     let far = EchoClient::new(&nodes[1]);

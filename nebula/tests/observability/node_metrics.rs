@@ -240,7 +240,10 @@ async fn retries_and_the_rejected_attempts_before_them_are_counted() {
     first.serve::<InnerClient>(InnerHandler).await.unwrap();
     second.serve(Service::new::<InnerClient>(InnerHandler).plugin(Busy)).await.unwrap();
     let serving = |node: &NodeInfo| node.services().any(|name| name == "Inner");
-    until("both providers are discovered", || caller.nodes().iter().filter(|node| serving(node)).count() == 2).await;
+    until("both providers are discovered", || {
+        caller.nodes().iter().filter(|node| serving(node)).count() == 2
+    })
+    .await;
     let client = InnerClient::new(&caller);
     for _ in 0..20 {
         client.seen().await.unwrap();

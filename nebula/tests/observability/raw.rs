@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{Site, until};
 use crate::node_metrics::TestRecorder;
-use crate::span_recorder::{InnerClient, EXPLICIT_TRACEPARENT, InnerHandler, Spans, ids, read};
+use crate::span_recorder::{EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, Spans, ids, read};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -22,7 +22,10 @@ struct RawCaller(Node);
 impl Tool for RawCaller {
     async fn ask(&self) -> Vec<(Option<String>, Option<String>)> {
         let call = || self.0.call_raw("Inner", "seen", json!([]));
-        let seen = [call().await.unwrap(), call().header("traceparent", EXPLICIT_TRACEPARENT).await.unwrap()];
+        let seen = [
+            call().await.unwrap(),
+            call().header("traceparent", EXPLICIT_TRACEPARENT).await.unwrap(),
+        ];
         seen.into_iter().map(|seen| serde_json::from_value(seen).unwrap()).collect()
     }
 }
@@ -65,7 +68,11 @@ async fn call_of_a_gateway_is_below_the_span_of_its_client() {
     let mut site = Site::new();
     let (first, second) = pair(&mut site).await;
     for node in [&first, &second] {
-        for (client, parent) in [(TRACEPARENT, TRACEPARENT), (EXPLICIT_TRACEPARENT, EXPLICIT_TRACEPARENT), ("no trace", "")] {
+        for (client, parent) in [
+            (TRACEPARENT, TRACEPARENT),
+            (EXPLICIT_TRACEPARENT, EXPLICIT_TRACEPARENT),
+            ("no trace", ""),
+        ] {
             let call = || {
                 let call = node.call_raw("Inner", "seen", json!([])).continue_trace();
                 call.header("traceparent", client).header("tracestate", "a=1")

@@ -56,7 +56,8 @@ pub(crate) trait Outer {
 
 pub(crate) struct OuterHandler(pub(crate) InnerClient);
 
-pub(crate) const EXPLICIT_TRACEPARENT: &str = "00-11111111111111111111111111111111-2222222222222222-01";
+pub(crate) const EXPLICIT_TRACEPARENT: &str =
+    "00-11111111111111111111111111111111-2222222222222222-01";
 
 impl Outer for OuterHandler {
     async fn pass(&self, cx: &Context) -> Passed {

@@ -7,7 +7,7 @@ use nebula::prelude::*;
 
 use crate::fixture::Site;
 use crate::span_recorder::{
-    InnerClient, EXPLICIT_TRACEPARENT, OuterClient, RecordedSpan, InnerHandler, Spans, ids, pass_on,
+    EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, OuterClient, RecordedSpan, Spans, ids, pass_on,
 };
 
 /// REQ-12, TR-08: the spans of the caller and the server are linked by their ids, for local and
@@ -46,7 +46,10 @@ async fn spans_of_caller_and_server_are_linked() {
             let ([trace_in, span, above], [same, _, parent]) = (ids(&pair[0]), ids(&pair[1]));
             assert_eq!((same, parent), (trace_in, span));
             match at {
-                3 => assert_eq!((trace_in, span), (&EXPLICIT_TRACEPARENT[3..35], &EXPLICIT_TRACEPARENT[36..52])),
+                3 => assert_eq!(
+                    (trace_in, span),
+                    (&EXPLICIT_TRACEPARENT[3..35], &EXPLICIT_TRACEPARENT[36..52])
+                ),
                 _ => assert_eq!((trace_in, above), (trace, below)),
             }
         }

@@ -3,7 +3,9 @@
 use nebula::NodeId;
 
 use crate::fixture::Site;
-use crate::span_recorder::{InnerClient, EXPLICIT_TRACEPARENT, OuterClient, InnerHandler, pass_on, read};
+use crate::span_recorder::{
+    EXPLICIT_TRACEPARENT, InnerClient, InnerHandler, OuterClient, pass_on, read,
+};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -26,7 +28,8 @@ async fn nested_calls_continue_the_trace() {
         let (_site, first, second) = site(both).await;
         for caller in [&first, &second] {
             let client = OuterClient::new(caller);
-            let call = client.pass().header("traceparent", TRACEPARENT).header("tracestate", "a=1,b=2");
+            let call =
+                client.pass().header("traceparent", TRACEPARENT).header("tracestate", "a=1,b=2");
             let (seen, said) = call.await.unwrap();
             let outer = read(&Some(TRACEPARENT.into())).unwrap();
             assert_eq!(read(&said), Some(outer));
@@ -41,7 +44,11 @@ async fn nested_calls_continue_the_trace() {
             spans.sort();
             spans.dedup();
             assert_eq!(spans.len(), 4, "each call has its own span");
-            assert_eq!(seen[3], (Some(EXPLICIT_TRACEPARENT.into()), None), "an explicit header takes precedence");
+            assert_eq!(
+                seen[3],
+                (Some(EXPLICIT_TRACEPARENT.into()), None),
+                "an explicit header takes precedence"
+            );
         }
     }
 }

@@ -40,7 +40,9 @@ async fn key_has_the_values_of_all_its_entries() {
     let phone = on_a.track(42, "phone".into()).unwrap();
     assert_eq!(next(&mut changes).await, Change::Put(42, vec!["phone".into()]));
     let laptop = on_b.track(42, "laptop".into()).unwrap();
-    let Change::Put(42, mut devices) = next(&mut changes).await else { panic!("expected a `Put` for key 42") };
+    let Change::Put(42, mut devices) = next(&mut changes).await else {
+        panic!("expected a `Put` for key 42")
+    };
     assert_eq!(devices, on_b.get(42));
     devices.sort();
     assert_eq!(devices, ["laptop", "phone"]);

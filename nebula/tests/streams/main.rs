@@ -395,7 +395,10 @@ async fn dropped_stream_stops_its_handler() {
     for (place, files) in &world.clients {
         let mut items = files.stalls().await.unwrap();
         assert_eq!(items.next().await, Some(Ok(1)), "{place}");
-        assert!(timeout(100 * SECOND, items.next()).await.is_err(), "{place}: a stream may stay idle");
+        assert!(
+            timeout(100 * SECOND, items.next()).await.is_err(),
+            "{place}: a stream may stay idle"
+        );
         assert_eq!(world.running.load(SeqCst), 1, "{place}");
         drop(items);
         world.idle().await;

@@ -124,6 +124,9 @@ async fn equal_cluster_seeds_give_equal_node_ids() {
 fn first_test_of_the_guide_equals_the_compiled_one() {
     let guide = include_str!("../../../docs/guide/testing.md");
     let test = include_str!("../../../examples/tests/examples/partition.rs");
-    assert!(guide.contains(&format!("```rust,test_harness\n{test}```\n")), "the guide differs from the compiled test");
+    assert!(
+        guide.contains(&format!("```rust,test_harness\n{test}```\n")),
+        "the guide differs from the compiled test"
+    );
     assert!(test.lines().count() <= 30);
 }

@@ -30,7 +30,9 @@ impl Book {
     fn executed(&self, method: &str, call: u64) -> u64 {
         // A single write, so the line is either complete or missing, whenever the process is
         // killed.
-        (&*self.log).write_all(format!("{method} {call}\n").as_bytes()).expect("cannot write the log");
+        (&*self.log)
+            .write_all(format!("{method} {call}\n").as_bytes())
+            .expect("cannot write the log");
         call * 2
     }
 }

@@ -35,7 +35,9 @@ impl Five {
         for name in Self::NAMES.into_iter().chain([Self::CLIENT]) {
             let home = home();
             let told = match &mut relay {
-                Some(relay) => Some(relay.door(name, home).await.expect("cannot bind a proxy socket")),
+                Some(relay) => {
+                    Some(relay.door(name, home).await.expect("cannot bind a proxy socket"))
+                }
                 None => None,
             };
             homes.insert(name, (home, told));

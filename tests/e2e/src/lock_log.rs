@@ -133,7 +133,9 @@ impl LockHistory {
                     refused: None,
                 }),
                 "holds" => last.expect("`holds` must follow a grant").held_until = time,
-                "refused" => drop(last.expect("`refused` must follow a grant").refused.get_or_insert(time)),
+                "refused" => {
+                    drop(last.expect("`refused` must follow a grant").refused.get_or_insert(time))
+                }
                 "released" | "failed" => {}
                 "lost" => self.lost += 1,
                 _ => panic!("{client}: {line}"),

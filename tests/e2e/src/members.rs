@@ -57,7 +57,8 @@ impl Members {
         // A node without events may not have created its file yet.
         let text = fs::read_to_string(dir.join(format!("{name}.log"))).unwrap_or_default();
         let seen = text.lines().map(|line| {
-            let (what, id) = line.split_once(' ').unwrap_or_else(|| panic!("{name} logged {line:?}"));
+            let (what, id) =
+                line.split_once(' ').unwrap_or_else(|| panic!("{name} logged {line:?}"));
             Seen { up: what == "up", id: id.to_owned() }
         });
         seen.collect()
@@ -83,7 +84,8 @@ mod tests {
         let read = || Members::read(&site.members(), "one");
         until("the node joins", async || read() == [itself.clone(), seen(true)]).await;
         other.shutdown().await.unwrap();
-        until("the node leaves", async || read() == [itself.clone(), seen(true), seen(false)]).await;
+        until("the node leaves", async || read() == [itself.clone(), seen(true), seen(false)])
+            .await;
         fs::write(site.members().join("gap.log"), "missed\n").unwrap();
         let members = site.members();
         assert!(std::panic::catch_unwind(|| Members::read(&members, "gap")).is_err());

@@ -75,7 +75,10 @@ impl Desk {
     async fn ledger(&self) -> Result<ServiceHandle, String> {
         let mut watch = self.ledger.subscribe();
         let there = watch.wait_for(Option::is_some).await;
-        there.ok().and_then(|ledger| ledger.clone()).ok_or_else(|| "the ledger is not set".to_owned())
+        there
+            .ok()
+            .and_then(|ledger| ledger.clone())
+            .ok_or_else(|| "the ledger is not set".to_owned())
     }
 }
 

@@ -98,7 +98,8 @@ impl Orders {
                     let (net, gross) = (id + 1, id + 2);
                     let state = if id % 2 == 0 { old::State::Open } else { old::State::Paid };
                     let order = old::Order { id, net, gross, state };
-                    let (server, read, back) = client.place(order.clone()).await.expect("the call failed");
+                    let (server, read, back) =
+                        client.place(order.clone()).await.expect("the call failed");
                     assert_eq!(back, order, "from the {server} release");
                     (server, read)
                 }

@@ -78,7 +78,8 @@ struct ParsedLog {
 impl ParsedLog {
     fn read(dir: &Path, process: &str) -> Self {
         let mut log = Self::default();
-        let text = fs::read_to_string(dir.join("presence").join(process)).expect("cannot read the log");
+        let text =
+            fs::read_to_string(dir.join("presence").join(process)).expect("cannot read the log");
         // A last line without a newline is a torn write.
         for line in text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {
             let words: Vec<_> = line.split(' ').collect();

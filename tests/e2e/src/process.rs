@@ -37,8 +37,9 @@ impl Process {
         let mut lines = BufReader::new(stdout).lines();
         let line = timeout(PATIENCE, lines.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("{name} is not ready after {PATIENCE:?}"));
-        let line =
-            line.expect("cannot read stdout").unwrap_or_else(|| panic!("{name} exited before it was ready"));
+        let line = line
+            .expect("cannot read stdout")
+            .unwrap_or_else(|| panic!("{name} exited before it was ready"));
         let parts: Vec<_> = line.split(' ').collect();
         let [_, addr, id] = parts[..] else { panic!("unexpected output from {name}: {line:?}") };
         let addr = addr.parse().expect("invalid address");
@@ -83,7 +84,8 @@ impl Process {
     pub async fn leave(mut self) -> ExitStatus {
         self.dismiss();
         let left = timeout(PATIENCE, self.child.wait()).await;
-        left.unwrap_or_else(|_| panic!("{} did not exit", self.name)).expect("cannot wait for the child")
+        left.unwrap_or_else(|_| panic!("{} did not exit", self.name))
+            .expect("cannot wait for the child")
     }
 
     /// Sends SIGTERM, as a supervisor does, and waits for the process to exit.
@@ -94,7 +96,9 @@ impl Process {
     pub async fn terminate(mut self) -> ExitStatus {
         test_support::process::signal(self.pid, test_support::process::Signal::TERM);
         let ended = timeout(PATIENCE, self.child.wait()).await;
-        ended.unwrap_or_else(|_| panic!("{} did not exit", self.name)).expect("cannot wait for the child")
+        ended
+            .unwrap_or_else(|_| panic!("{} did not exit", self.name))
+            .expect("cannot wait for the child")
     }
 
     /// Suspends the process with SIGSTOP, at an arbitrary point, until it is thawed.
@@ -116,7 +120,8 @@ impl Process {
 
     /// Returns the states of the process's threads, as the OS reports them.
     fn threads(&self) -> Vec<char> {
-        let tasks = fs::read_dir(format!("/proc/{}/task", self.pid)).expect("the process has exited");
+        let tasks =
+            fs::read_dir(format!("/proc/{}/task", self.pid)).expect("the process has exited");
         // A thread may exit while the list is read.
         let stats = tasks.flatten().filter_map(|t| fs::read_to_string(t.path().join("stat")).ok());
         stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect()

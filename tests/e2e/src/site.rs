@@ -88,7 +88,11 @@ impl Site {
 
     fn command(&self, name: &str, addr: SocketAddr) -> Command {
         let errors = self.dir.join(format!("{name}.err"));
-        let errors = fs::File::options().create(true).append(true).open(errors).expect("cannot open the log");
+        let errors = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(errors)
+            .expect("cannot open the log");
         let mut command = Command::new(&self.program);
         command.args([name, &addr.to_string()]).arg(&self.dir).stderr(errors);
         command.env("MACULA_COOKIE", &self.secret);

@@ -32,7 +32,9 @@ impl Stalls {
             while let Some(longest) = measured.upgrade() {
                 let began = Instant::now();
                 thread::sleep(WRITE_INTERVAL);
-                file.write_all(b"1").and_then(|()| file.sync_data()).expect("cannot write the file");
+                file.write_all(b"1")
+                    .and_then(|()| file.sync_data())
+                    .expect("cannot write the file");
                 longest.fetch_max(began.elapsed().as_millis() as u64, Ordering::Relaxed);
             }
         });

@@ -89,8 +89,12 @@ impl Connection for Nebula {
 
     async fn subscriber(&self, topic: Topic) -> Result<Self::Subscriber, Failure> {
         Ok(match topic {
-            Topic::Ticks => Events::Ticks(self.0.subscribe().buffer(SUBSCRIPTION_CAPACITY).lossless().await?),
-            Topic::Answers => Events::Answers(self.0.subscribe().buffer(SUBSCRIPTION_CAPACITY).lossless().await?),
+            Topic::Ticks => {
+                Events::Ticks(self.0.subscribe().buffer(SUBSCRIPTION_CAPACITY).lossless().await?)
+            }
+            Topic::Answers => {
+                Events::Answers(self.0.subscribe().buffer(SUBSCRIPTION_CAPACITY).lossless().await?)
+            }
         })
     }
 

@@ -55,7 +55,9 @@ impl LockClient {
         match (self, lock) {
             (Self::Etcd(client), HeldLock::Etcd(key)) => client.release(key).await?,
             (_, HeldLock::Nebula(lock)) => lock.release().await,
-            (Self::Nebula(_), HeldLock::Etcd(_)) => return Err("a node cannot release an etcd lock".into()),
+            (Self::Nebula(_), HeldLock::Etcd(_)) => {
+                return Err("a node cannot release an etcd lock".into());
+            }
         }
         Ok(())
     }

@@ -19,7 +19,6 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
     for _ in 0..ROUNDS {
         times.extend(client.order::<ROUND>("free")?);
     }
-    let figure =
-        "acquiring a free lock from a single local `Voter::in_memory()`: p50, p99";
+    let figure = "acquiring a free lock from a single local `Voter::in_memory()`: p50, p99";
     Ok(vec![Row::new(figure, "ms", p50_p99(times))])
 }

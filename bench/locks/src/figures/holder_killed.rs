@@ -36,9 +36,8 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
         });
         delays.push(median_and_worst(measured?));
     }
-    let figure = format!(
-        "holder crash until the next client acquires the lock: median, worst of {ROUNDS}"
-    );
+    let figure =
+        format!("holder crash until the next client acquires the lock: median, worst of {ROUNDS}");
     Ok(rows(&all, &figure, "s", delays, |row| row.at_most([TARGET; 2])))
 }
 

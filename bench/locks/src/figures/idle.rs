@@ -35,7 +35,13 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
     let mut table =
         rows(&all, &figure("CPU of the busiest server"), "%", values(0), |row| row.at_most([CPU]));
     table.extend(rows(&all, &figure("memory of the largest server"), "MiB", values(1), |row| row));
-    table.extend(rows(&all, &figure("disk writes of the busiest server"), "B/s", values(2), |row| row));
+    table.extend(rows(
+        &all,
+        &figure("disk writes of the busiest server"),
+        "B/s",
+        values(2),
+        |row| row,
+    ));
     Ok(table)
 }
 

@@ -56,7 +56,9 @@ impl Delays {
     pub(super) async fn round(&mut self) -> Result<Vec<f64>, Failure> {
         let mut all = Vec::new();
         while all.len() < ROUND {
-            let next = timeout(LIMIT, self.0.recv()).await.map_err(|_| "timed out waiting for a change")?;
+            let next = timeout(LIMIT, self.0.recv())
+                .await
+                .map_err(|_| "timed out waiting for a change")?;
             all.push(next.ok_or("the watch stream has closed")?);
         }
         all.sort_unstable_by_key(|(number, _)| *number);

@@ -57,8 +57,11 @@ impl Table {
             zones.push(zone);
         }
         if zones.is_empty() {
-            let fault =
-                ColumnError { column: 1, expected: "at least one row", found: "the end of the file".to_owned() };
+            let fault = ColumnError {
+                column: 1,
+                expected: "at least one row",
+                found: "the end of the file".to_owned(),
+            };
             return Err(at(text.lines().count() + 1, fault));
         }
         Ok(Self { zones })

@@ -119,7 +119,10 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
             if items.as_ref().is_ok_and(has_all) {
                 break;
             }
-            assert!(began.elapsed() < WAIT_TIMEOUT, "cart {user} has {items:?}, expected {added:?}");
+            assert!(
+                began.elapsed() < WAIT_TIMEOUT,
+                "cart {user} has {items:?}, expected {added:?}"
+            );
             sleep(Duration::from_millis(100)).await;
         }
     }

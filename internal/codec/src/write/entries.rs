@@ -46,7 +46,9 @@ impl EntryWriter<'_, '_> {
 }
 
 fn wrong_entry_count() -> WriteError {
-    WriteError::Refused("the `Serialize` impl wrote a different number of entries than it declared".into())
+    WriteError::Refused(
+        "the `Serialize` impl wrote a different number of entries than it declared".into(),
+    )
 }
 
 macro_rules! lists {

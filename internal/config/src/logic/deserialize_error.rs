@@ -181,7 +181,9 @@ fn describe_expected(expected: &str) -> String {
         "a sequence" => "an array",
         "a map" => "a table",
         other if other.starts_with("struct ") => "a table",
-        other if other.starts_with("enum ") => "a variant name, or a table with a variant name as its key",
+        other if other.starts_with("enum ") => {
+            "a variant name, or a table with a variant name as its key"
+        }
         other => other,
     };
     plain

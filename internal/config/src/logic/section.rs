@@ -165,7 +165,8 @@ impl SectionDefinition {
                     let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
                         .check_defaults(&defaults)
                         .map_err(|path| not_written(key, &path, Layer::Code))?;
-                    let (value, unused) = catch_config_panic(part, "reads", || read::<C>(&node, key))??;
+                    let (value, unused) =
+                        catch_config_panic(part, "reads", || read::<C>(&node, key))??;
                     (Arc::new(value), unused)
                 }
             };

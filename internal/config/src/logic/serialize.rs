@@ -212,7 +212,8 @@ impl<'a> Serializer for TomlWriter<'a> {
 
     fn serialize_u64(self, value: u64) -> Result {
         // The number is not shown, because it may be a secret.
-        let too_large = |_| error_at(self.path, format_args!("exceeds {}{TOO_LARGE_HINT}", i64::MAX));
+        let too_large =
+            |_| error_at(self.path, format_args!("exceeds {}{TOO_LARGE_HINT}", i64::MAX));
         self.serialize_i64(value.try_into().map_err(too_large)?)
     }
     // The TOML parser does not return 128-bit integers.

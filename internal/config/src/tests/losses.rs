@@ -256,7 +256,11 @@ fn day_of_may(day: u32) -> chrono::NaiveDate {
 fn values_are_preserved_when_serialization_is_lossless() {
     assert_preserved(Retry::default());
     assert_preserved((Lenient(true), Lenient(false), "***".to_owned(), String::new()));
-    assert_preserved((Masked::<4>("db".into()), day_of_may(1), std::time::Duration::from_millis(7)));
+    assert_preserved((
+        Masked::<4>("db".into()),
+        day_of_may(1),
+        std::time::Duration::from_millis(7),
+    ));
     let retry =
         |times| Retry { times, codes: vec![500; usize::from(times % 2)], ..Retry::default() };
     assert_preserved((1..30).map(retry).collect::<HashSet<_>>());

@@ -38,7 +38,9 @@ impl Children {
         let Self { children, strategy, most, within, grace } = self;
         let count = children.len();
         if count > MAX_CHILDREN {
-            return Err(format!("too many children: the limit per plugin is {MAX_CHILDREN}, found {count}"));
+            return Err(format!(
+                "too many children: the limit per plugin is {MAX_CHILDREN}, found {count}"
+            ));
         }
         let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
         let supervisor = Supervisor::new(names, strategy, RestartLimiter::new(most, within));

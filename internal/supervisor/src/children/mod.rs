@@ -147,7 +147,13 @@ impl Children {
     /// Creates an empty set of children.
     pub fn new() -> Self {
         let (children, strategy) = (Vec::new(), Strategy::default());
-        Self { children, strategy, most: DEFAULT_MAX_RESTARTS, within: DEFAULT_RESTART_WINDOW, grace: DEFAULT_GRACE_PERIOD }
+        Self {
+            children,
+            strategy,
+            most: DEFAULT_MAX_RESTARTS,
+            within: DEFAULT_RESTART_WINDOW,
+            grace: DEFAULT_GRACE_PERIOD,
+        }
     }
 
     /// Adds a child. `run` is called on each start, with a new token. The name appears in logs and

@@ -25,7 +25,11 @@ pub(crate) struct RestartLimiter {
 impl RestartLimiter {
     /// Allows `most` restarts (capped at 1000) per window of length `within`.
     pub(crate) fn new(most: u32, within: Duration) -> Self {
-        Self { most: most.min(MAX_RESTART_LIMIT), within: within.max(MIN_WINDOW), restarts: VecDeque::new() }
+        Self {
+            most: most.min(MAX_RESTART_LIMIT),
+            within: within.max(MIN_WINDOW),
+            restarts: VecDeque::new(),
+        }
     }
 
     /// Records a restart and returns its delay. Returns `None` if the limit is exceeded.

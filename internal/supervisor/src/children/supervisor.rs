@@ -137,8 +137,11 @@ mod tests {
             (Always, failed(), true),
         ] {
             let (mut supervisor, now) = (supervisor(&[restart], OneForOne), start());
-            let then =
-                if again { ChildExitReaction::Stop(Vec::new()) } else { ChildExitReaction::Nothing };
+            let then = if again {
+                ChildExitReaction::Stop(Vec::new())
+            } else {
+                ChildExitReaction::Nothing
+            };
             assert_eq!(supervisor.ended(0, &end, now), then, "{restart:?} {end:?}");
             assert_eq!(supervisor.next(), again.then_some(now));
             assert_eq!(supervisor.due(now).len(), usize::from(again));
@@ -182,7 +185,9 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(supervisor.ended(0, &failed(), now), ChildExitReaction::Stop(Vec::new()));
         }
-        let ChildExitReaction::Escalate(gave_up) = supervisor.ended(1, &Ok(()), now) else { panic!() };
+        let ChildExitReaction::Escalate(gave_up) = supervisor.ended(1, &Ok(()), now) else {
+            panic!()
+        };
         let said = "child `child 1` ended: it came to an end; more than 3 restarts within 5s";
         assert_eq!(gave_up, said);
         assert_eq!(supervisor.next(), None);

@@ -152,7 +152,8 @@ impl LifecycleHandle {
         }
         if self.cell.hook_scope().within_hook() {
             return not("cannot check readiness from one of the service's own hooks, which \
-             cannot wait for other hooks".into());
+             cannot wait for other hooks"
+                .into());
         }
         managed.ready(READY_HOOK_TIMEOUT).await
     }

@@ -115,12 +115,20 @@ pub(super) struct ReadinessPoller {
 impl ReadinessPoller {
     /// Calls the hooks now and then periodically.
     pub(super) fn new(hooks: &HookRunner) -> Self {
-        Self { asking: check_readiness_at(hooks, Instant::now()), last: None, pause: INITIAL_READY_POLL_INTERVAL }
+        Self {
+            asking: check_readiness_at(hooks, Instant::now()),
+            last: None,
+            pause: INITIAL_READY_POLL_INTERVAL,
+        }
     }
 
     /// For a service without readiness hooks, which is always ready.
     pub(super) fn without_hooks() -> Self {
-        Self { asking: Box::pin(pending()), last: Some(Vec::new()), pause: INITIAL_READY_POLL_INTERVAL }
+        Self {
+            asking: Box::pin(pending()),
+            last: Some(Vec::new()),
+            pause: INITIAL_READY_POLL_INTERVAL,
+        }
     }
 
     /// Returns whether the hooks have returned at least once.
@@ -132,7 +140,8 @@ impl ReadinessPoller {
     pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
         let waiting = (&mut self.asking).await;
         let is_ready = waiting.is_empty();
-        let pause = if is_ready { READY_POLL_INTERVAL } else { self.pause.min(READY_POLL_INTERVAL) };
+        let pause =
+            if is_ready { READY_POLL_INTERVAL } else { self.pause.min(READY_POLL_INTERVAL) };
         self.pause = if is_ready { INITIAL_READY_POLL_INTERVAL } else { pause * 2 };
         self.asking = check_readiness_at(hooks, Instant::now() + pause);
         if self.last.as_ref() != Some(&waiting) {

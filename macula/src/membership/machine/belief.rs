@@ -57,8 +57,8 @@ impl MembershipMachine {
         let leaves =
             |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;
         let leave_claim = read.claims.iter_mut().find(leaves);
-        let leaves =
-            leave_claim.map(|claim| *claim = MemberClaim::new(*claim.id(), LEFT_INCARNATION, claim.state()));
+        let leaves = leave_claim
+            .map(|claim| *claim = MemberClaim::new(*claim.id(), LEFT_INCARNATION, claim.state()));
         read.claims.retain(|claim| self.accepts(claim, ClaimSource::Packet(from), now));
         // If there are more hints than possible nodes, some are about nodes that do not exist.
         let full = self.foca.custom_broadcast_backlog() >= self.max_members;

@@ -259,7 +259,8 @@ impl ConnectionPool {
             if !is_open || old.peer.generation != link.peer.generation {
                 return is_open && old.peer.generation > link.peer.generation;
             }
-            let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS_DIAL_WINDOW;
+            let at_once =
+                link.since.saturating_duration_since(old.since) < SIMULTANEOUS_DIAL_WINDOW;
             match detour(old).cmp(&detour(link)) {
                 // The worse path was dialled before the better one existed, or because the better
                 // one is unresponsive.

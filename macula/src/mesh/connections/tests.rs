@@ -50,7 +50,11 @@ fn node(network: &MemoryNetwork, name: &str, host: u8) -> crate::MeshBuilder {
     Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
-async fn call_echo(mesh: &Mesh, node: NodeId, body: Vec<u8>) -> Result<Bytes, crate::rpc::RpcError> {
+async fn call_echo(
+    mesh: &Mesh,
+    node: NodeId,
+    body: Vec<u8>,
+) -> Result<Bytes, crate::rpc::RpcError> {
     let request = Request {
         method: 1,
         key: KEY,
@@ -104,7 +108,11 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
             Err(failure) => {
                 assert_eq!(failure.executed(), Executed::No, "{round}: {failure}");
                 assert_eq!(began, 0, "{round}: {failure}");
-                assert_ne!(failure, crate::rpc::RpcError::Draining, "{round}: the server is not draining");
+                assert_ne!(
+                    failure,
+                    crate::rpc::RpcError::Draining,
+                    "{round}: the server is not draining"
+                );
                 refused += 1;
             }
         }

@@ -195,7 +195,8 @@ impl MeshInner {
                 if former && channel.is_silent() {
                     return channel.link.close();
                 }
-                let unused = since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
+                let unused =
+                    since.elapsed().min(channel.link.time_since_received()) >= RETIRED_IDLE_TIMEOUT;
                 if unused && channel.is_idle() {
                     return channel.end(false).await;
                 }

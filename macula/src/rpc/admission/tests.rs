@@ -273,7 +273,10 @@ fn gate_behaves_like_its_model_in_random_steps() {
                 if let Some(ends) = pick(&model.running, draw) {
                     model.ends(ends);
                     let (permit, unseen) = (permits.remove(&ends), line.remove(&ends));
-                    assert!(permit.is_some() != unseen.is_some(), "call {ends} must be in exactly one state");
+                    assert!(
+                        permit.is_some() != unseen.is_some(),
+                        "call {ends} must be in exactly one state"
+                    );
                 }
             }
             _ => {

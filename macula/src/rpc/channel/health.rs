@@ -77,7 +77,8 @@ impl SilenceDetector {
         }
         self.quiet += 1;
         let four_trips = round_trip.as_millis() * 4 / TICK.as_millis();
-        let silent_after = UNRESPONSIVE_AFTER_TICKS.max(u32::try_from(four_trips).unwrap_or(200).min(200));
+        let silent_after =
+            UNRESPONSIVE_AFTER_TICKS.max(u32::try_from(four_trips).unwrap_or(200).min(200));
         if self.quiet == PING_AFTER_TICKS {
             SilenceEvent::Ping
         } else if self.quiet > silent_after {

@@ -203,7 +203,11 @@ mod tests {
         assert_eq!(term.extend(MS, now + 10 * MS), Err(NotExtended::Over));
         assert_eq!(term, before);
         assert_eq!(term.extend(10 * MS, now), Ok(10 * MS));
-        assert_eq!(term.extend(10 * MS, now + 19 * MS), Ok(5 * MS), "capped at the remaining budget");
+        assert_eq!(
+            term.extend(10 * MS, now + 19 * MS),
+            Ok(5 * MS),
+            "capped at the remaining budget"
+        );
         assert_eq!((term.deadline(), term.extensions()), (now + 25 * MS, 0));
         assert_eq!(term.extend(MS, now), Err(NotExtended::Spent));
         let mut cramped = DeadlineBudget::new(now + MS, Duration::from_nanos(999), 5);

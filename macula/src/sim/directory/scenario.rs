@@ -99,7 +99,10 @@ fn heal(all: &mut Directory) -> Result<(Time, Time), String> {
     let rounds = (all.world.now() - knows).div_ceil(SECOND);
     while !equal(all) {
         if all.world.now() > start + CONVERGENCE_TIMEOUT {
-            return Err(format!("records of dead nodes remain after {} s", CONVERGENCE_TIMEOUT / SECOND));
+            return Err(format!(
+                "records of dead nodes remain after {} s",
+                CONVERGENCE_TIMEOUT / SECOND
+            ));
         }
         all.run(SECOND)?;
     }

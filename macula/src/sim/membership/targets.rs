@@ -5,7 +5,7 @@
 //! gap.
 
 use super::figures::TimingStats;
-use super::measure::{Detection, StopKind, IdleStats, ends, partition, restart, run_idle};
+use super::measure::{Detection, IdleStats, StopKind, ends, partition, restart, run_idle};
 use super::verdicts::Verdicts;
 use crate::sim::link::{Bursts, Conditions};
 use crate::sim::seeds;

@@ -186,7 +186,11 @@ mod tests {
         budget.give_back(window.extra());
         assert_eq!(budget.0.load(SeqCst), ITEM_WINDOW_BUDGET);
         let credit = window.granted - window.read;
-        assert_eq!(window.read(credit + 1), Err(ItemsError::Lost), "the sender exceeded its credit");
+        assert_eq!(
+            window.read(credit + 1),
+            Err(ItemsError::Lost),
+            "the sender exceeded its credit"
+        );
         assert!(window.grant(&budget, now).is_some(), "the window is still usable");
     }
 

@@ -24,7 +24,8 @@ impl LaneBudget {
     /// Accepts a body of `length` bytes if it fits the budget. `sent` is the connection's total of
     /// sent bytes, and `window` is the congestion window that it sends per `round_trip`.
     pub(super) fn take(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
-        let budget = window as f64 * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));
+        let budget = window as f64
+            * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));
         let take = |sent_after: u64| {
             let waiting = sent_after.saturating_sub(sent) + length as u64;
             let fits = waiting as f64 <= budget || cfg!(mutant = "lane_without_budget");

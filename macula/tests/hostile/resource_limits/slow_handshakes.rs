@@ -102,7 +102,9 @@ async fn slow_unauthenticated_peers_are_disconnected_in_time_and_delay_no_member
         sleep(50 * MS).await;
     }
     let mut ends = 0;
-    while let Some(ended) = timeout(PATIENCE, dawdlers.join_next()).await.expect("a peer is still connected") {
+    while let Some(ended) =
+        timeout(PATIENCE, dawdlers.join_next()).await.expect("a peer is still connected")
+    {
         let (took, end) = ended.unwrap();
         assert!(
             matches!(&end, ConnectionError::ApplicationClosed(close)

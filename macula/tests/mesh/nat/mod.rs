@@ -319,7 +319,9 @@ async fn hundred_nodes_behind_ten_nats_find_each_other_through_two_relays() {
     let (took, relays) =
         (began.elapsed(), world.relays.iter().map(|relay| relay.traffic().relayed));
     let bytes: Vec<_> = relays.map(|relayed| relayed.bytes).collect();
-    println!("100 nodes discovered each other after {took:?}; the relays forwarded {bytes:?} bytes");
+    println!(
+        "100 nodes discovered each other after {took:?}; the relays forwarded {bytes:?} bytes"
+    );
     assert!(took < 10 * SECOND, "{took:?}");
     assert!(bytes.iter().sum::<u64>() < 13_000_000, "{bytes:?}");
 }

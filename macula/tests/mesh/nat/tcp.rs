@@ -205,7 +205,8 @@ async fn calls_continue_over_tcp_when_each_relay_crashes_and_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hidden_node_without_udp_calls_a_relay_without_tcp_and_a_node_that_no_relay_is_connected_to() {
+async fn hidden_node_without_udp_calls_a_relay_without_tcp_and_a_node_that_no_relay_is_connected_to()
+ {
     let mut world = world(7, &[Some(443), None]).await;
     let public = addr("198.51.100.9:7000");
     world.seeds.remove(0);

@@ -124,7 +124,10 @@ async fn longest_headers_fit_with_the_longest_body() {
     let client = client.start().await.unwrap();
     let most = most();
     let body = Bytes::from(vec![7; 100_000]);
-    until(&client, PATIENCE, "the service is known", |mesh| !mesh.view().providers(ECHO).is_empty()).await;
+    until(&client, PATIENCE, "the service is known", |mesh| {
+        !mesh.view().providers(ECHO).is_empty()
+    })
+    .await;
     let response = call_with_headers(&client, &server, &most, &body).await;
     assert_eq!(response.result.map(|body| body.len()), Ok(body.len()));
     assert_eq!(response.headers, returned(&most));
@@ -137,9 +140,9 @@ async fn queued_call_keeps_its_headers() {
     let (server, client) = two(&network, Some(recording_service(&recorder, Gate::new(1, 1)))).await;
     let calls = [some(), most()].map(|headers| {
         let (client, server) = (client.clone(), server.clone());
-        tokio::spawn(
-            async move { call_with_headers(&client, &server, &headers, &Bytes::new()).await.headers },
-        )
+        tokio::spawn(async move {
+            call_with_headers(&client, &server, &headers, &Bytes::new()).await.headers
+        })
     });
     let both = async {
         while server.serving() < 2 {

@@ -110,12 +110,18 @@ async fn service_change_reaches_other_nodes_immediately() {
     for round in 0..3 {
         let before = version(&server);
         server.serve(service("b", &[20, 21], &echo)).unwrap();
-        until(&client, PROPAGATION_TIMEOUT, "the service is listed", |mesh| mesh.view().providers(21).len() == 1).await;
+        until(&client, PROPAGATION_TIMEOUT, "the service is listed", |mesh| {
+            mesh.view().providers(21).len() == 1
+        })
+        .await;
         assert_eq!(ask(&client, &server, 20).await.unwrap(), "hello", "round {round}");
 
         assert!(server.remove_service("b"));
         assert_eq!(version(&server), before + 2);
-        until(&client, PROPAGATION_TIMEOUT, "the service is removed", |mesh| mesh.view().providers(21).is_empty()).await;
+        until(&client, PROPAGATION_TIMEOUT, "the service is removed", |mesh| {
+            mesh.view().providers(21).is_empty()
+        })
+        .await;
         assert_eq!(client.view().providers(10).len(), 1, "the other service stays listed");
         let refused = ask(&client, &server, 20).await.unwrap_err();
         assert_eq!((refused.executed(), refused), (Executed::No, RpcError::UnknownMethod));

@@ -175,7 +175,10 @@ async fn reply_items_end_with_an_error_when_the_connection_is_lost() {
     let network = MemoryNetwork::new(3);
     let (server, client) = two(&network, Some(streaming_service())).await;
     let mut reply = open(&client, &server, SILENT, Bytes::new(), None).await.unwrap();
-    assert!(timeout(PATIENCE * 100, receive(&mut reply)).await.is_err(), "a stream has no deadline");
+    assert!(
+        timeout(PATIENCE * 100, receive(&mut reply)).await.is_err(),
+        "a stream has no deadline"
+    );
     network.unplug(server.addr());
     server.abort();
     assert_eq!(timeout(PATIENCE * 2, receive(&mut reply)).await, Ok(Err(RpcError::Disconnected)));

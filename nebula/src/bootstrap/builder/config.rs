@@ -145,7 +145,7 @@ impl<'de> Deserialize<'de> for HumanDuration {
         let time = number.parse::<u64>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
         time.map(|time| Self(Duration::from_millis(time))).ok_or_else(|| {
             de::Error::custom(
-            "invalid duration: expected an integer and `ms`, `s`, `m` or `h`, like `2s`",
+                "invalid duration: expected an integer and `ms`, `s`, `m` or `h`, like `2s`",
             )
         })
     }

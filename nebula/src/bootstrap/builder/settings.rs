@@ -165,10 +165,7 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
         }
     }
     if let Some(why) = name_fault(&settings.name) {
-        return Err(Error::msg(format!(
-            "invalid node name `{}`: {why}",
-            Safe(&settings.name)
-        )));
+        return Err(Error::msg(format!("invalid node name `{}`: {why}", Safe(&settings.name))));
     }
     for tag in &settings.tags {
         if let Some(why) = tag_fault(tag) {
@@ -180,9 +177,7 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
         return Err(Error::msg(format!("a node must have at most {MAX_TAGS} tags, got {tags}")));
     }
     match settings.default_timeout {
-        Some(Duration::ZERO) => {
-            Err(Error::msg("the default timeout must be greater than zero"))
-        }
+        Some(Duration::ZERO) => Err(Error::msg("the default timeout must be greater than zero")),
         Some(timeout) if timeout > TIMEOUT_MAX => Err(Error::msg(format!(
             "the default timeout must be at most 24 hours, got {timeout:?}"
         ))),

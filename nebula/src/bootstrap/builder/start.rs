@@ -123,8 +123,10 @@ impl NodeBuilder {
                 let service = DiagnosticsService(Arc::clone(&diagnostics)).erase();
                 let (served, slot) = (ServedService::new(service), Arc::<ServiceSlot>::default());
                 slot.put(Arc::clone(&served));
-                let options =
-                    ExportOptions { advertised: false, ..ExportOptions::from_contract(served.info()) };
+                let options = ExportOptions {
+                    advertised: false,
+                    ..ExportOptions::from_contract(served.info())
+                };
                 mesh = mesh.service(export(&slot, &served, &callers, options));
             }
             let mesh = mesh.start().await.map_err(|error| Error::msg(error.to_string()))?;

@@ -21,7 +21,7 @@ use super::encoded_args::EncodedArgs;
 use crate::payload::args::leave_out;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::reply_samples::{self, SAMPLES};
-use crate::payload::types::{NO_KEY, TYPES_MISMATCH, TYPES_HEADER, TypesKey, key_text};
+use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
 use crate::payload::values::CallPayload;
 
 /// The encoding and wire key with which a node accepts calls of a method.
@@ -227,7 +227,9 @@ mod tests {
 
     #[test]
     fn encoding_is_positional_for_an_old_release_when_types_are_unknown() {
-        let unread = RpcError::Malformed(format!("{UNKNOWN_ENCODING_PREFIX}, which this node does not know"));
+        let unread = RpcError::Malformed(format!(
+            "{UNKNOWN_ENCODING_PREFIX}, which this node does not know"
+        ));
         let after = |types| NegotiatedEncoding::first(types).after(&unread, METHOD, types);
         assert_eq!(after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
         assert_eq!(after(TypesKey::NeedNames), None, "the node would misdecode the value");

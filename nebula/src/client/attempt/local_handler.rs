@@ -116,7 +116,11 @@ impl AdmittedHandler {
 
     /// Runs the handler in its own task, because it may block its thread and the caller must not
     /// wait past the deadline. The permit is held until the handler exits.
-    pub(super) async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalOutcome {
+    pub(super) async fn spawn(
+        self,
+        control: CallControl,
+        is_waiting: Arc<AtomicBool>,
+    ) -> LocalOutcome {
         let run = async move {
             is_waiting.store(false, Relaxed);
             self.run().await

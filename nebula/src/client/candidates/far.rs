@@ -70,7 +70,9 @@ impl Candidates {
         if !has_bridges(view) || !self.are_unresponsive(own_node) {
             return self;
         }
-        Self::far(own_node, plan, view).filter(|far| !far.are_unresponsive(own_node)).unwrap_or(self)
+        Self::far(own_node, plan, view)
+            .filter(|far| !far.are_unresponsive(own_node))
+            .unwrap_or(self)
     }
 
     fn are_unresponsive(&self, own_node: &CallingNode) -> bool {
@@ -101,7 +103,8 @@ impl ProviderQuery<'_> {
         let (name, obstacle) = self.bridge(record)?;
         let near = || {
             let near = Candidates::from_nodes(self.own_node, self.find(view).nodes);
-            let reason = "is a bridge to a remote cluster, used only if no node in this cluster is left";
+            let reason =
+                "is a bridge to a remote cluster, used only if no node in this cluster is left";
             (!near.are_unresponsive(self.own_node)).then(|| reason.to_owned())
         };
         Some((name, obstacle.or_else(near)))
@@ -119,7 +122,10 @@ impl ProviderQuery<'_> {
         let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
         let obstacle = if plan.is_near_only || names_nodes || picks || !plan.method.is_global() {
-            Some("is a bridge to a remote cluster, but this call stays in the local cluster".to_owned())
+            Some(
+                "is a bridge to a remote cluster, but this call stays in the local cluster"
+                    .to_owned(),
+            )
         } else if record.node == own_node.id() {
             Some("is the local node, which cannot use itself as a bridge".to_owned())
         } else if record.status != NodeStatus::Serving {

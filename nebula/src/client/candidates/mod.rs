@@ -141,7 +141,9 @@ impl Candidates {
         own_node.mesh.with_view(|view| {
             match view.is_complete().then(|| Self::search(own_node, plan, view))? {
                 Ok(found) => Some(Ok(Self { complete: true, ..found })),
-                Err(none) => (!Self::provider_may_appear(own_node, plan, view, &none)).then_some(Err(none)),
+                Err(none) => {
+                    (!Self::provider_may_appear(own_node, plan, view, &none)).then_some(Err(none))
+                }
             }
         })
     }

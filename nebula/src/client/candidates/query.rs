@@ -291,8 +291,9 @@ mod tests {
 
     #[test]
     fn node_is_eligible_when_one_of_its_signatures_matches() {
-        let fault =
-            |served: &[u8]| signature_mismatch(|key| key == [1; 8], served.iter().map(|one| [*one; 8]));
+        let fault = |served: &[u8]| {
+            signature_mismatch(|key| key == [1; 8], served.iter().map(|one| [*one; 8]))
+        };
         assert_eq!(fault(&[]), None);
         assert!(fault(&[2]).unwrap().contains("serves shape 0202"));
         for served in [&[1, 2], &[2, 1]] {

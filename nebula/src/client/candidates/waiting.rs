@@ -90,8 +90,7 @@ impl NoCandidates {
         if tenths == 0 {
             return Self::Why(why);
         }
-        let mut text =
-            format!("waited {}.{} s for a provider", tenths / 10, tenths % 10);
+        let mut text = format!("waited {}.{} s for a provider", tenths / 10, tenths % 10);
         let missing = missing(own_node, plan, view);
         for (at, name) in missing.iter().take(MAX_NAMED).enumerate() {
             let before = if at == 0 { "; topology nodes that are not up: " } else { ", " };

@@ -135,7 +135,8 @@ impl FanoutCall {
     /// Returns this error for every target, and sends nothing.
     fn reject(self, error: &CallError) -> Self {
         let targets = 0..self.targets.len();
-        let all: Vec<FanoutAttemptResult> = targets.map(|index| (index, Err(error.clone()))).collect();
+        let all: Vec<FanoutAttemptResult> =
+            targets.map(|index| (index, Err(error.clone()))).collect();
         Self { results: stream::iter(all).boxed(), ..self }
     }
 

@@ -144,7 +144,9 @@ impl Cluster {
             && machine.first_responses.contains_key(&server)
             && let Some(decision) = machine.on_responses(vec![(server, response)], Duration::ZERO)
         {
-            return Err(format!("call {call} decided {decision:?} on a duplicate reply from {server}"));
+            return Err(format!(
+                "call {call} decided {decision:?} on a duplicate reply from {server}"
+            ));
         }
         Ok(())
     }

@@ -32,7 +32,9 @@ pub(super) fn hold(all: &Cluster) -> Result<(), String> {
         let retries = caller.attempts.saturating_sub(caller.calls);
         let granted = u64::from(reserve) + caller.calls * u64::from(permille) / 1000;
         if retries > granted {
-            return Err(format!("caller {number} made {retries} retries with a budget of {granted}"));
+            return Err(format!(
+                "caller {number} made {retries} retries with a budget of {granted}"
+            ));
         }
     }
     Ok(())
@@ -107,7 +109,9 @@ pub(super) fn outcome(all: &Cluster, call: usize) -> Result<(), String> {
 
 /// Checks that a value belongs to this call and to the server that returned it.
 pub(super) fn check_value(given: u64, key: u64, server: usize) -> Result<(), String> {
-    (given == value(key, server)).then_some(()).ok_or_else(|| format!("wrong value {given} for {key}"))
+    (given == value(key, server))
+        .then_some(())
+        .ok_or_else(|| format!("wrong value {given} for {key}"))
 }
 
 /// At most half of the candidates are ejected, never the only one, and no suspect is cleared.

@@ -227,7 +227,9 @@ pub fn topology(known: &'static str) -> Topology {
     });
     match read {
         Ok(topology) => topology,
-        Err(error) => panic!("invalid topology, although it passed validation at compile time: {error}"),
+        Err(error) => {
+            panic!("invalid topology, although it passed validation at compile time: {error}")
+        }
     }
 }
 

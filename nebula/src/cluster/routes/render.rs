@@ -91,10 +91,7 @@ impl<'a> RoutesPainter<'a> {
         }
         writeln!(f)?;
         if map.methods.is_empty() {
-            return writeln!(
-                f,
-                "no methods found: there are no providers and no clients"
-            );
+            return writeln!(f, "no methods found: there are no providers and no clients");
         }
         self.headers(f)?;
         self.rows(f)?;

@@ -60,7 +60,10 @@ mod tests {
     fn tracestate_rejects_invalid_lists() {
         let many: Vec<_> = (0..=MAX_MEMBERS).map(|at| format!("k{at}=v")).collect();
         let wrong = ["", ",", "k", "k=", "=v", "K=v", "k=v=w", "k=ä", "k=v,k=w", "_k=v", "k =v"];
-        let long = [format!("{}=v", "k".repeat(MAX_KEY_LEN + 1)), format!("k={}", "v".repeat(MAX_VALUE_LEN + 1))];
+        let long = [
+            format!("{}=v", "k".repeat(MAX_KEY_LEN + 1)),
+            format!("k={}", "v".repeat(MAX_VALUE_LEN + 1)),
+        ];
         let wrong = wrong.into_iter().map(str::to_owned);
         for list in wrong.chain(long).chain([many.join(",")]) {
             assert!(!is_valid(&list), "{list}");

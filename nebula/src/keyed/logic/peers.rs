@@ -171,9 +171,9 @@ impl<N: Member> Peers<N> {
                 cfg!(mutant = "question_for_key_has_a_time_limit") && waited.as_millis() >= 300
             }
             PeerLiveness::Silent => !cfg!(mutant = "silent_node_is_asked_for_key"),
-            PeerLiveness::NoMember => {
-                self.get(id).is_none_or(|peer| peer.was_listed || now >= peer.since + UNKNOWN_PEER_TIMEOUT)
-            }
+            PeerLiveness::NoMember => self
+                .get(id)
+                .is_none_or(|peer| peer.was_listed || now >= peer.since + UNKNOWN_PEER_TIMEOUT),
         }
     }
 }

@@ -186,7 +186,8 @@ impl DepartureTable {
     pub(crate) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
         let fits = |(known, at): &&mut (Departure, Duration)| {
             // Nodes that have started together do not replace each other.
-            let unnoticed = if known.uptime >= SHORT_RUN { FAILURE_DETECTION_TIME } else { Duration::ZERO };
+            let unnoticed =
+                if known.uptime >= SHORT_RUN { FAILURE_DETECTION_TIME } else { Duration::ZERO };
             known.is_missed() && at.saturating_sub(unnoticed) <= came && known.is_like(node)
         };
         let lost = self.by_name.values_mut().find(fits);

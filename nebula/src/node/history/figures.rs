@@ -70,7 +70,8 @@ impl MetricsLog {
 
     /// The current step, and the steps within `span` before it.
     pub(crate) fn last(&self, span: Duration) -> Vec<PastFigures> {
-        let wanted = (span.as_secs() / PastFigures::STEP.as_secs()).min(RETAINED_STEPS) as usize + 1;
+        let wanted =
+            (span.as_secs() / PastFigures::STEP.as_secs()).min(RETAINED_STEPS) as usize + 1;
         self.steps.iter().skip(self.steps.len().saturating_sub(wanted)).copied().collect()
     }
 }

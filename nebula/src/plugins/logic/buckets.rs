@@ -210,7 +210,11 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(bucket.take(&slow, 0), Ok(()));
         }
-        assert_eq!(bucket.take(&fast, 0), Err(SECOND / 1000), "the bucket must be empty, not in debt");
+        assert_eq!(
+            bucket.take(&fast, 0),
+            Err(SECOND / 1000),
+            "the bucket must be empty, not in debt"
+        );
         assert_eq!(bucket.take(&fast, SECOND / 1000), Ok(()));
     }
 }

@@ -93,7 +93,8 @@ impl Rule {
     }
 
     fn applies_to(&self, method: &str) -> bool {
-        self.methods.is_empty() || self.methods.iter().any(|pattern| matches_pattern(method, pattern))
+        self.methods.is_empty()
+            || self.methods.iter().any(|pattern| matches_pattern(method, pattern))
     }
 
     /// The method names without `*`.
@@ -235,9 +236,13 @@ enum MalformedRuleReason {
     Who,
     #[error("`#` must be followed by a node id of 64 hexadecimal digits")]
     Id,
-    #[error("names and tags must not contain whitespace, and `*` is allowed only at the end of a name")]
+    #[error(
+        "names and tags must not contain whitespace, and `*` is allowed only at the end of a name"
+    )]
     Name,
-    #[error("`:` must be followed by comma-separated method names, with `*` only at the end of a name")]
+    #[error(
+        "`:` must be followed by comma-separated method names, with `*` only at the end of a name"
+    )]
     Method,
 }
 

@@ -369,7 +369,10 @@ mod tests {
 
     /// The outcome reported to the publisher after `end` has finished the job.
     #[allow(clippy::disallowed_methods)]
-    async fn reported_outcome(may_have_run: bool, end: impl FnOnce(JobQueue, GroupJob)) -> DeliveryOutcome {
+    async fn reported_outcome(
+        may_have_run: bool,
+        end: impl FnOnce(JobQueue, GroupJob),
+    ) -> DeliveryOutcome {
         let (sender, receipt) = receipt();
         let mut queue = queue(1);
         let mut job = queue.take().unwrap();

@@ -51,7 +51,9 @@ impl KeySelection {
             Interest::Key(known) => **known == *key,
             Interest::Pattern(text) => {
                 let pattern = text.parse::<Pattern>();
-                pattern.is_ok_and(|pattern| decode_string_key(key).is_some_and(|key| pattern.matches(key)))
+                pattern.is_ok_and(|pattern| {
+                    decode_string_key(key).is_some_and(|key| pattern.matches(key))
+                })
             }
         })
     }
@@ -242,7 +244,8 @@ impl KeyFilter {
         let Some((keys, patterns)) = &self.only else { return true };
         keys.contains(key)
             || (!patterns.is_empty()
-                && decode_string_key(key).is_some_and(|key| patterns.iter().any(|one| one.matches(key))))
+                && decode_string_key(key)
+                    .is_some_and(|key| patterns.iter().any(|one| one.matches(key))))
     }
 }
 

@@ -83,7 +83,9 @@ impl BatchSequencer {
         };
         let mut in_order = Vec::new();
         if batch.head.first > session.next {
-            if session.early.len() < MAX_REORDERED_BATCHES || session.early.contains_key(&batch.head.first) {
+            if session.early.len() < MAX_REORDERED_BATCHES
+                || session.early.contains_key(&batch.head.first)
+            {
                 session.early.insert(batch.head.first, batch);
                 return Ok(in_order);
             }

@@ -430,7 +430,9 @@ impl World {
             let is_lost = !self.loses && stays && *delivery != Some(DeliveryOutcome::Done);
             let is_doubled = times.iter().any(|times| *times > 1) && !may_repeat;
             if !is_true || is_lost || is_doubled {
-                return Err(format!("event {event} for {to:?}: {delivery:?}, delivered {times:?} times"));
+                return Err(format!(
+                    "event {event} for {to:?}: {delivery:?}, delivered {times:?} times"
+                ));
             }
         }
         Ok(())

@@ -109,7 +109,8 @@ impl Instance {
 
     async fn updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
         let HostedPlugin { plugin, host } = &entry.link;
-        let updated = self.hook_scope().call(HOOK_TIMEOUT, async { plugin.updated(host).await }).await?;
+        let updated =
+            self.hook_scope().call(HOOK_TIMEOUT, async { plugin.updated(host).await }).await?;
         updated.map_err(|error| format!("{error:#}"))
     }
 }

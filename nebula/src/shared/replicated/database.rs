@@ -15,7 +15,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nebula_codec::Format;
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::logic::versions::{Delta, DeltaBuilder, ObjectId, Removed, Seen, ValueLocation, Version};
+use super::logic::versions::{
+    Delta, DeltaBuilder, ObjectId, Removed, Seen, ValueLocation, Version,
+};
 use crate::codec;
 use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;

@@ -111,7 +111,9 @@ fn lagging_peers(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<Node
                 false => has_values && is_recent(record.incarnation),
             }
     });
-    lagging_peers.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
+    lagging_peers
+        .map(|record| NodeRef { id: record.node, name: record.name.as_str().into() })
+        .collect()
 }
 
 /// Whether this time, in milliseconds since the Unix epoch, is recent, allowing for slight clock

@@ -71,7 +71,12 @@ impl ReplicatedObject {
     }
 
     /// The locations of the stored keys that are equal to `key`.
-    fn stored(&self, state: &ReplicatedState, keys: &KeyForms, key: &Encoded) -> Vec<ValueLocation> {
+    fn stored(
+        &self,
+        state: &ReplicatedState,
+        keys: &KeyForms,
+        key: &Encoded,
+    ) -> Vec<ValueLocation> {
         let objects = &state.replica.store.objects;
         let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
         stored.map(|key| self.place(key)).collect()

@@ -69,8 +69,9 @@ impl ContractFile {
             Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
         };
         let advice = "restore it from the repository, or delete it and run the test again";
-        let file: Self = toml::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| format!("invalid contract file {}: {error}\n{advice}", path.display()))?;
+        let file: Self = toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+            format!("invalid contract file {}: {error}\n{advice}", path.display())
+        })?;
         match file.format {
             FORMAT => Ok(Some(file)),
             other => Err(format!(

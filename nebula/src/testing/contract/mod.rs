@@ -76,8 +76,7 @@ fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> 
     if breaks.is_empty() {
         return Ok(());
     }
-    let mut report =
-        format!("service `{name}` is incompatible with the release in {file}:\n");
+    let mut report = format!("service `{name}` is incompatible with the release in {file}:\n");
     for reason in breaks {
         let _ = writeln!(report, "  - {reason}");
     }
@@ -168,8 +167,10 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
         breaks.push(format!("the service was renamed from `{}`", last.service));
     }
     if last.global && !info.is_global() {
-        breaks
-            .push("the service is no longer `#[service(global)]`, so other nodes cannot find it".to_owned());
+        breaks.push(
+            "the service is no longer `#[service(global)]`, so other nodes cannot find it"
+                .to_owned(),
+        );
     }
     for method in &last.methods {
         let name = &method.name;
@@ -183,7 +184,9 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
             let (signature, last) = (today.signature(), &method.signature);
             breaks.push(match signature == last {
                 true => format!("`{name}` has a different version (`#[api(version = ..)]`)"),
-                false => format!("the signature of `{name}` changed from `{last}` to `{signature}`"),
+                false => {
+                    format!("the signature of `{name}` changed from `{last}` to `{signature}`")
+                }
             });
             continue;
         }

@@ -454,7 +454,8 @@ async fn next_node_gets_the_extended_deadline_and_remaining_extensions_on_failov
 async fn hedged_call_waits_for_the_attempt_that_extends_its_deadline() {
     let steps: [&[Step]; 2] = [&[(0, 60_000)], &[(200, 200); 4]];
     let workers = ["a", "b"].into_iter().zip(steps);
-    let row = WorkerCluster::new(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await;
+    let row =
+        WorkerCluster::new(workers.map(|(name, steps)| Worker::new(name, steps)).collect()).await;
     // The caller is a client on another node, or one of the two servers.
     for client in row.nodes.iter().map(WorksClient::new) {
         let start = Instant::now();

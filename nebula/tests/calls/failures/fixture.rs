@@ -68,6 +68,8 @@ pub(crate) async fn met(nodes: &[&Node]) {
                 news.changed().await.unwrap();
             }
         };
-        timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{node:?} has not discovered all nodes"));
+        timeout(PATIENCE, wait)
+            .await
+            .unwrap_or_else(|_| panic!("{node:?} has not discovered all nodes"));
     }
 }

@@ -134,6 +134,10 @@ async fn call_to_a_partitioned_node_is_retried_elsewhere_only_if_it_is_idempoten
             }
         }
     }
-    assert!(began.elapsed() < PATIENCE, "must finish long before the deadline: {:?}", began.elapsed());
+    assert!(
+        began.elapsed() < PATIENCE,
+        "must finish long before the deadline: {:?}",
+        began.elapsed()
+    );
     assert_eq!(two.count().began, kept + lost - failed, "a call that may have run must not rerun");
 }

@@ -102,7 +102,10 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     let began = Instant::now();
     let error = desk.write().timeout(3 * SECOND).await.unwrap_err();
     let waited = began.elapsed();
-    assert!((3 * SECOND..4 * SECOND).contains(&waited), "must wait for its own timeout: {waited:?}");
+    assert!(
+        (3 * SECOND..4 * SECOND).contains(&waited),
+        "must wait for its own timeout: {waited:?}"
+    );
     let CallError::NoProvider(why) = &error else { panic!("{error:?}") };
     assert_eq!(error.executed(), Executed::No);
     let tried: Vec<_> = why.tried().collect();

@@ -45,7 +45,13 @@ impl ScriptedCluster {
 
 #[tokio::test(start_paused = true)]
 async fn first_success_wins_and_other_calls_are_cancelled() {
-    let row = ScriptedCluster::new(&[Behavior::Wait, Behavior::Refuse, Behavior::Answer, Behavior::Panic]).await;
+    let row = ScriptedCluster::new(&[
+        Behavior::Wait,
+        Behavior::Refuse,
+        Behavior::Answer,
+        Behavior::Panic,
+    ])
+    .await;
     let began = Instant::now();
     let reply = row.desk.write().stragglers(Stragglers::Cancel).first().await.unwrap();
     assert_eq!((reply.value.as_str(), &*reply.node.name), ("c", "c"));
@@ -135,8 +141,13 @@ async fn quorum_that_can_still_be_reached_ends_at_the_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
-    let row =
-        ScriptedCluster::new(&[Behavior::Answer, Behavior::Refuse, Behavior::Answer, Behavior::Wait]).await;
+    let row = ScriptedCluster::new(&[
+        Behavior::Answer,
+        Behavior::Refuse,
+        Behavior::Answer,
+        Behavior::Wait,
+    ])
+    .await;
     let votes = row.desk.write().quorum(at_least(2)).await.unwrap();
     let mut names: Vec<_> = votes.successes().iter().map(|reply| reply.value.as_str()).collect();
     names.sort_unstable();

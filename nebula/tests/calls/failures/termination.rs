@@ -319,7 +319,10 @@ async fn handler_that_uses_up_its_tokio_budget_is_stopped_at_its_deadline() {
     // The connection must still be open, since closing it would also cancel the handler.
     let stopped = async {
         while !body.0.stopped.load(SeqCst) {
-            assert!(server.mesh().peer(&client.id()).connected, "the handler outlived its connection");
+            assert!(
+                server.mesh().peer(&client.id()).connected,
+                "the handler outlived its connection"
+            );
             sleep(MS).await;
         }
     };

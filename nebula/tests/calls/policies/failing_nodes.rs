@@ -89,7 +89,10 @@ async fn partitioned_node_fails_at_most_two_calls_with_any_timeout_and_returns()
         let (answers, slow) = calls(&site, 20 * SECOND, timeout).await;
         assert!(slow <= 2, "{slow} slow calls with a timeout of {timeout:?}");
         assert_eq!(counts(&answers).len(), 1);
-        assert!(site.web.nodes().get(site.nodes[1].id()).is_some(), "the node must remain a member");
+        assert!(
+            site.web.nodes().get(site.nodes[1].id()).is_some(),
+            "the node must remain a member"
+        );
         site.network.heal();
         sleep(30 * SECOND).await;
         let (answers, slow) = calls(&site, SECOND, timeout).await;

@@ -130,7 +130,9 @@ async fn departure_is_remembered_when_the_only_node_that_saw_it_restarts() {
     web.shutdown().await.unwrap();
 
     let web = start().await;
-    let [gone] = &web.cluster().history().await.departures[..] else { panic!("expected one departure") };
+    let [gone] = &web.cluster().history().await.departures[..] else {
+        panic!("expected one departure")
+    };
     assert_eq!((&*gone.name, gone.id), ("db", db.id()));
     web.shutdown().await.unwrap();
 }

@@ -102,8 +102,10 @@ async fn handler_panic_becomes_an_error_of_the_call() {
 #[tokio::test(start_paused = true)]
 async fn nested_calls_inherit_the_deadline() {
     let inner = UsersClient::local(Store::new());
-    let middle = UsersClient::local(Store::with_probe(Probe { next: Some(inner), ..Probe::default() }));
-    let outer = UsersClient::local(Store::with_probe(Probe { next: Some(middle), ..Probe::default() }));
+    let middle =
+        UsersClient::local(Store::with_probe(Probe { next: Some(inner), ..Probe::default() }));
+    let outer =
+        UsersClient::local(Store::with_probe(Probe { next: Some(middle), ..Probe::default() }));
     // Each hop requests 60 seconds while 300 milliseconds are left, and takes 100 of them.
     let left = outer.remaining(2).timeout(ms(300)).await.unwrap();
     assert!(left > ms(190) && left <= ms(200), "{left:?}");

@@ -75,7 +75,8 @@ fn on(node: &Node, name: &str) -> ShardClient {
 
 /// Waits until `node` knows this number of nodes that serve `name`.
 async fn knows(node: &Node, name: &str, nodes: usize) {
-    until("the service is discovered", || on(node, name).which().available_nodes().len() == nodes).await;
+    until("the service is discovered", || on(node, name).which().available_nodes().len() == nodes)
+        .await;
 }
 
 /// Waits for this number of notes.
@@ -247,7 +248,8 @@ async fn interceptors_see_the_service_name() {
     let mut site = Site::new();
     let (server, notes) = (site.node("server").await, Notes::default());
     serve(&server, "a", part("a")).await;
-    let tool = site.builder("tool").intercept(NameInterceptor(notes.clone())).start().await.unwrap();
+    let tool =
+        site.builder("tool").intercept(NameInterceptor(notes.clone())).start().await.unwrap();
     knows(&tool, "a", 1).await;
     on(&tool, "a").which().await.unwrap();
     let _ = on(&tool, "a").which().all().await.unwrap();

@@ -142,7 +142,11 @@ async fn plugins_rewrite_arguments_and_replies() {
     .await
     {
         assert_eq!(client.add(1.4, 2.6).await.unwrap(), -4.0);
-        assert_eq!(client.divide(9.1, 3.2).await.unwrap(), -3.0, "the value inside `Ok` is rewritten");
+        assert_eq!(
+            client.divide(9.1, 3.2).await.unwrap(),
+            -3.0,
+            "the value inside `Ok` is rewritten"
+        );
         assert_eq!(client.divide(1.0, 0.1).await.unwrap_err().to_string(), "by zero");
     }
 }

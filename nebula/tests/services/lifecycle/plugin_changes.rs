@@ -203,7 +203,10 @@ async fn plugin_can_reject_calls_by_their_request_headers() {
         assert_eq!(other, "forbidden (403): me is unknown");
         let known = client.with(|o| o.header("tenant", "acme"));
         assert_eq!(code(known.add(1.0, 2.0)).await, Ok(3.0));
-        assert!(code(known.add(1.0, 2.0).header("tenant", "me")).await.is_err(), "the call's header takes precedence");
+        assert!(
+            code(known.add(1.0, 2.0).header("tenant", "me")).await.is_err(),
+            "the call's header takes precedence"
+        );
         let bad = client.add(1.0, 2.0).header("Tenant", "x").await.unwrap_err();
         assert!(matches!(bad, CallError::Protocol(_)), "{bad:?}");
         assert!(format!("{bad:#}").contains("the header `Tenant`: a header's key has"), "{bad:#}");

@@ -77,7 +77,10 @@ async fn call_of_a_spawned_method_fails_over_when_the_local_node_rejects_it() {
         .unwrap();
     there.serve(office("there")).await.unwrap();
     let letters = LettersClient::new(&here);
-    until("both providers are discovered", || letters.post(String::new()).available_nodes().len() == 2).await;
+    until("both providers are discovered", || {
+        letters.post(String::new()).available_nodes().len() == 2
+    })
+    .await;
     for before in [true, false] {
         at_once.store(before, SeqCst);
         assert_eq!(letters.post("sent".into()).await.unwrap(), "sent by there");
@@ -219,7 +222,10 @@ async fn call_goes_to_a_larger_node_when_its_arguments_are_too_large_for_one() {
         nodes.push(node.start().await.unwrap());
     }
     let letters = LettersClient::new(&web);
-    until("both providers are discovered", || letters.weigh(String::new()).available_nodes().len() == 2).await;
+    until("both providers are discovered", || {
+        letters.weigh(String::new()).available_nodes().len() == 2
+    })
+    .await;
     let text = "x".repeat(2 << 10);
     for _ in 0..20 {
         assert_eq!(letters.weigh(text.clone()).await.unwrap(), text.len());

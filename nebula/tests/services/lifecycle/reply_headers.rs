@@ -327,7 +327,8 @@ async fn office(site: &mut Site, clerks: &[DeskHandler]) -> (Vec<Node>, Node) {
     }
     let web = site.node("web").await;
     let desk = DeskClient::new(&web);
-    until("all providers are discovered", || desk.count().available_nodes().len() == clerks.len()).await;
+    until("all providers are discovered", || desk.count().available_nodes().len() == clerks.len())
+        .await;
     (nodes, web)
 }
 

@@ -104,7 +104,8 @@ async fn plugins_start_bottom_up_and_are_stopped_and_notified_top_down() {
     let node = site.node("server").await;
     let notes = Notes::default();
     let upper = RecordingPlugin { child: true, ..RecordingPlugin::new("upper", &notes) };
-    let service = Service::new(Plain::new()).plugin(upper).plugin(RecordingPlugin::new("lower", &notes));
+    let service =
+        Service::new(Plain::new()).plugin(upper).plugin(RecordingPlugin::new("lower", &notes));
     let service = node.serve(service).await.unwrap();
     until("the child runs", || service.accepts_calls()).await;
     sleep(SECOND).await;

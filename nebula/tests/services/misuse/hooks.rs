@@ -161,7 +161,9 @@ async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     let service = node.serve(service).await.unwrap();
     let adding = tokio::spawn({
         let (service, notes) = (service.clone(), notes.clone());
-        async move { service.add_plugin(Above(FaultyPlugin::new("above", Bad::SlowToStart, &notes))).await }
+        async move {
+            service.add_plugin(Above(FaultyPlugin::new("above", Bad::SlowToStart, &notes))).await
+        }
     });
     sleep(SECOND).await;
     service.deactivate("rest").await.unwrap();
@@ -199,7 +201,8 @@ async fn plugin_that_panics_in_name_order_or_config_is_rejected() {
     for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
         let refused = service.add_plugin(FaultyPlugin::new("odd", bad, &notes)).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
-        let refused = service.replace_plugin(FaultyPlugin::new("first", bad, &notes)).await.unwrap_err();
+        let refused =
+            service.replace_plugin(FaultyPlugin::new("first", bad, &notes)).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
         assert_eq!(service.plugins(), ["first"]);
         assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
@@ -395,8 +398,10 @@ async fn retried_call_has_its_original_arguments() {
     let (here, there) = (site.node("here").await, site.node("there").await);
     there.serve(Plain::new()).await.unwrap();
     let client = SumsClient::new(&here);
-    crate::fixture::until("the service is announced", || !client.add(1.0, 1.0).available_nodes().is_empty())
-        .await;
+    crate::fixture::until("the service is announced", || {
+        !client.add(1.0, 1.0).available_nodes().is_empty()
+    })
+    .await;
     let service = Service::new(Plain::new()).plugin(Doubles).plugin(Busy);
     let service = here.serve(service).await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);

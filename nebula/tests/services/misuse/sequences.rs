@@ -185,8 +185,11 @@ fn is_superseded(result: &Result<bool, ServiceError>) -> bool {
 fn agrees(op: &Op, other: &Op, result: &Result<bool, ServiceError>, expected: OpResult) -> bool {
     let supersedes = is_state(other) || matches!(other, Op::Stop);
     // Both operations wait for the same stop.
-    let both_stop = matches!((op, other), (Op::Stop, Op::Stop)) && to_op_result(result) == OpResult::Done;
-    both_stop || is_superseded(result) && is_state(op) && supersedes || to_op_result(result) == expected
+    let both_stop =
+        matches!((op, other), (Op::Stop, Op::Stop)) && to_op_result(result) == OpResult::Done;
+    both_stop
+        || is_superseded(result) && is_state(op) && supersedes
+        || to_op_result(result) == expected
 }
 
 /// A service on one node, and its callers.

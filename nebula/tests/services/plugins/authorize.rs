@@ -60,7 +60,8 @@ async fn authorize_rules_apply_to_the_local_node_if_configured() {
 
 #[tokio::test(start_paused = true)]
 async fn invalid_authorize_rule_is_rejected_and_changes_nothing() {
-    let both = Fixture::start(|service| service.plugin(Authorize::new().allow_name("caller"))).await;
+    let both =
+        Fixture::start(|service| service.plugin(Authorize::new().allow_name("caller"))).await;
     for (rules, why) in [
         ("['allow web']", "`allow web` is no rule: who is `*`"),
         ("['allow *: ad']", "there is no method `ad` in `Sums`"),

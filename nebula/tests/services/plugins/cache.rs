@@ -33,7 +33,8 @@ async fn cached_reply_is_reused_until_its_ttl_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn new_ttl_applies_to_cached_replies() {
-    let both = Fixture::start(|service| service.plugin(Cache::ttl(60 * SECOND).method("add"))).await;
+    let both =
+        Fixture::start(|service| service.plugin(Cache::ttl(60 * SECOND).method("add"))).await;
     let add = async || {
         both.far.add(1.0, 2.0).await.unwrap();
         both.notes.take().len()
@@ -62,7 +63,11 @@ async fn cache_drops_replies_on_clear_over_capacity_and_on_deactivation() {
     assert!(handle.is_empty());
     assert_eq!((add(1.0).await, add(1.0).await), (1, 0));
     assert_eq!((add(2.0).await, add(3.0).await, handle.len()), (1, 1, 2));
-    assert_eq!((add(3.0).await, add(2.0).await, add(1.0).await), (0, 0, 1), "the oldest reply is evicted");
+    assert_eq!(
+        (add(3.0).await, add(2.0).await, add(1.0).await),
+        (0, 0, 1),
+        "the oldest reply is evicted"
+    );
     both.service.reconfigure("plugins.cache.capacity = 1").await.unwrap();
     assert_eq!(handle.len(), 1);
     both.service.deactivate("move").await.unwrap();

@@ -79,7 +79,8 @@ impl Plugin for Below {
 
 #[tokio::test(start_paused = true)]
 async fn concurrency_limit_admits_the_next_call_after_a_success_error_panic_or_timeout() {
-    let both = Fixture::start(|service| service.plugin(ConcurrencyLimit::new(1)).plugin(Below)).await;
+    let both =
+        Fixture::start(|service| service.plugin(ConcurrencyLimit::new(1)).plugin(Below)).await;
     for client in both.each() {
         client.add(1.0, 2.0).await.unwrap();
         assert!(client.divide(1.0, 0.0).await.is_err());

@@ -28,7 +28,8 @@ impl Fixture {
         let plain = Plain(notes.clone(), NodeId::from_bytes([0; 32]));
         let service = server.serve(plugins(Service::new(plain))).await.unwrap();
         let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
-        until("the service is discovered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
+        until("the service is discovered", || !far.add(1.0, 1.0).available_nodes().is_empty())
+            .await;
         Self { service, near, far, notes, nodes: [server, caller] }
     }
 

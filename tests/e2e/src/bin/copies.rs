@@ -28,7 +28,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("usage: copies NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else {
+        return Err("usage: copies NAME ADDRESS DIRECTORY".into());
+    };
     let dir = Path::new(dir);
     let mut log =
         File::options().create(true).append(true).open(dir.join(format!("{name}.log")))?;

@@ -29,7 +29,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("usage: events NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else {
+        return Err("usage: events NAME ADDRESS DIRECTORY".into());
+    };
     let dir = Path::new(dir);
     let started = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_nanos() as u64;
     let log = EventLog::begin(dir, name, started)?;
@@ -58,7 +60,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// Writes the heap usage every second. Holds the subscription without reading it.
 async fn write_heap(file: PathBuf, _unread: Subscription<Tick>) {
-    fs::create_dir_all(file.parent().expect("a parent directory")).expect("cannot create the directory");
+    fs::create_dir_all(file.parent().expect("a parent directory"))
+        .expect("cannot create the directory");
     loop {
         // The rename is atomic, so no reader sees a partial number. An error means that the
         // directory has been removed, and its readers are gone.

@@ -33,7 +33,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("usage: node NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else {
+        return Err("usage: node NAME ADDRESS DIRECTORY".into());
+    };
     let dir = PathBuf::from(dir);
     let store = Store::open(&dir, name)?;
     let mut node = Node::builder(name)

@@ -102,7 +102,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
             println!("{figures}");
             Ok(())
         }
-        _ => Err("invalid arguments; see the table at the top of tests/e2e/src/bin/reach.rs".into()),
+        _ => {
+            Err("invalid arguments; see the table at the top of tests/e2e/src/bin/reach.rs".into())
+        }
     }
 }
 

@@ -41,7 +41,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let lifeline = Lifeline::hold()?;
     tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
     let args: Vec<_> = env::args().skip(1).collect();
-    let [name, addr, dir] = &args[..] else { return Err("usage: rolling NAME ADDRESS DIRECTORY".into()) };
+    let [name, addr, dir] = &args[..] else {
+        return Err("usage: rolling NAME ADDRESS DIRECTORY".into());
+    };
     let dir = Path::new(dir);
     let started = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_nanos() as u64;
     let node = Node::builder(name)

@@ -63,7 +63,9 @@ async fn queue_for_all_jobs(site: &Site) -> Result<(), Box<dyn Error>> {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(PATIENCE, settled).await.map_err(|_| "timed out registering all jobs with the old voters")?;
+        timeout(PATIENCE, settled)
+            .await
+            .map_err(|_| "timed out registering all jobs with the old voters")?;
     }
     for node in nodes {
         node.shutdown().await?;

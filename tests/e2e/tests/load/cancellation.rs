@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{WAIT_TIMEOUT, Site, until};
+use crate::fixture::{Site, WAIT_TIMEOUT, until};
 use crate::shop::{MAX_CONCURRENT, MAX_QUEUED, ShopClient};
 
 const MS: Duration = Duration::from_millis(1);
@@ -87,7 +87,10 @@ async fn assert_all_slots_are_free(site: &Site) {
         for write in [true, false] {
             let one = || hold(site.client.clone(), server.clone(), write);
             let calls: JoinSet<_> = (0..MAX_CONCURRENT + MAX_QUEUED).map(|_| one()).collect();
-            until("all calls have arrived", || server.mesh().serving() == MAX_CONCURRENT + MAX_QUEUED).await;
+            until("all calls have arrived", || {
+                server.mesh().serving() == MAX_CONCURRENT + MAX_QUEUED
+            })
+            .await;
             assert_eq!(keeper.count().running, MAX_CONCURRENT, "on {}", server.name());
             let error = one().await.unwrap_err();
             assert!(matches!(error, CallError::Overloaded { .. }), "{error:#}");

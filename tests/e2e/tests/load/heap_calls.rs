@@ -55,15 +55,20 @@ async fn calls_leave_nothing_on_the_heap() {
     test_support::isolate!();
     let site = Site::start(3).await;
     let now = Duration::ZERO;
-    assert_no_leak("large", LARGE, &site, async |shop| drop(shop.carry(vec![7; 100_000]).await)).await;
+    assert_no_leak("large", LARGE, &site, async |shop| drop(shop.carry(vec![7; 100_000]).await))
+        .await;
     assert_no_leak("one", CALLS, &site, async |shop| drop(shop.look(1, now).await)).await;
     assert_no_leak("hedged", CALLS, &site, async |shop| drop(shop.look(1, MS).hedge().await)).await;
     assert_no_leak("all", CALLS, &site, async |shop| drop(shop.look(1, now).all().await)).await;
     assert_no_leak("first", CALLS, &site, async |shop| drop(shop.look(1, now).first().await)).await;
-    assert_no_leak("quorum", CALLS, &site, async |shop| drop(shop.look(1, MS).quorum(majority()).await))
-        .await;
-    assert_no_leak("finished", CALLS, &site, async |shop| drop(shop.write(1, MS).quorum(majority()).await))
-        .await;
+    assert_no_leak("quorum", CALLS, &site, async |shop| {
+        drop(shop.look(1, MS).quorum(majority()).await)
+    })
+    .await;
+    assert_no_leak("finished", CALLS, &site, async |shop| {
+        drop(shop.write(1, MS).quorum(majority()).await)
+    })
+    .await;
     let give_up = async |shop: ShopClient| {
         let given_up = timeout(MS, shop.write(1, 50 * MS).into_future()).await;
         assert!(given_up.is_err());

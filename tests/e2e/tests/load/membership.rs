@@ -97,7 +97,8 @@ async fn all_nodes_know_within_two_periods_that_a_node_has_left() {
     let mut times = Vec::new();
     for round in 0..rounds as usize {
         let leaving = nodes[round % NODES].clone();
-        let leave = async { cluster.shutdown(&leaving).await.expect("no call should be in flight") };
+        let leave =
+            async { cluster.shutdown(&leaving).await.expect("no call should be in flight") };
         times.push(known_everywhere(&nodes, &leaving, leave).await);
         nodes[round % NODES] = cluster.restart(&leaving).await;
         cluster.settle().await;
@@ -130,7 +131,8 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
         times.push(started + usable);
         nodes[place] = back;
         // From then on no node uses the former generation again.
-        let incarnation = nodes[place].mesh().record(&victim.id()).expect("the local record").incarnation;
+        let incarnation =
+            nodes[place].mesh().record(&victim.id()).expect("the local record").incarnation;
         for _ in 0..20 {
             sleep(T).await;
             for node in &nodes {

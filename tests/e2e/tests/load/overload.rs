@@ -9,7 +9,7 @@ use test_support::by_profile;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use crate::fixture::{WAIT_TIMEOUT, Site};
+use crate::fixture::{Site, WAIT_TIMEOUT};
 use crate::shop::{MAX_CONCURRENT, MAX_QUEUED, ShopClient};
 
 const MS: Duration = Duration::from_millis(1);

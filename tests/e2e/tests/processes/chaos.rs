@@ -100,7 +100,9 @@ async fn failed_calls_report_execution_correctly_when_servers_are_killed() {
         17,
         "non-idempotent calls, with kills",
         "0 ran twice, 0 misreported",
-        format!("0 ran twice, 0 misreported; {unknown} may have run, of which {ran} did; {figures}"),
+        format!(
+            "0 ran twice, 0 misreported; {unknown} may have run, of which {ran} did; {figures}"
+        ),
         format!("{} calls, {kills} kills -9", outcomes.len()),
     );
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use e2e::{Draw, Five, Mark, WAIT_TIMEOUT, Relay, Site, row, until};
+use e2e::{Draw, Five, Mark, Relay, Site, WAIT_TIMEOUT, row, until};
 use nebula::call::{Entry, Executed, FirstError, NoTarget, QuorumError, Replies, Reply, Votes};
 use nebula::prelude::*;
 use tempfile::TempDir;
@@ -340,7 +340,10 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_frozen() {
         15,
         "the same, while two of five processes are suspended",
         "each vote comes from a distinct node that executed the call",
-        format!("0 violations; {} replies arrived after their calls had returned", late.sum::<u64>()),
+        format!(
+            "0 violations; {} replies arrived after their calls had returned",
+            late.sum::<u64>()
+        ),
         "40 calls to all, the first, a majority and four, over all 10 pairs",
     );
 }

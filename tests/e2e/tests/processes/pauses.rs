@@ -126,7 +126,8 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     let (id, begun) = (leaving.id().to_owned(), Instant::now());
     leaving.leave().await;
     let exited = begun.elapsed();
-    until("all nodes know that the server left", async || gone(&site, &before, &id) == NAMES.len()).await;
+    until("all nodes know that the server left", async || gone(&site, &before, &id) == NAMES.len())
+        .await;
     row(
         5,
         "all nodes learn of the graceful shutdown of a process",

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::{Book, LedgerClient, Overdrawn, WAIT_TIMEOUT, Site};
+use e2e::{Book, LedgerClient, Overdrawn, Site, WAIT_TIMEOUT};
 use macula::MemoryNetwork;
 use nebula::call::Executed;
 use nebula::prelude::*;

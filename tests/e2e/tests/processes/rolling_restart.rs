@@ -9,7 +9,7 @@ use e2e::event_log::{EventLog, Order, Tick, check_event_logs};
 use e2e::lock_log::{LOCKS, LockHistory, VOTERS};
 use e2e::lock_rules::check_grants;
 use e2e::rolling::{BillingClient, JOBS, JobLog, NOTES, NotesClient, VISITS};
-use e2e::{Draw, Figures, WAIT_TIMEOUT, Registers, Site, Stalls, Traffic, Work, row, until};
+use e2e::{Draw, Figures, Registers, Site, Stalls, Traffic, WAIT_TIMEOUT, Work, row, until};
 use nebula::Node;
 use test_support::by_profile;
 use tokio::time::{Instant, sleep, timeout};
@@ -111,7 +111,9 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let elapsed = began.elapsed();
     traffic.more(100).await;
     for name in LOCKS {
-        timeout(WAIT_TIMEOUT, registers.next_token(name)).await.expect("each lock is granted again");
+        timeout(WAIT_TIMEOUT, registers.next_token(name))
+            .await
+            .expect("each lock is granted again");
     }
     let [(yearly, _), (often, period)] = JOBS;
     let runs = JobLog::read(dir.path(), often).len();
@@ -128,7 +130,8 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let (notes, visits) = (late.shared(NOTES), late.shared(VISITS));
     notes.synced().await.unwrap();
     let missing = || (0..noted).filter(|number| !notes.contains(*number)).count();
-    until("all shared values are replicated", async || missing() == 0 && visits.get() == restarts).await;
+    until("all shared values are replicated", async || missing() == 0 && visits.get() == restarts)
+        .await;
     for server in servers.into_iter().chain(lockers) {
         assert!(server.leave().await.success());
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nebula::lock::contract::{EXPIRES_AFTER, LEASE_DURATION};
 use rand::RngExt;
 
-use super::world::{Event, KEYS, Local, MAX_LAG, NODES, SHARDS, Record, Scenario, World};
+use super::world::{Event, KEYS, Local, MAX_LAG, NODES, Record, SHARDS, Scenario, World};
 use crate::logic::claims::Question;
 use crate::logic::peers::Listing;
 use crate::logic::table::{Settings, TICK, Table, Waiter};

@@ -61,6 +61,10 @@ fn simulation_detects_each_disabled_rule() {
         (Fault::AnyTerm, 86),
     ];
     for (fault, first) in seeds {
-        assert_ne!(first_failure(fault, first..first + 100_000), None, "{fault:?} was not detected");
+        assert_ne!(
+            first_failure(fault, first..first + 100_000),
+            None,
+            "{fault:?} was not detected"
+        );
     }
 }

@@ -112,7 +112,10 @@ impl World {
                     (SimulatedEvent::Crash(voter), SimulatedEvent::Restart(voter))
                 }
                 1 | 2 => (SimulatedEvent::Crash(voter), SimulatedEvent::Restart(voter)),
-                _ => (SimulatedEvent::Partition(voter, true), SimulatedEvent::Partition(voter, false)),
+                _ => (
+                    SimulatedEvent::Partition(voter, true),
+                    SimulatedEvent::Partition(voter, false),
+                ),
             };
             world.schedule(begin, begins);
             let end = begin + world.below(10_000 * MS);

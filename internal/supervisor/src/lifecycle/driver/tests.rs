@@ -41,5 +41,7 @@ async fn wait_for_status(lifecycle: &LifecycleHandle, running: ServiceState) -> 
     let mut watch = lifecycle.watch();
     let reached = watch.wait_for(|status| status.running == running);
     let reached = tokio::time::timeout(1000 * SECOND, reached).await;
-    Arc::clone(&reached.expect("timed out waiting for the state").expect("the status cell was dropped"))
+    Arc::clone(
+        &reached.expect("timed out waiting for the state").expect("the status cell was dropped"),
+    )
 }

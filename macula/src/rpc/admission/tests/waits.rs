@@ -18,7 +18,8 @@ async fn queue_rejects_calls_that_cannot_finish_in_time() {
     let gate = Gate::new(1, 100);
     sample_hold_time(&gate, 100 * MS).await;
     // A call that finds a free slot is admitted, and its remaining time is not evaluated.
-    let Entry::Admitted(running) = gate.enter_for(|| unreachable!("the call does not queue")) else {
+    let Entry::Admitted(running) = gate.enter_for(|| unreachable!("the call does not queue"))
+    else {
         panic!("a slot is free");
     };
     let enters = |left: Duration| gate.enter_for(move || left);
@@ -155,7 +156,10 @@ async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_rejected(
             assert_eq!(*until, now, "step {step}");
             running = None;
             if let Some((deadline, turn)) = line.pop_front() {
-                assert!(now + HELD <= deadline, "step {step}: the call started too late for its deadline");
+                assert!(
+                    now + HELD <= deadline,
+                    "step {step}: the call started too late for its deadline"
+                );
                 running = Some((now + HELD, turn.now_or_never().unwrap()));
                 waited += 1;
             }

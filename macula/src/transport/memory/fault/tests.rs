@@ -42,7 +42,9 @@ fn bursts(datagrams: &[ArrivalDelays]) -> Vec<usize> {
 #[test]
 fn without_faults_everything_arrives_once_and_immediately() {
     assert!(
-        send_many(&mut path(1), &Faults::none(), 1000).iter().all(|arrivals| *arrivals == IMMEDIATE)
+        send_many(&mut path(1), &Faults::none(), 1000)
+            .iter()
+            .all(|arrivals| *arrivals == IMMEDIATE)
     );
 }
 

@@ -63,7 +63,10 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
         !seeds::are_many() || (extended > calls / 4 && expired > calls / 100),
         "too few extensions or expirations to check"
     );
-    assert!(!seeds::are_many() || run_with_timeout > calls / 2, "{in_time} of {calls} finished in time");
+    assert!(
+        !seeds::are_many() || run_with_timeout > calls / 2,
+        "{in_time} of {calls} finished in time"
+    );
 }
 
 /// Without faults no call fails, however long it takes, while the extensions suffice.

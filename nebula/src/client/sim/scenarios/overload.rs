@@ -66,7 +66,11 @@ fn overload_ends_when_the_load_drops() {
         if lost * 5 > calls {
             return Err(format!("{lost} of {calls} calls still fail"));
         }
-        let all_done = all.runs.iter().filter(|run| (OVERLOAD_DURATION / 4..OVERLOAD_DURATION).contains(&run.at)).count();
+        let all_done = all
+            .runs
+            .iter()
+            .filter(|run| (OVERLOAD_DURATION / 4..OVERLOAD_DURATION).contains(&run.at))
+            .count();
         Ok((all.plan.queue_size, [done, all_done, ok, calls, attempts as usize, made as usize]))
     });
     for queue_size in [12, 64, 1024] {
@@ -84,7 +88,12 @@ fn overload_ends_when_the_load_drops() {
         );
         if seeds::are_many() {
             assert!(sum(0) * 10 > can * 9, "queue size {queue_size}: {} of {can}", sum(0));
-            assert!(sum(2) * 200 > sum(3) * 199, "queue size {queue_size}: {} of {}", sum(2), sum(3));
+            assert!(
+                sum(2) * 200 > sum(3) * 199,
+                "queue size {queue_size}: {} of {}",
+                sum(2),
+                sum(3)
+            );
         }
     }
 }

@@ -78,7 +78,10 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
                 let may_have =
                     call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
                 if call.idempotent || call.began >= FAULT_START || !may_have {
-                    return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
+                    return Err(format!(
+                        "the call started at {} returned {:?}",
+                        call.began, call.outcome
+                    ));
                 }
             }
             for caller in 0..all.plan.callers {
@@ -105,13 +108,18 @@ fn frozen_server_gets_no_calls_after_its_detection() {
             let may_have =
                 call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
             if call.idempotent || call.began >= DETECTED_AT || !may_have {
-                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
+                return Err(format!(
+                    "the call started at {} returned {:?}",
+                    call.began, call.outcome
+                ));
             }
         }
         for caller in 0..all.plan.callers {
             match attempts(&all, caller, DETECTED_AT, FAULT_END) {
                 0 => {}
-                tries => return Err(format!("caller {caller} tried the faulty server {tries} times")),
+                tries => {
+                    return Err(format!("caller {caller} tried the faulty server {tries} times"));
+                }
             }
         }
         Ok(())
@@ -131,17 +139,24 @@ fn unresponsive_server_gets_one_probe_per_caller_after_two_lost_calls() {
             let its = failed(&all).filter(|call| call.caller == caller);
             let mut ends: Vec<_> = its.filter_map(|call| Some(call.outcome?.at)).collect();
             ends.sort_unstable();
-            let Some(ejected) = ends.get(1) else { return Err("the caller did not lose two calls".into()) };
+            let Some(ejected) = ends.get(1) else {
+                return Err("the caller did not lose two calls".into());
+            };
             let tries = attempts(&all, caller, *ejected, FAULT_END);
             if tries > 1 {
-                return Err(format!("caller {caller} tried the server {tries} times after {ejected}"));
+                return Err(format!(
+                    "caller {caller} tried the server {tries} times after {ejected}"
+                ));
             }
         }
         for call in failed(&all) {
             if call.began >= FAULT_END
                 || call.outcome.is_some_and(|outcome| outcome.executed == Executed::Yes)
             {
-                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
+                return Err(format!(
+                    "the call started at {} returned {:?}",
+                    call.began, call.outcome
+                ));
             }
         }
         Ok((failed(&all).count(), all.begun(FAULT_START, FAULT_END).count()))
@@ -208,7 +223,10 @@ fn restarting_server_fails_no_idempotent_call() {
             let may_have =
                 call.outcome.is_some_and(|outcome| outcome.executed == Executed::Unknown);
             if call.idempotent || call.began >= healed || !may_have {
-                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
+                return Err(format!(
+                    "the call started at {} returned {:?}",
+                    call.began, call.outcome
+                ));
             }
         }
         Ok(())
@@ -236,7 +254,10 @@ fn fewer_than_half_of_the_calls_fail_when_three_of_four_servers_are_down() {
             if call.began >= healed
                 || call.outcome.is_some_and(|outcome| outcome.executed == Executed::Yes)
             {
-                return Err(format!("the call started at {} returned {:?}", call.began, call.outcome));
+                return Err(format!(
+                    "the call started at {} returned {:?}",
+                    call.began, call.outcome
+                ));
             }
         }
         Ok((failed(&all).count(), all.begun(SECOND, healed).count()))

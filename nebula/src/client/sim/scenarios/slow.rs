@@ -42,7 +42,8 @@ fn hedges_reduce_latency_within_their_budget() {
     let figures = seeds::each(name, 50, |seed| {
         let policy = if seed.is_multiple_of(2) { Policy::Random } else { Policy::LeastLoaded };
         let run = |mode| {
-            let plan = Plan { servers: 10, callers: 1, call_interval: 5 * MS, ..Plan::baseline(mode) };
+            let plan =
+                Plan { servers: 10, callers: 1, call_interval: 5 * MS, ..Plan::baseline(mode) };
             let mut all = Cluster::new(seed, plan);
             all.set_health(0, Health::Slow(20))?;
             all.run(3 * SECOND / 2)?;

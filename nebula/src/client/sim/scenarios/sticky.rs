@@ -53,7 +53,9 @@ fn sticky_key_moves_only_while_its_server_is_down() {
                 |owners: &BTreeSet<usize>| owners.first().copied().filter(|_| owners.len() == 1);
             let mut moved = 0;
             for (key, was) in &before {
-                let Some(was) = only(was) else { return Err(format!("key {key} has owners {was:?}")) };
+                let Some(was) = only(was) else {
+                    return Err(format!("key {key} has owners {was:?}"));
+                };
                 moved += usize::from(was == gone);
                 let stays = |now: &BTreeSet<usize>| match only(now) {
                     Some(now) if was == gone => now != gone,
@@ -65,7 +67,9 @@ fn sticky_key_moves_only_while_its_server_is_down() {
                     ));
                 }
                 if after.get(key).is_some_and(|now| only(now) != Some(was)) {
-                    return Err(format!("key {key} of server {was} is on {after:?} after {gone} recovered"));
+                    return Err(format!(
+                        "key {key} of server {was} is on {after:?} after {gone} recovered"
+                    ));
                 }
             }
             if moved > at_most(before.len(), 1.0 / SERVERS as f64) {

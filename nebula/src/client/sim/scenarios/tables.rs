@@ -126,7 +126,11 @@ fn selectors_match_the_current_nodes() {
             changes(&mut table, &mut next, &mut rng);
             let nodes = snapshot(&table, &mut rng);
             if nodes.len() != table.len() {
-                return Err(format!("step {step}: {} nodes, expected {}", nodes.len(), table.len()));
+                return Err(format!(
+                    "step {step}: {} nodes, expected {}",
+                    nodes.len(),
+                    table.len()
+                ));
             }
             for _ in 0..4 {
                 let (selector, meant) = expression(5, &table, &mut rng);

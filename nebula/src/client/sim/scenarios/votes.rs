@@ -64,7 +64,9 @@ fn fan_out_decisions_match_the_received_responses_under_random_faults() {
             all.finish()?;
             match all.succeeded(healed, Time::MAX) {
                 (ok, calls) if ok == calls => {}
-                (ok, calls) => return Err(format!("only {ok} of {calls} calls succeeded after recovery")),
+                (ok, calls) => {
+                    return Err(format!("only {ok} of {calls} calls succeeded after recovery"));
+                }
             }
             Ok((all.succeeded(0, healed), all.runs.len()))
         },
@@ -73,5 +75,8 @@ fn fan_out_decisions_match_the_received_responses_under_random_faults() {
     let calls: usize = figures.iter().map(|((_, calls), _)| calls).sum();
     let runs: usize = figures.iter().map(|(_, runs)| runs).sum();
     println!("{ok} of {calls} calls succeeded under faults; {runs} handler runs in total");
-    assert!(!seeds::are_many() || (ok * 10 > calls && ok * 10 < calls * 9), "the faults must fail some calls, but not all");
+    assert!(
+        !seeds::are_many() || (ok * 10 > calls && ok * 10 < calls * 9),
+        "the faults must fail some calls, but not all"
+    );
 }

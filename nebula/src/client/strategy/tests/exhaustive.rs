@@ -162,7 +162,11 @@ impl<M: Model> Walk<M> {
                 assert_eq!(decision, self.model.decides(self.nodes, &self.arrived), "{self:?}");
                 let opposite =
                     if reply == ReplyKind::Success { ReplyKind::App } else { ReplyKind::Success };
-                assert_eq!(next.on_result(index, opposite, step), None, "duplicate reply counted: {self:?}");
+                assert_eq!(
+                    next.on_result(index, opposite, step),
+                    None,
+                    "duplicate reply counted: {self:?}"
+                );
                 assert_eq!(next.on_result(self.nodes, ReplyKind::Success, step), None, "{self:?}");
                 if decision.is_none() {
                     self.on(&next);

@@ -15,7 +15,8 @@ use crate::client::strategy::threshold::{at_least, available_majority, majority}
 fn lines(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     let lines = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| {
-        let (case, rest) = line.split_once("  ").unwrap_or_else(|| panic!("missing case id: {line}"));
+        let (case, rest) =
+            line.split_once("  ").unwrap_or_else(|| panic!("missing case id: {line}"));
         let (given, end) = rest.split_once("=>").unwrap_or_else(|| panic!("missing `=>`: {line}"));
         (case, given.trim(), end.trim())
     })
@@ -24,7 +25,9 @@ fn lines(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
 /// Parses the number after `name=`.
 fn number(name: &str, word: &str) -> usize {
     let number = word.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
-    number.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("invalid {name}: {word}"))
+    number
+        .and_then(|number| number.parse().ok())
+        .unwrap_or_else(|| panic!("invalid {name}: {word}"))
 }
 
 fn index(letter: char) -> usize {
@@ -123,7 +126,8 @@ fn describe(end: End, when: &str) -> String {
 
 /// Returns the end of one line of a strategy.
 fn end(given: &str) -> String {
-    let (strategy, events) = given.split_once(':').unwrap_or_else(|| panic!("missing `:`: {given}"));
+    let (strategy, events) =
+        given.split_once(':').unwrap_or_else(|| panic!("missing `:`: {given}"));
     match strategy.split_whitespace().collect::<Vec<_>>()[..] {
         ["quorum", n, need] => {
             let machine = Strategy::quorum(number("n", n), number("need", need));

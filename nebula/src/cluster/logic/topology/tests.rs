@@ -75,7 +75,9 @@ fn check_accepts_known_names_and_tags() {
 fn check_rejects_unknown_names_and_tags_anywhere_in_a_selector() {
     for selector in ["&x", "!&x", "&db !&x", "&db | &x", "!(&db &x)"] {
         let parse_error = four().check(&parse(selector).unwrap()).unwrap_err();
-        let UnknownInSelector::Tag { tag, .. } = parse_error else { panic!("{selector}: {refused}") };
+        let UnknownInSelector::Tag { tag, .. } = parse_error else {
+            panic!("{selector}: {refused}")
+        };
         assert_eq!(tag, "x");
     }
     for selector in ["@x", "!@x", "&db !@x", r#"@"nebula@x""#, r#"@db | @"nebula@x""#] {

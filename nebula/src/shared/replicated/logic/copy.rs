@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::replica::Replica;
-use super::versions::{ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, ValueLocation, Version};
+use super::versions::{
+    ChangeId, Delta, DeltaBuilder, Removal, Removed, Seen, ValueLocation, Version,
+};
 
 /// A delta that is being copied.
 #[derive(Debug)]

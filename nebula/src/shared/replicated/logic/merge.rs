@@ -11,7 +11,9 @@ use std::vec;
 
 use super::replica::Replica;
 use super::store::cost;
-use super::versions::{ChangeId, Delta, DeltaValue, Removal, Removed, Seen, ValueLocation, Version};
+use super::versions::{
+    ChangeId, Delta, DeltaValue, Removal, Removed, Seen, ValueLocation, Version,
+};
 use crate::shared::MAX_RECEIVED_BYTES;
 
 /// The limit on the number of values plus writers. It also covers what the byte limit does not

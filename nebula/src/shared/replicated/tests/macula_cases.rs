@@ -145,7 +145,8 @@ fn check(kind: Kind, cases: &[Case]) {
 }
 
 fn take(step: &Step, nodes: &mut [ReplicatedState; 3], object: &Arc<ObjectId>) {
-    let place = |key: &str| ValueLocation { object: Arc::clone(object), key: key.as_bytes().into() };
+    let place =
+        |key: &str| ValueLocation { object: Arc::clone(object), key: key.as_bytes().into() };
     let mut put = |node: usize, time, key, value: &str| {
         nodes[node].replica.put(place(key), time, value.as_bytes().into()).unwrap();
     };

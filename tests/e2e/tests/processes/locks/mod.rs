@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use e2e::lock_log::{LOCKS, LockHistory};
 use e2e::lock_rules::check_grants;
-use e2e::{Draw, WAIT_TIMEOUT, Registers, monotonic_us, row};
+use e2e::{Draw, Registers, WAIT_TIMEOUT, monotonic_us, row};
 use test_support::{by_profile, env_number};
 use tokio::join;
 use tokio::time::{Instant, timeout};
@@ -36,7 +36,9 @@ async fn recover(registers: &Registers) -> Duration {
 
 async fn wait_for_tokens(registers: &Registers, count: usize) {
     let granted = timeout(WAIT_TIMEOUT, registers.wait_for_tokens(count)).await;
-    granted.unwrap_or_else(|_| panic!("timed out after {} of {count} grants", registers.token_count()));
+    granted.unwrap_or_else(|_| {
+        panic!("timed out after {} of {count} grants", registers.token_count())
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

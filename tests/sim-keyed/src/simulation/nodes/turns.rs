@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{Call, Actor, Queued, Task, Turn};
+use super::{Actor, Call, Queued, Task, Turn};
 use crate::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question};
 use crate::logic::peers::PeerLiveness;
 use crate::logic::table::Arrival;

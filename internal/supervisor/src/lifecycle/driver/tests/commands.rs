@@ -121,7 +121,9 @@ async fn dropped_callers_free_their_waiter_slots() {
     let users = service(&fake);
     let gone = timeout(SECOND / 2, join_all((0..2 * MAX_WAITERS).map(|_| users.start()))).await;
     assert!(gone.is_err());
-    let drained = timeout(SECOND / 4, users.drain(SECOND)).await.expect("the driver should accept the command");
+    let drained = timeout(SECOND / 4, users.drain(SECOND))
+        .await
+        .expect("the driver should accept the command");
     assert_eq!(drained, Ok(()));
 }
 
