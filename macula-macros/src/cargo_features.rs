@@ -131,22 +131,23 @@ mod tests {
         assert_eq!(features().fault("db"), None);
         assert_eq!(CargoFeatures(None).fault("anything"), None);
         for features in [features(), CargoFeatures(None)] {
-            assert!(features.fault("default").unwrap().starts_with("`default` is no role"));
+            assert!(features.fault("default").unwrap().starts_with("invalid role `default`"));
         }
     }
 
     #[test]
     fn errors_suggest_a_fix() {
         let fault = features().fault("dbb").unwrap();
-        assert!(fault.starts_with(
-            "this crate has no feature `dbb`, did you mean `db`? (features: `db`, `http`, "
-        ));
+        assert!(
+            fault
+                .starts_with("unknown feature `dbb`, did you mean `db`? (features: `db`, `http`, ")
+        );
         assert!(fault.contains("write `dbb = []` under `[features]`"), "{fault}");
         let none = CargoFeatures(CargoFeatures::declared("")).fault("db").unwrap();
-        assert!(none.starts_with("this crate has no feature `db` (features: none); "), "{none}");
+        assert!(none.starts_with("unknown feature `db` (features: none); "), "{none}");
         for name in ["a b", "", "-a", "a/b", "a@h"] {
             assert!(
-                CargoFeatures(None).fault(name).unwrap().contains("none can be called"),
+                CargoFeatures(None).fault(name).unwrap().contains("its name may contain only"),
                 "{name}"
             );
         }

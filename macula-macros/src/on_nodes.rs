@@ -261,22 +261,22 @@ mod tests {
     #[test]
     fn errors_suggest_what_to_write() {
         for (source, says) in [
-            ("", "`{ .. }` is missing behind the selector"),
-            ("&db", "`{ .. }` is missing behind the selector"),
-            ("{ fn f() {} }", "a selector is missing before the `{`"),
-            ("if { 1 } else { 2 }", "a selector is missing before the `{`"),
-            ("db { fn f() {} }", "a bare word: write `&db` for a tag or `@db` for a node"),
-            ("&db { fn f() {} } otherwise {}", "`else` or the end expected"),
-            ("&db { fn f() {} } else fn g() {}", "expected after `else`"),
-            ("&db { fn f() {} } else", "expected after `else`"),
-            ("&db {} else {} else {}", "nothing may follow the `else`"),
-            ("&db { f(1) + 2 }", "no item begins here"),
-            ("&default {}", "`default` is no role"),
-            ("if !@default { 1 }", "`default` is no role"),
+            ("", "expected `{ .. }` after the selector"),
+            ("&db", "expected `{ .. }` after the selector"),
+            ("{ fn f() {} }", "expected a selector before `{`"),
+            ("if { 1 } else { 2 }", "expected a selector before `{`"),
+            ("db { fn f() {} }", "unexpected bare word; write `&db` for a tag or `@db` for a node"),
+            ("&db { fn f() {} } otherwise {}", "expected `else` or end of input"),
+            ("&db { fn f() {} } else fn g() {}", "expected `{ .. }` or `if` after `else`"),
+            ("&db { fn f() {} } else", "expected `{ .. }` or `if` after `else`"),
+            ("&db {} else {} else {}", "unexpected token after the `else` block"),
+            ("&db { f(1) + 2 }", "expected an item"),
+            ("&default {}", "invalid role `default`"),
+            ("if !@default { 1 }", "invalid role `default`"),
             ("&dbb {}", "no feature `dbb`, did you mean `db`?"),
             ("!@web-2 {}", "did you mean `web-1`?"),
             ("@\"db@h1\" {}", "write `@db`"),
-            ("&\"a b\" {}", "none can be called `a b`"),
+            ("&\"a b\" {}", "invalid role `a b`"),
         ] {
             let text = expanded(source);
             assert!(text.contains(says), "{source}: {text}");

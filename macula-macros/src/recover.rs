@@ -188,7 +188,10 @@ mod tests {
             }
         );
         let text = not_a_trait(item, None, CompileErrors::default()).to_string();
-        assert!(text.contains("async fn find") && text.contains("goes on the trait"), "{text}");
+        assert!(
+            text.contains("async fn find") && text.contains("must be applied to the trait"),
+            "{text}"
+        );
         assert!(!text.contains("# [api]"), "{text}");
 
         let item = syn::parse_quote!(
@@ -197,7 +200,10 @@ mod tests {
             struct S;
         );
         let text = not_a_trait(item, None, CompileErrors::default()).to_string();
-        assert!(text.contains("struct S") && text.contains("goes on a trait"), "{text}");
+        assert!(
+            text.contains("struct S") && text.contains("can only be applied to a trait"),
+            "{text}"
+        );
 
         let text = api_outside_service("async fn f() {}".parse().unwrap()).to_string();
         assert!(text.starts_with("async fn f") && text.contains("compile_error"), "{text}");

@@ -96,12 +96,12 @@ mod tests {
     #[test]
     fn errors_name_the_role() {
         for (source, says) in [
-            ("", "name the roles of this program"),
-            ("db, , web-1", "missing between two commas"),
-            ("db, db", "`db` is named twice"),
-            ("(db)", "parted by commas"),
-            ("&db", "parted by commas"),
-            ("default, db", "`default` is no role"),
+            ("", "expected at least one role"),
+            ("db, , web-1", "expected a role between two commas"),
+            ("db, db", "duplicate role `db`"),
+            ("(db)", "expected comma-separated role names"),
+            ("&db", "expected comma-separated role names"),
+            ("default, db", "invalid role `default`"),
             ("dbb", "no feature `dbb`, did you mean `db`?"),
         ] {
             let text = expanded(source);

@@ -314,7 +314,9 @@ mod tests {
 
     #[test]
     fn crate_path_requires_a_semicolon() {
-        assert!(parts("crate = my::nebula & db").unwrap_err().contains("a `;` ends the path"));
+        assert!(
+            parts("crate = my::nebula & db").unwrap_err().contains("expected `;` after the path")
+        );
         assert!(parts("crate = ; & db").is_err());
         assert!(parts("crate = \"my::nebula\"; & db").is_err());
     }

@@ -334,6 +334,6 @@ mod constants_tests {
     fn colliding_names_are_both_reported() {
         let (constants, clashes) = constants(["web", "a-b", "a.b", "a-b"].into_iter());
         assert_eq!(constants.into_values().collect::<Vec<_>>(), ["a-b", "web"]);
-        assert_eq!(clashes, ["`a-b` and `a.b` would both be the constant `A_B`: rename one"]);
+        assert_eq!(clashes, ["`a-b` and `a.b` both map to the constant `A_B`; rename one of them"]);
     }
 }

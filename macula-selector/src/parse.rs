@@ -442,22 +442,27 @@ mod tests {
 
     #[test]
     fn parse_error_has_position_and_reason() {
-        let empty = "a selector is empty: leave it out to mean every node, or write `*`";
-        let clause = "`&tag`, `@node` or `(` is expected here";
-        let quote = "a quote is out of place: names are quoted right after `&` or `@`, with `\"`";
-        let tag_name = "a name is expected right after `&` (clauses side by side must all hold, and \
-                        `|` is or)";
-        let node_name = "a name is expected right after `@` (clauses side by side must all hold, and \
-                         `|` is or)";
-        let comma = "no `,` here: clauses side by side must all hold, and `|` is or";
+        let empty = "a selector must not be empty; omit it or write `*` to match every node";
+        let clause = "expected `&tag`, `@node` or `(`";
+        let quote =
+            "unexpected quote; a quoted name must start with `\"` directly after `&` or `@`";
+        let tag_name = "expected a name directly after `&`; separate clauses with a space for \
+            AND, or `|` for OR";
+        let node_name = "expected a name directly after `@`; separate clauses with a space for \
+            AND, or `|` for OR";
+        let comma = "unexpected `,`; separate clauses with a space for AND, or `|` for OR";
         for (text, offset, sentence) in [
             ("&db, &eu", 3, comma),
             (", &eu", 0, comma),
             ("", 0, empty),
             (" \n", 0, empty),
-            ("db", 0, "a bare word: write `&db` for a tag or `@db` for a node"),
-            ("&db !backup", 5, "a bare word: write `&backup` for a tag or `@backup` for a node"),
-            ("&é **", 4, "a bare word: write `&**` for a tag or `@**` for a node"),
+            ("db", 0, "unexpected bare word; write `&db` for a tag or `@db` for a node"),
+            (
+                "&db !backup",
+                5,
+                "unexpected bare word; write `&backup` for a tag or `@backup` for a node",
+            ),
+            ("&é **", 4, "unexpected bare word; write `&**` for a tag or `@**` for a node"),
             ("&db |", 5, clause),
             ("| &db", 0, clause),
             ("&a || &b", 4, clause),
@@ -468,14 +473,14 @@ mod tests {
             ("&a @", 3, node_name),
             (r#"&"""#, 0, tag_name),
             ("&&a", 0, tag_name),
-            ("&x @db@h1 &y", 3, r#"a full name needs quotes: write `@"db@h1"`"#),
-            (r#"&a @"b"#, 4, "a closing quote is missing"),
-            (r#"@"b\""#, 1, "a closing quote is missing"),
+            ("&x @db@h1 &y", 3, r#"a full node name must be quoted; write `@"db@h1"`"#),
+            (r#"&a @"b"#, 4, "unterminated quoted name"),
+            (r#"@"b\""#, 1, "unterminated quoted name"),
             (r#"&a"b""#, 2, quote),
             ("@'b'", 0, node_name),
             ("&a 'b'", 3, quote),
-            ("&a (&b", 3, "a closing `)` is missing"),
-            ("&a) &b", 2, "this `)` closes nothing"),
+            ("&a (&b", 3, "unclosed `(`"),
+            ("&a) &b", 2, "unmatched `)`"),
         ] {
             assert_eq!(refused(text), (offset, sentence.to_owned()), "{text}");
         }
@@ -486,13 +491,13 @@ mod tests {
         let nested = |n| format!("{}&a{}", "(".repeat(n), ")".repeat(n));
         assert_eq!(parse(&nested(MAX_DEPTH)), Ok(tag("a")));
         let (offset, sentence) = refused(&nested(MAX_DEPTH + 1));
-        assert_eq!((offset, &*sentence), (32, "at most 32 parentheses may be inside each other"));
+        assert_eq!((offset, &*sentence), (32, "parentheses must be nested at most 32 levels deep"));
         assert_eq!(refused(&"(".repeat(4096)).0, 32);
 
         let long = format!("&{}", "a".repeat(MAX_BYTES - 1));
         assert!(parse(&long).is_ok());
         let sentence = refused(&format!("{long}a")).1;
-        assert_eq!(sentence, "a selector may be 4096 bytes long, this one is 4097");
+        assert_eq!(sentence, "a selector must be at most 4096 bytes long, found 4097");
     }
 
     #[test]

@@ -493,7 +493,7 @@ pub(crate) mod tests {
     #[test]
     fn invalid_selector_in_toml_is_rejected_with_its_position() {
         let error = toml::from_str::<Config>("on = '&db |'").unwrap_err().to_string();
-        assert!(error.contains("`&tag`, `@node` or `(` is expected here"), "{error}");
+        assert!(error.contains("expected `&tag`, `@node` or `(`"), "{error}");
         assert!(error.contains("\n  &db |\n       ^"), "{error}");
         let error = toml::from_str::<Config>("on = 3").unwrap_err().to_string();
         assert!(error.contains("a selector in its short form"), "{error}");

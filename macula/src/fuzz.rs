@@ -363,9 +363,9 @@ fn packets() -> Vec<Vec<u8>> {
         });
         packet
     };
-    let mut on_hint = with_claims(foca::Message::Gossip);
-    on_hint.extend([0, hint.len() as u8]);
-    on_hint.extend(&hint);
+    let mut hinted = with_claims(foca::Message::Gossip);
+    hinted.extend([0, hint.len() as u8]);
+    hinted.extend(&hint);
     let target = sample_member(3);
     vec![
         with_claims(foca::Message::Ping(7)),
@@ -373,7 +373,7 @@ fn packets() -> Vec<Vec<u8>> {
         with_claims(foca::Message::Feed),
         head(foca::Message::Announce),
         head(foca::Message::TurnUndead),
-        on_hint,
+        hinted,
     ]
 }
 

@@ -13,6 +13,9 @@ use crate::output::{self, Output, join_limited};
 use crate::rows::others;
 use crate::survey::{query_all, reports};
 
+/// How long `forget` waits for an unresponsive node to leave the membership.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(30);
+
 pub(crate) async fn drain(
     node: &Node,
     options: &cli::DrainCommand,
@@ -82,11 +85,9 @@ pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandRe
 }
 
 pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
-    let departures = node.cluster().history().await.departures;
     for name in names {
-        if node.nodes().by_name(name).is_some() {
-            return Err(CommandError::NotRun(format!("cannot forget {name}: the node is running")));
-        }
+        wait_until_departed(node, name).await?;
+        let departures = node.cluster().history().await.departures;
         if !node.cluster().forget(name).await {
             return Err(CommandError::NotRun(format!(
                 "cannot forget {name}: no lost node has this name; see `nebula nodes`"
@@ -98,6 +99,36 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
         }
     }
     Ok(())
+}
+
+/// Waits until no member has this name, and fails if such a member responds. Failure detection and
+/// gossip take time, so a node can still be listed here after `doctor` has reported it as lost.
+async fn wait_until_departed(node: &Node, name: &str) -> CommandResult {
+    let member = || node.nodes().by_name(name).map(|member| member.id());
+    let departed = async {
+        while member().is_some() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let responded = async {
+        loop {
+            if let Some(id) = member()
+                && node.cluster().report(id).await.is_ok()
+            {
+                return;
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let reason = tokio::select! {
+        biased;
+        () = departed => return Ok(()),
+        () = responded => "the node is running",
+        () = sleep(DEPARTURE_TIMEOUT) => {
+            "the node is unresponsive, but still a member of the cluster; see `nebula doctor`"
+        }
+    };
+    Err(CommandError::NotRun(format!("cannot forget {name}: {reason}")))
 }
 
 fn print(name: &str, state: &str, output: Output) -> CommandResult {

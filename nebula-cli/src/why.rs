@@ -15,8 +15,8 @@ use crate::output::{self, Output, join_limited};
 use crate::rows::{NodeRow, others};
 use crate::survey::{ReportResponse, query_all};
 
-/// The reasons by which `Node::why` marks an eligible node.
-const ELIGIBLE_REASONS: [&str; 2] = ["eligible", "can be asked"];
+/// The label by which `Node::why` marks an eligible node.
+const ELIGIBLE_LABEL: &str = "can be asked";
 /// How long an overload is still reported.
 const OVERLOAD_WINDOW: Duration = Duration::from_secs(5);
 /// Node reports that take longer are omitted.
@@ -63,7 +63,7 @@ pub(crate) async fn why(
         }
         let response = responses.binary_search_by_key(&other, |response| &response.name).ok();
         let response = response.map(|at| &responses[at]);
-        if !ELIGIBLE_REASONS.contains(&reason) {
+        if reason != ELIGIBLE_LABEL {
             let own = response.and_then(|response| why_withdrawn(response, &method.service));
             rest.push((other.to_owned(), own.unwrap_or_else(|| reason.to_owned())));
             continue;

@@ -48,7 +48,8 @@ struct ExportedEvents {
 impl EventFeed for ExportedEvents {
     async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String> {
         let (bridge, now) = (&self.bridge, Instant::now());
-        let usage = |caller| bridge.with_cluster_of(caller, |from| bridge.usages.of(from, now));
+        let usage =
+            |caller| bridge.with_cluster_of(caller, |from| bridge.usages.for_cluster(from, now));
         let usage = cx.caller().and_then(|caller| usage(caller.id));
         let usage = usage.ok_or("the caller is not a known bridge")?;
         let permit = usage.admit(0, now).map_err(|_| "cluster quota exceeded")?;
@@ -202,7 +203,8 @@ async fn read_stream(
     let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{name}"));
     let feed = feed.map_err(|error| error.to_string())?;
     let mut events = feed.follow().to(from).await.map_err(|error| error.to_string())?;
-    let usage = bridge.with_cluster_of(from, |cluster| bridge.usages.of(cluster, Instant::now()));
+    let usage =
+        bridge.with_cluster_of(from, |cluster| bridge.usages.for_cluster(cluster, Instant::now()));
     let usage = usage.ok_or("the remote bridge has left")?;
     // If the stream fails, the next one is opened on a bridge that is still available.
     while let Some(Ok(event)) = events.next().await {

@@ -168,7 +168,7 @@ impl Route {
                 let now = Instant::now();
                 // The record of a new bridge may not have arrived yet.
                 let used = self.bridge.with_cluster_of(caller.node, |from| {
-                    via.enter(from, own).map(|()| self.bridge.usages.of(from, now))
+                    via.enter(from, own).map(|()| self.bridge.usages.for_cluster(from, now))
                 });
                 let used = used.ok_or(HandlerError::Draining)?.map_err(denied)?;
                 let permit = used.admit(body.len(), now);

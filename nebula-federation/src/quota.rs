@@ -134,11 +134,11 @@ mod tests {
     fn call_is_rejected_until_bandwidth_quota_refills() {
         let (usages, now) =
             (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }), Instant::now());
-        assert!(usages.of("us", now).admit(3000, now).is_ok());
+        assert!(usages.for_cluster("us", now).admit(3000, now).is_ok());
         usages.evict_idle(now + SECOND);
-        assert_eq!(usages.of("us", now).admit(1, now + SECOND).unwrap_err(), SECOND);
-        assert!(usages.of("eu", now).admit(1, now + SECOND).is_ok());
-        assert!(usages.of("us", now).admit(1, now + 2 * SECOND).is_ok());
+        assert_eq!(usages.for_cluster("us", now).admit(1, now + SECOND).unwrap_err(), SECOND);
+        assert!(usages.for_cluster("eu", now).admit(1, now + SECOND).is_ok());
+        assert!(usages.for_cluster("us", now).admit(1, now + 2 * SECOND).is_ok());
         usages.evict_idle(now + 9 * SECOND);
         assert!(usages.clusters.lock().is_empty());
     }

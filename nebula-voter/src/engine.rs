@@ -186,28 +186,28 @@ impl VoterEngine {
         // in between.
         let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
         match role {
-            VoterRole::Leads(leader) if obstacle.is_none() => Ok(leader),
+            VoterRole::Leader(leader) if obstacle.is_none() => Ok(leader),
             _ => Err(self.not_leading()),
         }
     }
 
     /// Whether this voter is the leader, even if an obstacle prevents it from granting locks.
     pub(crate) fn is_leader(&self) -> bool {
-        matches!(*self.role.borrow(), VoterRole::Leads(_))
+        matches!(*self.role.borrow(), VoterRole::Leader(_))
     }
 
     /// Waits until this voter is no longer the leader, or is the leader of another term.
     pub(crate) async fn lost_leadership(&self, leader: LeaderId) {
         // The sender lives as long as this call.
-        let _ = self.role.subscribe().wait_for(|role| *role != VoterRole::Leads(leader)).await;
+        let _ = self.role.subscribe().wait_for(|role| *role != VoterRole::Leader(leader)).await;
     }
 
     /// Builds the error that names the leader, or explains why there is none.
     pub(crate) fn not_leading(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
             // Without a majority there is no election, so the role can be stale.
-            VoterRole::Follows(leader) => Some(leader).filter(|_| self.hears_leader()),
-            VoterRole::Leads(_) | VoterRole::NoLeader => None,
+            VoterRole::Follower(leader) => Some(leader).filter(|_| self.hears_leader()),
+            VoterRole::Leader(_) | VoterRole::NoLeader => None,
         };
         let obstacle = self.obstacle.borrow().clone();
         let reason = obstacle.unwrap_or_else(|| self.missing_voters());
@@ -279,8 +279,8 @@ impl VoterEngine {
         let obstacle = self.obstacle.borrow().clone().filter(|_| !has_just_begun);
         let role = self.role.borrow().clone();
         VoterHealth {
-            leads: matches!(role, VoterRole::Leads(_)) && obstacle.is_none(),
-            follows: matches!(role, VoterRole::Follows(_)) && self.hears_leader(),
+            leads: matches!(role, VoterRole::Leader(_)) && obstacle.is_none(),
+            follows: matches!(role, VoterRole::Follower(_)) && self.hears_leader(),
             has_stopped: self.failure.get().is_some(),
             problem: self.failure.get().cloned().or(obstacle),
             last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),

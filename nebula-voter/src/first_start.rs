@@ -244,29 +244,33 @@ mod tests {
         assert_eq!(step("a", &others), Ok(voters.into()));
 
         let cases = [
-            ("b", vec![("a", vec![new(2)]), ("c", vec![new(3)])], "b waits for a to begin"),
+            (
+                "b",
+                vec![("a", vec![new(2)]), ("c", vec![new(3)])],
+                "b is waiting for a to bootstrap the Raft log",
+            ),
             (
                 "a",
                 vec![("b", vec![new(2)]), ("c", vec![]), ("d", vec![new(4)])],
-                "a waits for the first start of c: start it, or correct the name in `.among(..)` (there is a \
-                 voter called d)",
+                "a is waiting for the first start of c; start it, or correct the name in \
+                 `.among(..)` (found a voter named d)",
             ),
             (
                 "a",
                 vec![("b", vec![new(2), new(4)]), ("c", vec![new(3)])],
-                "several nodes are called b: give each its own name",
+                "several nodes are named b; give each a unique name",
             ),
             (
                 "a",
                 vec![("b", vec![Some(info(2, &["a", "b"], &[]))]), ("c", vec![new(3)])],
-                "a has the voters a, b, c, but b has a, b: write the same names on all of them",
+                "a lists the voters a, b, c, but b lists a, b; use the same names on all voters",
             ),
-            ("a", vec![("b", vec![None]), ("c", vec![new(3)])], "b does not answer a"),
+            ("a", vec![("b", vec![None]), ("c", vec![new(3)])], "b is not responding to a"),
             (
                 "a",
                 vec![("b", vec![Some(info(2, &names, &[(2, "b"), (5, "a")]))])],
-                "a is no voter yet, because its directory is new and the voters a, b exist already: run \
-                 `nebula voters replace a a`, or call `set_voters` on one of them",
+                "a is not a voter yet: its data directory is new and the voters a, b already \
+                 exist; run `nebula voters replace a a`, or call `set_voters` on one of them",
             ),
         ];
         for (name, others, reason) in cases {

@@ -263,8 +263,11 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;
             let error = Journal::read(SimulatedDisk::default(), &damaged).unwrap_err().to_string();
-            let says =
-                if at < FORMAT.len() { "not written by a voter" } else { "it is damaged at byte" };
+            let says = if at < FORMAT.len() {
+                "not written by a voter"
+            } else {
+                "the file is corrupt at byte"
+            };
             assert!(error.contains(says), "{at}: {error}");
         }
         assert!(Journal::read(SimulatedDisk::default(), b"unrelated content").is_err());

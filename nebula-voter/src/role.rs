@@ -26,8 +26,8 @@ const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The Raft role of this voter.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum VoterRole {
-    Leads(LeaderId),
-    Follows(String),
+    Leader(LeaderId),
+    Follower(String),
     /// No leader is known.
     NoLeader,
 }
@@ -42,7 +42,7 @@ impl VoterEngine {
             // Without heartbeats, the other voters elect a leader whose disk works.
             self.raft.runtime_config().heartbeat(!self.unsynced.is_slow());
             let mut role = self.current_role();
-            if let VoterRole::Leads(leader) = role {
+            if let VoterRole::Leader(leader) = role {
                 let has_led = *self.role.borrow() == role
                     && (self.state.borrow().table.has_new_commands()
                         || began.elapsed() < NEW_COMMANDS_AFTER
@@ -60,11 +60,11 @@ impl VoterEngine {
             }
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
                 match &role {
-                    VoterRole::Leads(_) => tracing::info!(
+                    VoterRole::Leader(_) => tracing::info!(
                         target: "nebula_voter::leading",
                         "became Raft leader; granting locks"
                     ),
-                    VoterRole::Follows(leader) => tracing::info!(
+                    VoterRole::Follower(leader) => tracing::info!(
                         target: "nebula_voter::leading",
                         leader,
                         "following Raft leader"
@@ -132,7 +132,7 @@ impl VoterEngine {
                 let is_heard = silence.is_some_and(|silence| silence < MAJORITY_CONTACT_TIMEOUT);
                 match metrics.state == ServerState::Leader && is_heard {
                     true => {
-                        VoterRole::Leads(LeaderId { term: metrics.current_term, voter: self.id })
+                        VoterRole::Leader(LeaderId { term: metrics.current_term, voter: self.id })
                     }
                     false => VoterRole::NoLeader,
                 }
@@ -141,7 +141,7 @@ impl VoterEngine {
                 let membership = metrics.membership_config.membership();
                 membership
                     .get_node(&leader)
-                    .map_or(VoterRole::NoLeader, |name| VoterRole::Follows(name.clone()))
+                    .map_or(VoterRole::NoLeader, |name| VoterRole::Follower(name.clone()))
             }
             None => VoterRole::NoLeader,
         }

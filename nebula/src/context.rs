@@ -101,15 +101,15 @@ impl Context {
         self.extras.as_ref()?.span.as_ref()
     }
 
-    /// Returns the value of this type that a plugin [attached](crate::plugin::Inbound::leave) for
-    /// the handler, such as the authenticated user or the arrival time. These values never come
-    /// from the caller.
+    /// Returns the value of this type that a plugin
+    /// [inserted](crate::plugin::Inbound::insert_extension) for the handler, such as the
+    /// authenticated user or the arrival time. These values never come from the caller.
     pub fn extension<T: Send + Sync + 'static>(&self) -> Option<&T> {
         self.extras.as_ref()?.get()
     }
 
     /// Stores a value, and replaces an earlier one of the same type.
-    pub(crate) fn leave<T: Send + Sync + 'static>(&mut self, value: T) {
+    pub(crate) fn insert_extension<T: Send + Sync + 'static>(&mut self, value: T) {
         self.extras.get_or_insert_default().insert(value);
     }
 
@@ -217,7 +217,7 @@ impl Context {
 
     /// The state that calls made inside the handler inherit.
     pub(crate) fn scope(&self) -> HandlerScope {
-        HandlerScope::new(self.term, self.control.get().cloned(), self.handed())
+        HandlerScope::new(self.term, self.control.get().cloned(), self.inherited_headers())
     }
 }
 
@@ -468,12 +468,12 @@ mod tests {
             None,
             Headers::new(),
         );
-        let not_hosted_here = |cx: &Context| {
+        let elsewhere = |cx: &Context| {
             std::thread::scope(|scope| scope.spawn(|| cx.extend(SECOND)).join().unwrap())
         };
-        assert_eq!(not_hosted_here(&cx), Err(ExtendError::Elsewhere));
+        assert_eq!(elsewhere(&cx), Err(ExtendError::Elsewhere));
         let mut scope = cx.scope();
-        assert_eq!(not_hosted_here(&scope.enter(|| cx.clone()).unwrap()), Ok(SECOND));
+        assert_eq!(elsewhere(&scope.enter(|| cx.clone()).unwrap()), Ok(SECOND));
     }
 
     #[tokio::test(start_paused = true)]

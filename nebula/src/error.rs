@@ -83,7 +83,7 @@ impl std::error::Error for Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        Self::of(&status)
+        Self::from_display(&status)
     }
 }
 
@@ -106,7 +106,7 @@ impl From<AddrParseError> for Error {
 
 impl From<ConfigError> for Error {
     fn from(error: ConfigError) -> Self {
-        let text = Self::of(&error);
+        let text = Self::from_display(&error);
         match error {
             ConfigError::Read { source, .. } => text.caused_by(source),
             _ => text,
@@ -116,19 +116,19 @@ impl From<ConfigError> for Error {
 
 impl From<BadServiceName> for Error {
     fn from(error: BadServiceName) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
 impl From<ExtendError> for Error {
     fn from(error: ExtendError) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::of(&error).caused_by(error)
+        Self::from_display(&error).caused_by(error)
     }
 }
 
@@ -177,7 +177,7 @@ mod tests {
         assert!(std::error::Error::source(&Error::msg("no cookie")).is_none());
         let source = io::Error::from(io::ErrorKind::NotFound);
         let error = Error::from(ConfigError::Read { path: "users.toml".into(), source });
-        assert!(error.to_string().starts_with("the file `users.toml` cannot be read: "), "{error}");
+        assert!(error.to_string().starts_with("cannot read file `users.toml`: "), "{error}");
         assert!(std::error::Error::source(&error).is_some());
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 pub use macula::__fuzz::Target;
 use nebula_codec::Format;
-use nebula_codec::text::{MAX_TEXT, decode_string_key};
+use nebula_codec::text::{MAX_TEXT, text_of};
 
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
@@ -125,7 +125,7 @@ fn replies() -> Vec<Vec<u8>> {
 }
 
 fn value_text(bytes: &[u8]) {
-    let text = decode_string_key(bytes);
+    let text = text_of(bytes);
     assert!((1..=MAX_TEXT).contains(&text.len()), "{} bytes", text.len());
     assert!(!text.contains(char::is_control), "{text:?}");
 }

@@ -30,7 +30,7 @@ impl Plugin for RequireUser {
         let Some(name) = call.header(USER_HEADER).map(str::to_owned) else {
             return Err(Refusal::Denied(Status::unauthorized("log in first")));
         };
-        call.leave(User(name));
+        call.insert_extension(User(name));
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ impl Stock for Shelf {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_shop_asks_the_other_store_while_one_is_cut_off() {
+async fn shop_fails_over_while_one_store_is_partitioned() {
     let mut cluster = Cluster::new(7);
     let near = cluster.node("near@h1").tags(["store"]).serve(Shelf(1)).start().await;
     let far = cluster.node("far@h2").tags(["store"]).serve(Shelf(2)).start().await;

@@ -301,7 +301,8 @@ pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Une
     let mut named = Vec::new();
     write(value, Format::Cbor, &mut named)?;
     if cbor::has_non_finite(&named) {
-        return Err(Unencodable::new("JSON cannot represent NaN or infinite numbers"));
+        // Gateways of all releases match this message, so it must not change.
+        return Err(Unencodable::new("JSON has no form for NaN and infinite numbers"));
     }
     let before = out.len();
     serde_json::to_writer(&mut *out, value).map_err(|error| {

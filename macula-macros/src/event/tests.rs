@@ -96,26 +96,26 @@ fn key_is_a_field_when_it_has_a_number_or_a_raw_name() {
 fn invalid_option_errors_suggest_a_fix() {
     let long = format!("name = \"{}\"", "n".repeat(101));
     for (args, says) in [
-        ("bogus", "unknown option `bogus` of `#[event]`; supported are: key, keep_last"),
-        ("keep_last, keep_last", "`keep_last` is written twice"),
+        ("bogus", "unknown option `bogus` for `#[event]`; expected one of: key, keep_last"),
+        ("keep_last, keep_last", "duplicate option `keep_last`"),
         ("keep_last = true", "write just `keep_last`"),
         ("idempotent = 1", "write just `idempotent`"),
-        ("version = 0", "must be more than zero"),
+        ("version = 0", "must be greater than zero"),
         ("version = \"2\"", "write `version = 2`"),
         ("crate = nebula", "write `crate = \"my::nebula\"`"),
         ("name = orders", "`name` takes a text"),
-        ("name = \"\"", "may not be empty"),
-        ("name = \"a b\"", "may not hold ' '"),
-        ("name = \"a/b\"", "may not hold `/`"),
-        ("name = \"a@b\"", "may not hold `@`: it parts an event from a group"),
-        ("name = \"a:b\"", "may not hold `:`"),
-        (&long, "may be 100 bytes long, this one is 101"),
+        ("name = \"\"", "must not be empty"),
+        ("name = \"a b\"", "must not contain ' '"),
+        ("name = \"a/b\"", "must not contain `/`"),
+        ("name = \"a@b\"", "must not contain `@`, which separates the event from a group"),
+        ("name = \"a:b\"", "must not contain `:`"),
+        (&long, "must be at most 100 bytes long, found 101"),
         ("key", "write `key = room`"),
         ("key = \"room\"", "write `key = room`"),
         ("key = self.room", "write `key = room`"),
         ("key = -1", "write `key = room`"),
         ("key = rooms", "no field `rooms`, did you mean `room`? (fields: `room`, `from`)"),
-        ("key = 0", "`Message` has no field `0` (fields: `room`, `from`)"),
+        ("key = 0", "no field `0` on type `Message` (fields: `room`, `from`)"),
     ] {
         let found = error_messages(args, MESSAGE);
         assert!(found.len() == 1 && found[0].contains(says), "{args}: {says:?} in {found:?}");
@@ -132,15 +132,15 @@ fn invalid_option_errors_suggest_a_fix() {
 fn invalid_item_errors_suggest_a_fix() {
     let long = format!("struct {};", "N".repeat(101));
     for (args, item, says) in [
-        ("", "struct E<T>(T);", "no type parameters, since its type is a topic"),
+        ("", "struct E<T>(T);", "cannot have type parameters, because its type is the topic"),
         ("", "enum E<'a> { A(&'a str) }", "no lifetime parameters"),
         ("", "struct E<const N: usize>;", "no const parameters"),
-        ("", "union E { a: u8 }", "write a struct or an enum"),
-        ("", "#[inline] fn e() {}", "put `#[event]` on a struct or an enum"),
-        ("", "impl E {}", "put `#[event]` on a struct or an enum"),
-        ("", &long, "write `#[event(name = \"..\")]`"),
-        ("key = a", "enum E { A { a: u8 } }", "use a struct with the enum in a field"),
-        ("key = a", "struct E;", "`E` has no fields: leave `key` out"),
+        ("", "union E { a: u8 }", "use a struct or an enum"),
+        ("", "#[inline] fn e() {}", "`#[event]` can only be applied to a struct or an enum"),
+        ("", "impl E {}", "`#[event]` can only be applied to a struct or an enum"),
+        ("", &long, "add `#[event(name = \"..\")]`"),
+        ("key = a", "enum E { A { a: u8 } }", "wrap the enum in a struct"),
+        ("key = a", "struct E;", "`E` has no fields; remove `key`"),
         ("key = 2", "struct E(u8, u8);", "no field `2` (fields: `0`, `1`)"),
     ] {
         let found = error_messages(args, item);

@@ -158,8 +158,8 @@ fn invalid_traits_are_rejected() {
     for (item, says) in [
         (quote!(trait T<A, B> #ok), "types = \"A = String, B = String\""),
         (quote!(trait T<'a> #ok), "cannot have lifetime parameters"),
-        (quote!(unsafe trait T #ok), "not `unsafe`"),
-        (quote!(auto trait T #ok), "not an `auto`"),
+        (quote!(unsafe trait T #ok), "cannot be `unsafe`"),
+        (quote!(auto trait T #ok), "cannot be an `auto`"),
         (quote!(#[async_trait(?Send)] trait T #ok), "remove `(?Send)`"),
         (
             quote!(
@@ -173,15 +173,15 @@ fn invalid_traits_are_rejected() {
                     async fn f(&self);
                 }
             ),
-            "no `#[api]` method",
+            "must have at least one `#[api]` method",
         ),
         (
             quote!(
                 struct T;
             ),
-            "goes on a trait",
+            "can only be applied to a trait",
         ),
-        (quote!(impl T for S { #[api] async fn f(&self) {} }), "goes on the trait"),
+        (quote!(impl T for S { #[api] async fn f(&self) {} }), "must be applied to the trait"),
     ] {
         let text = item.to_string();
         let found = faults(quote!(), item);

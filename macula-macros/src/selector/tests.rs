@@ -2,7 +2,7 @@ use macula_selector::short_name;
 
 use super::*;
 
-const CLAUSE: &str = "`&tag`, `@node` or `(` is expected here";
+const CLAUSE: &str = "expected `&tag`, `@node` or `(`";
 
 fn check_text(text: &str) -> Result<(), String> {
     parse(text).map(drop).map_err(|error| error.to_string())
@@ -36,32 +36,32 @@ fn tokens_become_text() {
 #[test]
 fn token_and_string_parsers_report_the_same_error() {
     for (source, says) in [
-        ("", "a selector is empty"),
-        ("&db !backup", "a bare word: write `&backup` for a tag or `@backup` for a node"),
-        ("&db\nbackup", "a bare word: write `&backup` for a tag"),
-        ("&db 1", "a bare word: write `&1` for a tag"),
+        ("", "a selector must not be empty"),
+        ("&db !backup", "unexpected bare word; write `&backup` for a tag or `@backup` for a node"),
+        ("&db\nbackup", "unexpected bare word; write `&backup` for a tag"),
+        ("&db 1", "unexpected bare word; write `&1` for a tag"),
         ("&db |", CLAUSE),
         ("| &db", CLAUSE),
         ("()", CLAUSE),
         ("!!&db", CLAUSE),
-        ("&", "a name is expected right after `&`"),
-        ("&a && &b", "a name is expected right after `&`"),
+        ("&", "expected a name directly after `&`"),
+        ("&a && &b", "expected a name directly after `&`"),
         ("&a || &b", CLAUSE),
-        ("@web@h1", "a full name needs quotes: write `@\"web@h1\"`"),
-        ("\"db\"", "a quote is out of place"),
+        ("@web@h1", "a full node name must be quoted; write `@\"web@h1\"`"),
+        ("\"db\"", "unexpected quote"),
     ] {
         let fault = tokens(source).unwrap_err();
         assert!(fault.contains(says), "{source}: {fault}");
         let fault = check_text(source).unwrap_err();
         assert!(fault.contains(says), "{source}: {fault}");
     }
-    assert!(tokens("[&db]").unwrap_err().contains("only `( )` group"));
+    assert!(tokens("[&db]").unwrap_err().contains("group clauses with `( )`"));
 }
 
 #[test]
 fn string_parser_reports_unbalanced_delimiters() {
     for (text, says) in
-        [("(&db", "closing `)` is missing"), ("&db)", "closes nothing"), ("@\"db", "closing quote")]
+        [("(&db", "unclosed `(`"), ("&db)", "unmatched `)`"), ("@\"db", "unterminated quoted name")]
     {
         assert!(check_text(text).unwrap_err().contains(says), "{text}");
     }

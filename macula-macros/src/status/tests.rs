@@ -177,7 +177,7 @@ fn errors_suggest_a_fix() {
                 #[status(code = 404, public = true)]
                 A
             ),
-            "takes no value",
+            "does not take a value",
         ),
         (
             quote!(
@@ -200,48 +200,48 @@ fn errors_suggest_a_fix() {
             ),
             "write `name = \\\"not_found\\\"`",
         ),
-        (quote!(É), "write `#[status(name = \\\"..\\\")]`"),
+        (quote!(É), "add `#[status(name = \\\"..\\\")]`"),
         (
             quote!(
                 #[status(code = 500, public)]
                 InternalError
             ),
-            "is never public",
+            "cannot be `public`",
         ),
         (
             quote!(
                 #[status(message = "no user {id}")]
                 A { id: u8 }
             ),
-            "put into braces",
+            "must not contain braces",
         ),
         (
             quote!(
                 #[status(message = " ")]
                 A
             ),
-            "may not be empty",
+            "must not be empty",
         ),
         (
             quote!(
                 #[status(transparent)]
                 A
             ),
-            "have just one",
+            "requires exactly one field",
         ),
         (
             quote!(
                 #[status(transparent)]
                 A(B, C)
             ),
-            "have just one",
+            "requires exactly one field",
         ),
         (
             quote!(
                 #[status(transparent, code = 404)]
                 A(B)
             ),
-            "stands alone",
+            "cannot be combined with other options",
         ),
         (
             quote!(
@@ -251,7 +251,7 @@ fn errors_suggest_a_fix() {
                     B
                 )
             ),
-            "all comes from the status",
+            "forwards the field's status",
         ),
         (
             quote!(A(
@@ -316,7 +316,7 @@ fn errors_suggest_a_fix() {
                 #[status]
                 A
             ),
-            "options go in parentheses",
+            "expected options in parentheses",
         ),
         (
             quote!(
@@ -324,14 +324,14 @@ fn errors_suggest_a_fix() {
                 #[status(name = "a")]
                 A
             ),
-            "is written twice",
+            "duplicate `#[status]` attribute",
         ),
         (
             quote!(
                 #[status(code = 404, code = 405)]
                 A
             ),
-            "`code` is written twice",
+            "duplicate option `code`",
         ),
     ] {
         let faults = faults(quote!(enum E { #item, Other }));
@@ -344,7 +344,9 @@ fn errors_suggest_a_fix() {
             A,
         }
     ));
-    assert!(on_enum[0].contains("on an enum; supported are: crate (`code` belongs on a variant)"));
+    assert!(
+        on_enum[0].contains("on an enum; expected one of: crate (`code` belongs on a variant)")
+    );
 }
 
 #[test]
@@ -358,7 +360,7 @@ fn one_error_does_not_affect_the_others() {
     };
     assert_eq!(faults(item).len(), 5);
     let text = derived(quote!(union U { a: u8 }));
-    assert!(text.contains("a union has no status") && !text.contains("impl"), "{text}");
+    assert!(text.contains("cannot be derived for unions") && !text.contains("impl"), "{text}");
     assert!(
         derive(quote!(
             fn f() {}

@@ -18,9 +18,9 @@ fn the_module_has_the_names_of_the_file() {
     let (text, errors) = module_of(TWO);
     assert_eq!(errors, "");
     for line in [
-        "/// The nodes of `n.toml`, known when this is compiled.",
+        "/// The nodes declared in `n.toml`, loaded at compile time.",
         "pub(super) mod cluster {",
-        "/// The tag `db`, of `db-1@h1`.",
+        "/// The tag `db`, set on `db-1@h1`.",
         "pub const DB: ::nebula::nodes::Tag = ::nebula::nodes::Tag::new(\"db\");",
         "/// The node `db-1@h1`, with the tags `db`, `eu`.",
         "pub const DB_1: ::nebula::nodes::NodeName = ::nebula::nodes::NodeName::new(",
@@ -37,10 +37,8 @@ fn the_module_has_the_names_of_the_file() {
 #[test]
 fn names_that_share_a_constant_are_rejected() {
     let (_, errors) = module_of("a-1@h x.y\na.1 x-y\n");
-    assert!(errors.contains("`n.toml`: the tags `x-y` and `x.y` would both be the constant `X_Y`"));
-    assert!(
-        errors.contains("`n.toml`: the nodes `a-1` and `a.1` would both be the constant `A_1`")
-    );
+    assert!(errors.contains("`n.toml`: the tags `x-y` and `x.y` both map to the constant `X_Y`"));
+    assert!(errors.contains("`n.toml`: the nodes `a-1` and `a.1` both map to the constant `A_1`"));
 }
 
 #[test]
@@ -68,28 +66,28 @@ fn the_forms_are_read() {
     for bad in ["", "mod c", "mod = \"x\"", "c = \"x\"", "mod c = x", "\"a\" \"b\""] {
         assert!(declared(bad).is_err(), "{bad}");
     }
-    assert!(declared("mod c: \"x\"").unwrap_err().contains("write `topology!(mod cluster = "));
+    assert!(declared("mod c: \"x\"").unwrap_err().contains("expected `topology!(mod cluster = "));
 }
 
 #[test]
 fn a_file_that_cannot_be_read_leaves_an_empty_module() {
     let text = expand(quote!(pub mod cluster = "no/such.toml")).to_string();
-    assert!(text.contains("there is no file `no/such.toml`; the path counts from"), "{text}");
+    assert!(text.contains("file `no/such.toml` not found; the path is relative to"), "{text}");
     assert!(text.contains("pub mod cluster") && !text.contains("include_bytes"), "{text}");
     // The path exists, but is a directory.
     let text = expand(quote!("src")).to_string();
-    assert!(text.contains("`src` cannot be read: "), "{text}");
+    assert!(text.contains("cannot read `src`: "), "{text}");
     let text = expand(quote!("Cargo.toml")).to_string();
     assert!(
-        text.contains("`Cargo.toml`, line ") && text.contains(": the key `dependencies` is not"),
+        text.contains("`Cargo.toml`, line ") && text.contains(": unknown key `dependencies`"),
         "{text}"
     );
     for path in ["/etc/nodes.toml", "\\nodes.toml"] {
         let text = expand(quote!(#path)).to_string();
-        assert!(text.contains("begins at the root of one machine"), "{text}");
+        assert!(text.contains("an absolute path is specific to one machine"), "{text}");
     }
     let text = expand(quote!(crate = my::nebula; "src")).to_string();
-    assert!(text.contains("a path from the root is needed here"), "{text}");
+    assert!(text.contains("expected an absolute path"), "{text}");
 }
 
 #[test]
@@ -131,12 +129,12 @@ fn unknown_names_are_reported_with_suggestions() {
     let nodes = "(nodes: `full@host4`, `nebula@host1`, `search@host3`, `storage@host2`)";
     let serach = format!("no configured node has the tag `serach`, did you mean `search`? {tags}");
     let cache = format!("no configured node has the tag `cache` {tags}");
-    let nebul = format!("no configured node is called `nebul`, did you mean `nebula`? {nodes}");
+    let nebul = format!("no configured node is named `nebul`, did you mean `nebula`? {nodes}");
     assert_eq!(faults("&db &serach"), [serach.as_str()]);
     assert_eq!(faults("!&cache | (&serach !@nebul)"), [cache, serach, nebul]);
     assert_eq!(
         faults("@\"full@host9\""),
-        [format!("no configured node is called `full@host9`, did you mean `full@host4`? {nodes}")]
+        [format!("no configured node is named `full@host9`, did you mean `full@host4`? {nodes}")]
     );
 }
 
@@ -207,5 +205,5 @@ fn accepts_and_rejects_the_same_input_as_the_library() {
 #[test]
 fn the_size_is_bounded() {
     let large = format!("[nodes]\n#{}", "x".repeat(1 << 20));
-    assert_eq!(read(&large).unwrap_err(), "a topology may be 1 MiB at most");
+    assert_eq!(read(&large).unwrap_err(), "a topology must be at most 1 MiB");
 }

@@ -25,14 +25,12 @@ impl SeedLists {
     /// Reads the seeds from code, the environment variable and the files. Any invalid entry is an
     /// error, because an operator can fix it at startup.
     pub(crate) fn read(
-        parse_host_name: &[String],
+        named: &[String],
         variable: Option<OsString>,
         files: Vec<PathBuf>,
     ) -> Result<Self, SeedError> {
-        let mut fixed = parse_host_name
-            .iter()
-            .map(|text| Seed::parse(text, ""))
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut fixed =
+            named.iter().map(|text| Seed::parse(text, "")).collect::<Result<Vec<_>, _>>()?;
         fixed.extend(variable.map_or(Ok(Vec::new()), |value| parse_variable(&value))?);
         let files = files.into_iter().map(|path| Ok((path.clone(), read_file(&path)?)));
         let lists = Self { fixed, files: files.collect::<Result<_, SeedError>>()? };
@@ -120,9 +118,9 @@ mod tests {
         let path = dir.path().join("seeds");
         fs::write(&path, "\u{feff}# the first two\r\nfile-1\r\n\r\n  b:2, a:1 # again\nfile-2")
             .unwrap();
-        let parse_host_name = ["a:1".to_owned(), "b:2".to_owned()];
+        let named = ["a:1".to_owned(), "b:2".to_owned()];
         let variable = Some(", c, users@d.example\n[::1]:9,,a:1 ".into());
-        let lists = SeedLists::read(&parse_host_name, variable, vec![path]).unwrap();
+        let lists = SeedLists::read(&named, variable, vec![path]).unwrap();
         let all = ["a:1", "b:2", "c", "users@d.example", "[::1]:9", "file-1", "file-2"];
         assert_eq!(texts(&lists), all);
         // CL-5: an empty list is valid.
@@ -144,7 +142,7 @@ mod tests {
         let long = fault(&vec![b'#'; usize::try_from(SEED_FILE).unwrap() + 1]);
         assert!(long.contains("more than 262144 bytes"), "{long}");
         let many: String = (0..=SEEDS).map(|n| format!("h{n}\n")).collect();
-        assert!(fault(many.as_bytes()).starts_with("these are 1025 seeds"));
+        assert!(fault(many.as_bytes()).starts_with("too many seeds: 1025"));
         fs::remove_file(&path).unwrap();
         let missing = SeedLists::read(&[], None, vec![path.clone()]).unwrap_err().to_string();
         assert!(missing.starts_with(&format!("cannot read the seed file `{shown}`: ")));

@@ -458,7 +458,7 @@ mod tests {
         };
         for mode in [0o710, 0o704, 0o722] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(reason(), "is open to other users");
+            assert_eq!(reason(), "is accessible to other users");
         }
         fs::remove_dir(&path).unwrap();
         let elsewhere = tempfile::tempdir().unwrap();

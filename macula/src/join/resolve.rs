@@ -274,10 +274,10 @@ mod tests {
         let queue = Queue(HostLookups::default(), Arc::new(Semaphore::new(0)));
         let silent: Vec<_> = (0..MAX_CONCURRENT_ATTEMPTS).map(|n| format!("silent{n}:1")).collect();
         let all = join_all(silent.iter().map(|seed| found(&queue, seed))).await;
-        assert!(all.into_iter().all(|found| found.unwrap_err() == "DNS did not answer in time"));
+        assert!(all.into_iter().all(|found| found.unwrap_err() == "DNS lookup timed out"));
         for seed in ["good:1", "good", "users@site"] {
             let behind = found(&queue, seed).await.unwrap_err();
-            assert_eq!(behind, "its name waits behind other lookups", "{seed}");
+            assert_eq!(behind, "DNS lookup is queued behind other lookups", "{seed}");
         }
         queue.1.add_permits(1);
         tokio::time::sleep(LOOKUP_TIMEOUT).await;
@@ -334,7 +334,7 @@ mod tests {
             .srv("_macula._udp.site", 0, 0, 0, ".")
             .host("site", &["1.1.1.1"]);
         let error = found(&table, "site").await.unwrap_err();
-        assert_eq!(error, "DNS says that there is no such service at that host");
+        assert_eq!(error, "DNS reports that the host does not offer the service");
 
         let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 7, "gone.site")
@@ -348,9 +348,9 @@ mod tests {
 
         let table = FakeResolver::default().srv("_macula._udp.site", 0, 0, 7, "gone.site");
         let error = found(&table, "site").await.unwrap_err();
-        assert_eq!(error, "its name was not found: `gone.site` is not in the table");
+        assert_eq!(error, "cannot resolve the host name: `gone.site` is not in the table");
         let table = FakeResolver::default().host("empty", &[]);
-        assert_eq!(found(&table, "empty:1").await.unwrap_err(), "its name has no address");
+        assert_eq!(found(&table, "empty:1").await.unwrap_err(), "host name resolves to no address");
     }
 
     #[tokio::test(start_paused = true)]
@@ -374,6 +374,6 @@ mod tests {
         let all = look_up(&Seed::parse("site", "").unwrap(), &table, rng).await.unwrap();
         assert!(!all.is_complete);
         let table = FakeResolver::default().never();
-        assert_eq!(found(&table, "site:1").await.unwrap_err(), "DNS did not answer in time");
+        assert_eq!(found(&table, "site:1").await.unwrap_err(), "DNS lookup timed out");
     }
 }

@@ -424,7 +424,7 @@ mod tests {
             let forms = ["10.0.0.1:9443", "[::1]:9443", "host:port", "host", "name@host"];
             let says = |form: &&str| error.contains(&format!("`{form}`"));
             assert!(forms.iter().all(says), "{text}: {error}");
-            assert!(error.starts_with(&format!("`{text}` is not a seed: ")), "{error}");
+            assert!(error.starts_with(&format!("invalid seed `{text}`: ")), "{error}");
         }
         let error = Seed::parse("a\u{1b}[2J", "seeds\u{202e}:3").unwrap_err().to_string();
         assert!(error.starts_with("seeds\\u{202e}:3: `a\\u{1b}[2J` is not a seed"), "{error}");
@@ -433,16 +433,16 @@ mod tests {
     #[test]
     fn invalid_address_error_names_the_cause_and_suggests_its_port() {
         for (text, fault, port) in [
-            (":7100", "the IP address is missing", 7100),
-            ("80", "the IP address is missing", 80),
-            ("localhost:0", "names are not looked up", 0),
-            ("db-1.shop.:7100", "names are not looked up", 7100),
-            ("db-1", "names are not looked up", 9443),
-            ("*:7100", "this is no IP address", 7100),
-            ("udp://10.0.0.1:7100", "this is no IP address", 7100),
-            ("10.0.0.1:70000", "this is no IP address", 9443),
-            ("", "this is no IP address", 9443),
-            ("\u{1b}[2J", "this is no IP address", 9443),
+            (":7100", "missing IP address", 7100),
+            ("80", "missing IP address", 80),
+            ("localhost:0", "host names are not resolved", 0),
+            ("db-1.shop.:7100", "host names are not resolved", 7100),
+            ("db-1", "host names are not resolved", 9443),
+            ("*:7100", "expected an IP address", 7100),
+            ("udp://10.0.0.1:7100", "expected an IP address", 7100),
+            ("10.0.0.1:70000", "expected an IP address", 9443),
+            ("", "expected an IP address", 9443),
+            ("\u{1b}[2J", "expected an IP address", 9443),
         ] {
             let listen = parse_listen(text).unwrap_err().to_string();
             assert!(listen.starts_with(fault), "{text}: {listen}");

@@ -138,7 +138,7 @@ async fn unresponsive_address_does_not_delay_the_others() {
     let alone = site.node(3).seed("down").join_timeout(10 * SECOND).start().await.unwrap();
     let [(target, outcome)] = &tried(&alone)[..] else { panic!("{:?}", tried(&alone)) };
     assert_eq!(target, "down");
-    for addr in ["10.0.0.97:9443: no answer within 3s", "[2001:db8::99]:9443: "] {
+    for addr in ["10.0.0.97:9443: timed out after 3s", "[2001:db8::99]:9443: "] {
         assert!(outcome.contains(addr), "{outcome}");
     }
 }
@@ -149,7 +149,7 @@ async fn name_is_looked_up_at_each_attempt() {
     let a = site.start(1, &[]).await;
     let b = site.node(2).seed("site:9443").join_timeout(SECOND).start().await.unwrap();
     assert!(!b.has_joined());
-    let not_found = "its name was not found: `site` is not in the table";
+    let not_found = "cannot resolve the host name: `site` is not in the table";
     assert_eq!(tried(&b), [("site:9443".to_owned(), not_found.to_owned())]);
     tokio::time::sleep(600 * SECOND).await;
     // Ten minutes of retries, with a backoff that grows to between 8 s and 15 s.
@@ -335,7 +335,7 @@ async fn missing_or_invalid_seed_file_prevents_the_start() {
     assert!(start().await.starts_with("cannot read the seed file"));
     fs::write(&path, "a\nb:0\n").unwrap();
     let error = start().await;
-    assert!(error.contains("seeds:2: `b:0` is not a seed: write"), "{error}");
+    assert!(error.contains("seeds:2: invalid seed `b:0`: expected"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

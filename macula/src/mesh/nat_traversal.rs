@@ -194,7 +194,7 @@ impl MeshInner {
         node: Option<NodeId>,
     ) -> (Vec<(NodeId, SocketAddr)>, Vec<SocketAddr>) {
         let record = node.and_then(|node| self.view.load().node(&node)?.record.clone());
-        let parse_host_name: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
+        let named: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
         // The remaining addresses of a node that cannot be dialled directly.
         let addrs = record.iter().flat_map(|record| match &record.addrs[..] {
             [first, others @ ..] if NodeIdPrefix::at(first).is_some() => others,
@@ -210,7 +210,7 @@ impl MeshInner {
         let rank = |relay: &NodeId| {
             let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::new(relay));
             let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());
-            let is_named = parse_host_name.contains(&relay_prefix);
+            let is_named = named.contains(&relay_prefix);
             let doubt = (is_silent, Some(relay_prefix) == silent);
             (doubt, !is_named, channel.is_none(), spread(relay, prefix))
         };

@@ -144,10 +144,9 @@ impl Reachability {
         let relays = self.relays();
         let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
         let itself = self.is_relay.then_some(&me.id);
-        let parse_host_name =
-            relays.keys().chain(itself).map(|relay| NodeIdPrefix::new(relay).relay_addr());
+        let named = relays.keys().chain(itself).map(|relay| NodeIdPrefix::new(relay).relay_addr());
         let tcp = self.tcp_port.map(|port| SocketAddr::new(TCP_PORT_MARK, port));
-        [me.addr].into_iter().chain(own).chain(parse_host_name).chain(tcp).collect()
+        [me.addr].into_iter().chain(own).chain(named).chain(tcp).collect()
     }
 
     /// Returns the candidate addresses at which a peer may reach this node directly.

@@ -110,7 +110,7 @@ impl Gate {
             async move {
                 let slot = waiting.turn().await;
                 if let Some(outer) = &slot.gate.outer
-                    && let QueueOutcome::Queued(number, turn) = outer.take_or_join_anyway()
+                    && let QueueOutcome::Queued(number, turn) = outer.take_or_force_join()
                 {
                     QueuedCall { gate: Arc::clone(outer), number, turn }.turn().await.keep();
                 }
@@ -128,7 +128,7 @@ impl Gate {
         if let Some(outer) = &self.outer
             && !outer.slots.take()
         {
-            self.give_back();
+            self.release_slot();
             return None;
         }
         Some(Pass { gate: self, since: sampled(taken), kept: false })
@@ -141,9 +141,9 @@ impl Gate {
         if let Some(since) = since {
             self.sample(since.elapsed());
         }
-        self.give_back();
+        self.release_slot();
         if let Some(outer) = &self.outer {
-            outer.give_back();
+            outer.release_slot();
         }
     }
 
@@ -172,7 +172,7 @@ impl Gate {
                 QueuedCall { gate: Arc::clone(outer), number, turn }
             }
             QueueOutcome::Full => {
-                self.give_back();
+                self.release_slot();
                 return outer.refuse();
             }
         };
@@ -381,7 +381,7 @@ impl ReservedSlot {
 impl Drop for ReservedSlot {
     fn drop(&mut self) {
         if !self.kept && !cfg!(mutant = "permit_leaked") {
-            self.gate.give_back();
+            self.gate.release_slot();
         }
     }
 }

@@ -145,7 +145,7 @@ async fn peer_with_the_key_of_this_node_is_rejected() {
         first.refusals().remove(0).reason
     };
     let reason = timeout(PATIENCE, refused).await.expect("the peer was not rejected");
-    assert!(reason.contains("own key") || reason.contains("closed"), "{reason}");
+    assert!(reason.contains("same identity key") || reason.contains("closed"), "{reason}");
     assert_eq!(first.view().nodes().len() + second.view().nodes().len(), 2);
 
     // The victim closes the connection as soon as it knows the key, possibly before the client has
@@ -154,7 +154,7 @@ async fn peer_with_the_key_of_this_node_is_rejected() {
         Ok(rude) => assert_eq!(rude.closed().await, 1),
         Err(error) => assert!(matches!(error, quinn::ConnectionError::ApplicationClosed(_))),
     }
-    assert!(first.refusals().iter().any(|refusal| refusal.reason.contains("own key")));
+    assert!(first.refusals().iter().any(|refusal| refusal.reason.contains("same identity key")));
     assert_eq!(
         first.view().nodes().iter().map(|node| node.id).collect::<Vec<NodeId>>(),
         [first.id()]

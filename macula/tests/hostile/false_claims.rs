@@ -141,8 +141,8 @@ async fn node_that_is_declared_dead_renews_its_generation_at_most_once_a_second(
         sleep(SECOND / 50).await;
     }
     let (victim, _) = liar.identities().await;
-    let identities = victim.2 - first;
-    assert!((1..=4).contains(&identities), "{lives} generations in three seconds");
+    let generations = victim.2 - first;
+    assert!((1..=4).contains(&generations), "{generations} generations in three seconds");
     // The honest node is never marked as down in the meantime.
     liar.expect_both_healthy().await;
     assert_eq!(liar.losses(), 0);

@@ -21,7 +21,7 @@ async fn client_without_a_key_gets_no_stream() {
         assert!(rude.connection.open_bi().await.is_err());
     }
     let reason = victim.refusal(crate::fixture::address(9)).await;
-    assert!(reason.starts_with("the connection failed"), "{reason}");
+    assert!(reason.starts_with("connection failed"), "{reason}");
     victim.expect_healthy(0).await;
 }
 
@@ -36,7 +36,7 @@ async fn idle_unauthenticated_peer_is_disconnected_after_the_admission_timeout()
         (ADMISSION_TIMEOUT..ADMISSION_TIMEOUT + ADMISSION_TIMEOUT / 2).contains(&took),
         "{took:?}"
     );
-    assert_eq!(victim.refusal(rude.addr).await, "it took too long to prove itself");
+    assert_eq!(victim.refusal(rude.addr).await, "peer did not authenticate in time");
     victim.expect_healthy(0).await;
 }
 
@@ -55,7 +55,7 @@ async fn peer_that_sends_its_proof_slowly_is_disconnected() {
     }
     assert_eq!(rude.closed().await, REFUSED);
     assert!(began.elapsed() < 2 * ADMISSION_TIMEOUT, "{:?}", began.elapsed());
-    assert_eq!(victim.refusal(rude.addr).await, "it took too long to prove itself");
+    assert_eq!(victim.refusal(rude.addr).await, "peer did not authenticate in time");
     victim.expect_healthy(0).await;
 }
 
@@ -64,13 +64,13 @@ async fn invalid_hello_closes_the_connection() {
     let victim = Victim::new().await;
     let frame = |length: u32, content: &[u8]| [&length.to_le_bytes()[..], content].concat();
     let attacks = [
-        (frame(50, &[0xaa; 50]), "this is not the macula protocol"),
-        (frame(50, &[&b"macula"[..], &[0; 44]].concat()), "it belongs to another realm"),
-        (frame(0, b""), "a message ends before its last field"),
-        (frame(6, b"macula"), "a message ends before its last field"),
-        (frame(51, &[0; 51]), "a frame of 51 bytes is longer than the limit of 50"),
-        (frame(u32::MAX, b""), "a frame of 4294967295 bytes is longer"),
-        (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "a frame of 542393671 bytes is longer"),
+        (frame(50, &[0xaa; 50]), "not the macula protocol"),
+        (frame(50, &[&b"macula"[..], &[0; 44]].concat()), "peer belongs to another realm"),
+        (frame(0, b""), "message is truncated"),
+        (frame(6, b"macula"), "message is truncated"),
+        (frame(51, &[0; 51]), "frame of 51 bytes exceeds the limit of 50"),
+        (frame(u32::MAX, b""), "frame of 4294967295 bytes exceeds"),
+        (b"GET / HTTP/1.1\r\n\r\n".to_vec(), "frame of 542393671 bytes exceeds"),
     ];
     for (host, (bytes, expected)) in (10..).zip(attacks) {
         let rude = RawPeer::connect(&victim, host).await;
@@ -94,13 +94,13 @@ async fn invalid_proof_gets_no_reply() {
         let rude = RawPeer::connect(&victim, host).await;
         let mut lane = rude.open().await;
         let (said, expected) = match host {
-            10 => (hello(REALM, &[0; 32]), "its cookie is not that of this realm"),
-            11 => (hello(REALM, &rude.proof(1, b"a guess")), "its cookie is not"),
+            10 => (hello(REALM, &[0; 32]), "peer has a different cluster secret"),
+            11 => (hello(REALM, &rude.proof(1, b"a guess")), "peer has a different cluster secret"),
             // The cluster secret is right, but the proof is for another connection or for the
             // listener role.
-            12 => (hello(REALM, &other.proof(1, COOKIE)), "its cookie is not"),
-            13 => (hello(REALM, &rude.proof(2, COOKIE)), "its cookie is not"),
-            _ => (hello("elsewhere", &rude.proof(1, COOKIE)), "it belongs to another realm"),
+            12 => (hello(REALM, &other.proof(1, COOKIE)), "peer has a different cluster secret"),
+            13 => (hello(REALM, &rude.proof(2, COOKIE)), "peer has a different cluster secret"),
+            _ => (hello("elsewhere", &rude.proof(1, COOKIE)), "peer belongs to another realm"),
         };
         lane.send_frame(&said).await;
         assert_eq!(rude.closed().await, REFUSED);
@@ -119,14 +119,14 @@ async fn hello_with_another_version_or_a_false_id_is_rejected() {
     rude.open().await.send_frame(&said).await;
     assert_eq!(rude.closed().await, REFUSED);
     let reason = victim.refusal(rude.addr).await;
-    assert!(reason.starts_with("it speaks versions 7 to 9"), "{reason}");
+    assert!(reason.starts_with("peer supports protocol versions 7 to 9"), "{reason}");
 
     let rude = RawPeer::connect(&victim, 10).await;
     let mut lane = rude.hello(&rude.proof(1, COOKIE)).await;
     lane.send_frame(&rude.introduction(victim.honest.id())).await;
     assert_eq!(rude.closed().await, REFUSED);
     let reason = victim.refusal(rude.addr).await;
-    assert!(reason.starts_with("it introduced itself as"), "{reason}");
+    assert!(reason.starts_with("peer claimed the node id"), "{reason}");
     victim.expect_healthy(0).await;
     assert_eq!(victim.mesh.view().nodes().len(), 2);
 }
@@ -145,7 +145,7 @@ async fn unauthenticated_peer_can_open_only_one_stream_and_is_disconnected_witho
     // The peer announces a frame and does not send it.
     lane.send.write_all(&50_u32.to_le_bytes()).await.unwrap();
     assert_eq!(rude.closed().await, REFUSED);
-    assert_eq!(victim.refusal(rude.addr).await, "it took too long to prove itself");
+    assert_eq!(victim.refusal(rude.addr).await, "peer did not authenticate in time");
     victim.expect_healthy(0).await;
 }
 
@@ -158,7 +158,7 @@ async fn many_unauthenticated_peers_do_not_block_a_member_for_long() {
     }
     let late = RawPeer::try_connect(&victim, 14, SecretKey::generate(), true).await;
     assert!(late.is_err(), "no slot is free for a fifth peer");
-    assert_eq!(victim.refusal(crate::fixture::address(14)).await, "too many peers at once");
+    assert_eq!(victim.refusal(crate::fixture::address(14)).await, "too many concurrent handshakes");
     // Existing members are not affected.
     victim.expect_healthy(0).await;
     let began = Instant::now();
@@ -179,7 +179,7 @@ async fn node_with_another_cookie_is_rejected() {
     let stranger = stranger.seed(victim.mesh.addr().to_string()).join_timeout(ADMISSION_TIMEOUT);
     let stranger = stranger.start().await.unwrap();
     let reason = victim.refusal(stranger.addr()).await;
-    assert_eq!(reason, "its cookie is not that of this realm");
+    assert_eq!(reason, "peer has a different cluster secret");
     victim.expect_healthy(0).await;
     assert_eq!(victim.mesh.view().nodes().len(), 2);
 }

@@ -320,8 +320,8 @@ async fn non_members_are_rejected_and_only_the_rejecting_node_knows_the_reason()
         mesh.refusals().into_iter().map(|refusal| refusal.reason).collect()
     };
     for (realm, cookie, reason) in [
-        ("other", site.cookie(), "it belongs to another realm"),
-        ("test", Cookie::generate(), "its cookie is not that of this realm"),
+        ("other", site.cookie(), "peer belongs to another realm"),
+        ("test", Cookie::generate(), "peer has a different cluster secret"),
     ] {
         let stranger = Mesh::builder("stranger").realm(realm).cookie(cookie);
         let stranger = stranger.local_discovery(false).seed(addr.clone());
@@ -329,7 +329,10 @@ async fn non_members_are_rejected_and_only_the_rejecting_node_knows_the_reason()
         let mut joining = stranger.joining();
         let tried = timeout(PATIENCE, joining.wait_for(|joining| !joining.tried.is_empty()));
         let tried = tried.await.unwrap().unwrap().tried.clone();
-        assert!(tried[0].outcome.contains("are realm and cookie the same"), "{tried:?}");
+        assert!(
+            tried[0].outcome.contains("check that it has the same realm and cluster secret"),
+            "{tried:?}"
+        );
         assert!(!stranger.joining().borrow().joined);
         assert!(reasons(&server).iter().any(|known| known == reason), "{:?}", server.refusals());
     }

@@ -96,7 +96,7 @@ async fn cookies_and_keys_do_not_appear_in_logs_and_their_files_are_private() {
         "the search must find the public node id"
     );
     let text = String::from_utf8_lossy(&told);
-    assert_eq!(text.matches("the cookie has fewer than 16 bytes").count(), 1, "one warning");
+    assert_eq!(text.matches("cluster secret is shorter than 16 bytes").count(), 1, "one warning");
     for secret in [&cookie, &other, &short] {
         assert!(!contains_secret(&told, secret), "a cluster secret leaked");
     }

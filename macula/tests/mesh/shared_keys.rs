@@ -31,7 +31,7 @@ async fn nodes_with_the_same_key_log_the_name_and_address_of_each_other() {
     }
     let told = async {
         let says = |own: &str, name: &str, addr: SocketAddr| {
-            let lines = log.lines("another node has the key of this one");
+            let lines = log.lines("another node has the same identity key");
             lines.iter().any(|line| {
                 line.contains(&format!("own={own}"))
                     && line.contains(&format!("name={name}"))
@@ -60,8 +60,13 @@ async fn node_reports_why_it_cannot_join_when_its_seed_has_the_same_key() {
     let mut joining = second.joining();
     let tried = timeout(PATIENCE, joining.wait_for(|joining| !joining.tried.is_empty()));
     let tried = tried.await.unwrap().unwrap().tried.clone();
-    assert!(tried[0].outcome.contains("10.0.0.1:1 has this node's own key"), "{tried:?}");
-    assert!(first.refusals()[0].reason.contains("10.0.0.2:1 has this node's own key"));
+    assert!(
+        tried[0].outcome.contains("10.0.0.1:1 has the same identity key as this node"),
+        "{tried:?}"
+    );
+    assert!(
+        first.refusals()[0].reason.contains("10.0.0.2:1 has the same identity key as this node")
+    );
 }
 
 #[tokio::test]

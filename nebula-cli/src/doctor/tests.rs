@@ -96,9 +96,9 @@ fn cluster_is_unhealthy_when_no_node_responds() {
 #[test]
 fn undated_rejection_is_only_a_notice() {
     let refused =
-        json!([{ "addr": "10.0.0.7:1", "reason": "its cookie is not that of this realm" }]);
+        json!([{ "addr": "10.0.0.7:1", "reason": "peer has a different cluster secret" }]);
     let old = survey(json!({ "incidents": null, "refused_peers": refused }), Vec::new());
-    assert_found(&old, &["! cookies…10.0.0.7 (its cookie"]);
+    assert_found(&old, &["! cookies…10.0.0.7 (peer has a different cluster secret"]);
 }
 
 #[test]

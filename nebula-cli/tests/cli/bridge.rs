@@ -193,12 +193,12 @@ async fn till() {
     // correctly go to a remote cluster.
     assert_eq!(stock.left().near_only().await.unwrap(), "shop");
     let way = RingClient::new(&node).pass().near_only().wait_for_provider().await.unwrap();
-    assert!(way.starts_with("shop hq us ") && way.contains("would go there in a loop"), "{way}");
+    assert!(way.starts_with("shop hq us ") && way.contains("routing loop"), "{way}");
     let listed = all.expect("world", "services", &["Stock@hq", "Ring@us"]).await;
     assert!(!listed.contains("Payroll"), "{listed}");
-    all.expect("shop", "call Payroll@hq.total", &["none of the", "can be asked"]).await;
+    all.expect("shop", "call Payroll@hq.total", &["none of the", "is eligible"]).await;
     all.expect("shop", "routes", &["Stock@hq"]).await;
-    all.expect("shop", "why Stock.left", &["bridge-1 → hq", "if no node of this one is left"])
+    all.expect("shop", "why Stock.left", &["bridge-1 → hq", "if no node in this cluster is left"])
         .await;
     all.expect("shop", "why Visits.count", &["0 of", "unless it names `Visits@hq`"]).await;
     for keys in ["keys Visits", "keys Visits@hq"] {

@@ -68,7 +68,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["why", "Nope.x"], "Nope", 4),
         (&["why", "Nope.x", "--exit-zero"], r#""can_be_asked":[]"#, 0),
         (&["nodes", "--realm", "no realm"], "realm", 2),
-        (&["nodes", "--seed", "http://db-1"], "is not a seed", 2),
+        (&["nodes", "--seed", "http://db-1"], "invalid seed", 2),
         (&["voters", "--table"], "db-1   leads", 0),
         (&["history", "web-1", "--table"], "joined", 0),
         (&["--help"], "MACULA_COOKIE", 0),
@@ -83,7 +83,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["call", "Users.hang"], "deadline", 5),
         (&["describe", "users"], "`users` (did you mean `Users`?)", 4),
         (&["call", "find"], "such as `Users.find`", 2),
-        (&["call", "Users.find", "ID=1"], "there is no argument `ID`", 4),
+        (&["call", "Users.find", "ID=1"], "unknown argument `ID`", 4),
         (&["events"], r#""event":"Message","published":1,"publishers":["db-1"]"#, 0),
         (&["events", "Message", "--key", "a..b"], "--key", 2),
         (&["locks", "--table"], "mail  db-1", 0),
@@ -155,7 +155,7 @@ async fn hidden_node_takes_locks_and_publishes_nothing() {
     assert!(cluster.node.lock("mail").try_now().await.unwrap().is_some());
     let message = Message { room: "kitchen".into(), text: "hello".into() };
     let error = tool.publish(message).await.unwrap_err().to_string();
-    assert!(error.contains("leave out `.hidden(true)`"), "{error}");
+    assert!(error.contains("remove `.hidden(true)`"), "{error}");
     assert_eq!(cluster.node.nodes().len(), 1);
     tool.shutdown().await.unwrap();
 }

@@ -35,6 +35,25 @@ async fn drain_requires_force_only_for_a_sole_provider() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn forget_rejects_a_running_node_and_waits_for_a_killed_one() {
+    let realm = format!("cli-forget-{}", std::process::id());
+    let cluster = TestCluster::start(&realm).await;
+    let args = ["relay", "--realm", &realm, "--name", "relay-1", "--listen", "127.0.0.1:0"];
+    let mut relay = cluster.nebula().args(args).spawn().unwrap();
+    expect_soon(&cluster, &["nodes"], 0, "relay-1").await;
+    let while_running = run(&cluster, &["forget", "relay-1"]).await;
+    relay.kill().unwrap();
+    relay.wait().unwrap();
+    assert_output(&while_running, 4, "the node is running");
+
+    let after_kill = run(&cluster, &["forget", "relay-1", "--table"]).await;
+    assert_output(&after_kill, 0, "relay-1 is forgotten");
+    let departures = cluster.node.cluster().history().await.departures;
+    let departure = departures.iter().find(|gone| gone.name == "relay-1");
+    assert!(departure.is_some_and(|gone| !gone.is_missed()), "{departures:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_lists_activated_actors() {
     let cluster = TestCluster::start(&format!("cli-keys-{}", std::process::id())).await;
     cluster.node.serve(visits()).await.unwrap();
@@ -43,7 +62,7 @@ async fn keys_lists_activated_actors() {
         (&["call", "Visits.count", "--key", "home"], 0, "2"),
         (&["call", "Visits.count", "--key", CONTROL_SEQUENCES], 0, "1"),
         (&["call", "Visits.count"], 2, "select an actor with `--key KEY`"),
-        (&["call", "Visits.count", "--key", ""], 4, "a key has 1 to 256 bytes"),
+        (&["call", "Visits.count", "--key", ""], 4, "the actor key must be 1 to 256 bytes long"),
         (&["call", "Users.find", "1", "--key", "a"], 2, "omit `--key`"),
         (&["keys", "Visits", "--table"], 0, "2 actors on 1 node"),
         (&["keys", "Visits", "home", "--table"], 0, "home  db-1"),

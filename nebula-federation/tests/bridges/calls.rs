@@ -16,7 +16,7 @@ async fn call_crosses_bridge_only_when_no_local_node_is_left() {
         assert_eq!(shop.stock.left(0).await.unwrap(), "near");
     }
     let why = shop.stock.left(0).why().to_string();
-    assert!(why.contains("shop-1 → hq (leads to another cluster, which is asked if"), "{why}");
+    assert!(why.contains("shop-1 → hq (is a bridge to a remote cluster, used only if"), "{why}");
     near.shutdown().await.unwrap();
     let reply = shop.stock.take(0, false).reply().await.unwrap();
     assert_eq!((&*reply.value, shop.far.runs()), ("far", 1));
@@ -104,7 +104,7 @@ async fn call_stays_in_its_cluster_when_it_is_near_only_or_names_nodes() {
     ];
     for result in results {
         let text = format!("{:#}", result.unwrap_err());
-        assert!(text.contains("this call stays in its own"), "{text}");
+        assert!(text.contains("this call stays in the local cluster"), "{text}");
     }
     assert_eq!(shop.far.runs(), 0);
 }

@@ -71,9 +71,7 @@ async fn each_call_runs_once_when_bridges_stop_gracefully() {
 
 #[tokio::test(start_paused = true)]
 async fn caller_learns_that_the_method_may_have_run_when_a_node_behind_the_bridge_is_lost() {
-    for (kills_bridge, place) in
-        [(true, "on the way to the cluster `hq`"), (false, "in the cluster `hq`")]
-    {
+    for (kills_bridge, place) in [(true, "en route to cluster `hq`"), (false, "in cluster `hq`")] {
         let shop = Shop::start(2).await;
         let kill = async {
             until(|| shop.far.runs() == 1).await;
@@ -108,7 +106,7 @@ async fn remote_service_is_withdrawn_within_three_seconds_when_gone_or_partition
         assert_eq!(shop.stock.take(0, false).await.unwrap_err().executed(), Executed::No);
 
         let reason =
-            if is_cut { "`hq` answers" } else { "`hq` does not export it, or has no node" };
+            if is_cut { "`hq` is reachable" } else { "`hq` does not export it, or has no node" };
         until(|| {
             shop.shop_bridges[0].inner().mesh().incidents().iter().any(|it| {
                 it.kind == IncidentKind::MissingImport
@@ -130,7 +128,9 @@ async fn bridge_reports_an_export_when_no_node_serves_it() {
     let shop = Shop::start(1).await;
     let is_reported = || {
         let incidents = shop.hq_bridges[0].inner().mesh().incidents();
-        incidents.iter().any(|it| it.subject == "Stock" && it.detail.contains("it is exported"))
+        incidents
+            .iter()
+            .any(|it| it.subject == "Stock" && it.detail.contains("exported, but no node"))
     };
     tokio::time::sleep(15 * SECOND).await;
     assert!(!is_reported());

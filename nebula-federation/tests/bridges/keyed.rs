@@ -96,7 +96,7 @@ async fn call_does_not_fail_over_to_a_remote_actor() {
     sleep(SECOND).await;
     let error = ada.count().await.unwrap_err();
     assert_eq!(error.executed(), Executed::No);
-    assert!(format!("{error:#}").contains("this call stays in its own"), "{error:#}");
+    assert!(format!("{error:#}").contains("this call stays in the local cluster"), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -106,7 +106,7 @@ async fn call_does_not_fail_over_after_its_input_was_read() {
     for _ in 0..4 {
         if let Err(error) = shop.stock.sum(9, stream::iter([1, 2])).await {
             assert!(
-                error.attempts()[0].to_string().contains("stopped before it returned"),
+                error.attempts()[0].to_string().contains("aborted before it returned"),
                 "{error:#}"
             );
             refused += 1;

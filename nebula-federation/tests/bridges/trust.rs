@@ -196,11 +196,11 @@ async fn call_around_ring(clusters: &[&'static str]) -> String {
 async fn call_is_rejected_on_routing_loop_or_hop_limit() {
     assert_eq!(
         call_around_ring(&["a", "b", "c"]).await,
-        "a b c did not run: the call comes from the cluster `a`, and would go there in a loop"
+        "a b c did not run: routing loop: the call has already left cluster `a`"
     );
     assert_eq!(
         call_around_ring(&["a", "b", "c", "d", "e", "f"]).await,
-        "a b c d e did not run: the call has left 4 clusters, and may leave no more"
+        "a b c d e did not run: hop limit reached: the call has already left 4 clusters"
     );
 }
 

@@ -134,8 +134,8 @@ async fn gzip_body_is_decompressed_up_to_the_limit() {
         ("gzip", packed(&arguments(MAX_BODY - 4)), 200, "nnn"),
         ("gzip", packed(&arguments(MAX_BODY - 3)), 413, "at most"),
         ("gzip", packed(&arguments(40 * MAX_BODY)), 413, "at most"),
-        ("gzip", short[..short.len() - 3].to_vec(), 400, "no valid gzip"),
-        ("gzip", arguments(20), 400, "no valid gzip"),
+        ("gzip", short[..short.len() - 3].to_vec(), 400, "invalid gzip"),
+        ("gzip", arguments(20), 400, "invalid gzip"),
         ("gzip, gzip", packed(&short), 415, "content-encoding"),
         ("zstd", short, 415, "content-encoding"),
     ] {

@@ -83,7 +83,7 @@ async fn header_selects_the_actor_unless_the_gateway_chooses_the_key() {
     let open = gateway().router();
     assert_eq!(name(&open, Some("zoë".as_bytes())).await, (200, "\"zoë\"".into()));
     let (status, text) = name(&open, None).await;
-    assert!(status == 400 && text.contains("the header `nebula-key`"), "{text}");
+    assert!(status == 400 && text.contains("the `nebula-key` header"), "{text}");
     for key in [&b""[..], b"\xff", &[b'x'; 257]] {
         let (status, text) = name(&open, Some(key)).await;
         assert!(status == 400 && text.contains("invalid_key"), "{text}");

@@ -203,7 +203,7 @@ async fn document_reports_a_gap_when_a_type_serializes_and_deserializes_differen
     let mut cluster = Cluster::new(7);
     let server = cluster.node("server").serve(Shop).start().await;
     let document = document(&Gateway::new(&server).expose("Orders", ["secret"]).router()).await;
-    let gap = "Not described: Secret2: the type writes another form than it reads";
+    let gap = "Not described: Secret2: the type serializes differently than it deserializes";
     assert_eq!(document["paths"]["/Orders/secret"]["post"]["description"], gap);
     assert_eq!(document["components"]["schemas"]["Secret"]["required"], json!(["in"]));
 }

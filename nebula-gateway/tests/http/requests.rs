@@ -181,7 +181,7 @@ async fn requests_of_all_kinds_of_clients_are_answered() {
         ("/Values/wide", &[JSON, ("content-encoding", "br")], "[1]", 415, "content-encoding"),
         ("/Values/wide", &[JSON, ("content-encoding", "identity")], "[1]", 200, "1"),
         ("/Values/wide", &[JSON], r#"["\"[[", "{{"]"#, 400, "argument"),
-        ("/Values/wide", &[JSON], "[1,]", 400, "no valid JSON"),
+        ("/Values/wide", &[JSON], "[1,]", 400, "invalid JSON"),
     ] {
         let found = ask(&app, post(path, headers, body)).await;
         assert!(
@@ -261,7 +261,7 @@ async fn error_names_the_wrong_field_and_no_optional_argument() {
             (wrong("[0,255]", "[0,\n256]"), 400, "argument `value.raw[1]`: invalid value"),
             (wrong("\"ä\"", "[]"), 400, "`value.names.9007199254740993`: invalid type"),
             (wrong("ratio", "rate"), 400, "argument `value`: missing field `ratio`"),
-            (String::new(), 400, "the argument `value` is missing"),
+            (String::new(), 400, "missing argument `value`"),
             // A client that was written before the optional argument was added.
             (format!("[{SAMPLE}]"), 200, "null"),
         ] {

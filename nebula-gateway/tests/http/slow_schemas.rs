@@ -16,7 +16,7 @@ static MAY_FINISH: OnceLock<()> = OnceLock::new();
 
 #[derive(Deserialize, Serialize)]
 struct Tick {
-    #[serde(deserialize_with = "hold_up_the_schema")]
+    #[serde(deserialize_with = "block_schema_derivation")]
     second: u8,
 }
 

@@ -85,7 +85,9 @@ impl Attempt {
             at: Instant::now(),
         };
         // The process's panic hook has already reported any panic.
-        let _ = catch_unwind(AssertUnwindSafe(|| report(queue, call.as_ref().ok(), &end)));
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            report(queue, call.as_ref().ok(), &end, is_recurring)
+        }));
         end
     }
 
@@ -139,7 +141,7 @@ impl Attempt {
     }
 }
 
-fn report(queue: &Queue, call: Option<&StoredCall>, end: &AttemptResult) {
+fn report(queue: &Queue, call: Option<&StoredCall>, end: &AttemptResult, is_recurring: bool) {
     if let Some(call) = call {
         metrics::ended(queue, call, end.outcome.as_str());
     }
@@ -153,6 +155,13 @@ fn report(queue: &Queue, call: Option<&StoredCall>, end: &AttemptResult) {
             error,
             ?pause,
             "job attempt did not succeed; retrying"
+        ),
+        (_, None) if is_recurring => tracing::warn!(
+            target: "nebula_jobs::runner::attempt",
+            queue,
+            job,
+            error,
+            "recurring job failed; it runs again at its next scheduled time"
         ),
         (_, None) => tracing::warn!(
             target: "nebula_jobs::runner::attempt",

@@ -208,14 +208,17 @@ async fn error_names_the_server_and_no_password_when_there_is_no_connection() {
     let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     let error = async |url: &str| Jobs::connect(&site.node, url).await.unwrap_err().to_string();
     let refused = error(&server.url("shop")).await;
-    assert!(refused.contains("refuses it: database \"shop\" does not exist"), "{refused}");
-    assert!(error("localhost").await.contains("write `postgres://"));
+    assert!(
+        refused.contains("rejected the connection: database \"shop\" does not exist"),
+        "{refused}"
+    );
+    assert!(error("localhost").await.contains("expected `postgres://"));
 
     // These hosts are directories without a socket.
     #[cfg(unix)]
     for (url, place) in [
         ("postgres://shop:secret@%2Fmissing:6543/shop", "/missing:6543"),
-        ("postgres://shop:a@%2Fsecret@db/shop", "its server"),
+        ("postgres://shop:a@%2Fsecret@db/shop", "the server"),
     ] {
         let error = error(url).await;
         assert!(error.contains(place) && !error.contains("secret"), "{error}");

@@ -104,7 +104,7 @@ async fn stored_call_reaches_its_actor_without_headers_of_the_storing_actors() {
     assert_eq!(served.map(|it| it.counts.failed + it.counts.refused).sum::<u64>(), 0);
 
     let invalid = StoredCall::try_from(carts.key("").remind()).unwrap_err();
-    assert!(invalid.to_string().contains("a key has 1 to 256 bytes"), "{invalid}");
+    assert!(invalid.to_string().contains("the actor key must be 1 to 256 bytes long"), "{invalid}");
 }
 
 #[tokio::test]

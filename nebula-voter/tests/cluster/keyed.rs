@@ -115,6 +115,6 @@ fn call_error_names_the_remedy_when_the_cluster_has_no_voter() {
     run(4, async |mut cluster| {
         let node = start(&mut cluster, "a", &Arc::new(Semaphore::new(1))).await;
         let error = AccountClient::new(&node).key("ada").token().await.unwrap_err();
-        assert!(error.to_string().contains("locks need a voter"), "{error:#}");
+        assert!(error.to_string().contains("locks need a Raft voter"), "{error:#}");
     });
 }

@@ -143,10 +143,10 @@ fn lock_names_the_voter_that_is_missing() {
         let other = cluster.node("db-2").start().await;
         Voter::in_memory().among(["db-1", "db2"]).start_on(&node).await.unwrap();
         let error = Voter::in_memory().among(["db-1", "db2"]).start_on(&other).await.unwrap_err();
-        let said = "this node is called db-2, which is not among the voters db-1, db2";
+        let said = "cannot remove this node (db-2): it is not among the voters db-1, db2";
         assert_eq!(error.to_string(), said);
         let error = node.lock("invoices").await.unwrap_err().to_string();
-        assert!(error.contains("waits for the first start of db2"), "{error}");
+        assert!(error.contains("is waiting for the first start of db2"), "{error}");
     });
 }
 
@@ -162,7 +162,8 @@ fn lock_error_names_unreachable_voters_when_a_majority_is_down() {
         lock.lost().await;
         assert!(cut.elapsed() < 5 * SECOND, "{:?}", cut.elapsed());
         let error = web.lock("invoices").timeout(30 * SECOND).await.unwrap_err().to_string();
-        let said = "2 of 3 voters must reach each other, and db-1 does not reach db-2, db-3";
+        let said = "a majority of 2 of 3 voters must be connected, but db-1 cannot reach db-2, \
+            db-3";
         assert!(error.contains(said), "{error}");
     });
 }
@@ -266,7 +267,10 @@ fn voter_is_replaced_while_locks_are_held() {
         let among = ["db-1", "db-3", "db-4"];
         let voter = Voter::in_memory().among(among).start_on(&new).await.unwrap();
         let error = voters[0].1.replace("db-9", "db-4").await.unwrap_err().to_string();
-        assert!(error.contains("db-9 is not among the voters db-1, db-2, db-3"), "{error}");
+        assert!(
+            error.contains("cannot remove db-9: it is not among the voters db-1, db-2, db-3"),
+            "{error}"
+        );
         cluster.kill(&voters[1].0);
         voters[0].1.replace("db-2", "db-4").await.unwrap();
         // The other voters learn of the change a moment later.
@@ -332,7 +336,7 @@ fn voter_without_its_directory_is_rejected_until_it_is_replaced() {
         let among = ["db-1", "db-2", "db-3"];
         let voter = Voter::in_memory().among(among).start_on(&node).await.unwrap();
         let error = voter.ready(10 * SECOND).await.unwrap_err().to_string();
-        assert!(error.contains("db-1 is no voter yet, because its directory is new"), "{error}");
+        assert!(error.contains("db-1 is not a voter yet: its data directory is new"), "{error}");
         voter.replace("db-1", "db-1").await.unwrap();
         voter.ready(10 * SECOND).await.unwrap();
         cluster.kill(&voters[1].0);

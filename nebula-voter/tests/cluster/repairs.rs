@@ -119,7 +119,7 @@ fn expelled_voters_grant_nothing_when_they_return() {
             assert_eq!(status[0].state, VoterState::Leads, "{status:?}");
             for returned in &status[1..] {
                 assert_eq!(returned.state, VoterState::NoVote, "{status:?}");
-                assert!(returned.problem.as_ref().unwrap().contains("delete its directory"));
+                assert!(returned.problem.as_ref().unwrap().contains("delete its data directory"));
             }
         });
     }

@@ -28,7 +28,7 @@ async fn voter_says_after_a_restart_which_others_are_missing() {
     let (_node, voter) = start("db-1").await;
     assert_eq!(voter.voters(), NAMES);
     let error = voter.ready(Duration::from_secs(1)).await.unwrap_err().to_string();
-    assert!(error.contains("db-1 does not reach db-2, db-3"), "{error}");
+    assert!(error.contains("db-1 cannot reach db-2, db-3"), "{error}");
 }
 
 /// The only voter restarts with a truncated file, or with an earlier copy of it.

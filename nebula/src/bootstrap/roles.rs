@@ -170,15 +170,15 @@ mod tests {
     fn role_mismatch_message_names_missing_features_or_asks_for_a_tag() {
         assert_eq!(
             refusal(DB, "w1@h", &["web"]),
-            "this program was built for `db`, and started as the node `w1@h` with the role \
-             `web`, `w1`: add `--features web,w1` to the build, or use the default features; \
-             `.generic_on_mismatch(true)` starts it as a node that serves nothing"
+            "role mismatch: this program was built for `db` but started as node `w1@h` with role \
+             `web`, `w1`; add `--features web,w1` to the build, or use the default features; \
+             to start the node without services, set `.generic_on_mismatch(true)`"
         );
         assert_eq!(
             refusal(DB, "x", &["eu"]),
-            "this program was built for `db`, and started as the node `x`, which has none of these \
-             as a tag or a name: give it one, or use the default features; \
-             `.generic_on_mismatch(true)` starts it as a node that serves nothing"
+            "role mismatch: this program was built for `db` but started as node `x`, which has \
+             none of these as a tag or name; add one as a tag or name, or use the default \
+             features; to start the node without services, set `.generic_on_mismatch(true)`"
         );
         assert!(
             refusal(NONE, "db", &[]).starts_with("this program was built for none of its roles, ")

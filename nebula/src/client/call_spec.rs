@@ -86,7 +86,7 @@ impl<'a> CallSpec<'a> {
 
     /// Returns the policy by which the call chooses a node.
     pub(crate) fn policy(&self) -> Policy {
-        self.options.chosen_by().unwrap_or(self.defaults().policy)
+        self.options.policy_option().unwrap_or(self.defaults().policy)
     }
 
     /// Returns whether stragglers are cancelled or run to completion once the result is decided.

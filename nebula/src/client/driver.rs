@@ -256,7 +256,7 @@ impl CallDriver {
         plan.local = own_node.serving(&plan.method);
         let now = Candidates::now(own_node, plan).ok()?;
         now.nodes.iter().find(|node| !own_node.mesh.peer(&node.id).suspect)?;
-        let failed = attempt.leave(plan)?;
+        let failed = attempt.abandon(plan)?;
         *running = None;
         Some(failed)
     }
@@ -350,7 +350,7 @@ impl CallDriver {
         let retry = error.retry.filter(is_open);
         let Some(failed) = retry.filter(|_| can_repeat && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
-            running.for_each(|attempt| self.log.push(attempt.given_up()));
+            running.for_each(|attempt| self.log.push(attempt.cancelled_entry()));
             return Some(self.end(error));
         };
         if self.order.is_none() {

@@ -96,7 +96,7 @@ impl Drop for CallObservers {
         let outcome = self.outcome.unwrap_or("dropped");
         self.span.record("outcome", outcome);
         if let Some(intercepted) = self.intercepted.take() {
-            intercepted.ends(outcome);
+            intercepted.run_after_hooks(outcome);
         }
     }
 }

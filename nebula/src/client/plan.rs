@@ -213,7 +213,7 @@ impl CallPlan {
         let providers = view.providers(self.wire_id()).iter();
         let keys = || providers.clone().filter(|one| one.node == *node).map(|one| one.key);
         let served = own.filter(|own| keys().any(|key| key == *own));
-        let served = served.or_else(|| keys().find(|key| self.takes(*key)));
+        let served = served.or_else(|| keys().find(|key| self.accepts_signature(*key)));
         served.or(own).or_else(|| self.method.key()).unwrap_or_default()
     }
 
@@ -271,7 +271,7 @@ impl CallStart {
         let is_cancelled = inherited.as_ref().is_some_and(|inherited| inherited.cancelled)
             || within.is_some_and(|within| within.token().is_cancelled());
         let trace = match within {
-            Some(within) => within.handed(),
+            Some(within) => within.inherited_headers(),
             None => inherited.map_or_else(Headers::new, |inherited| inherited.handed),
         };
         let is_plain = shared.options.is_plain() && options.is_plain() && trace.is_empty();

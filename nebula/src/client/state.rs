@@ -157,7 +157,7 @@ impl MethodDefaults {
             .or(service.and_then(ServiceInfo::extensions))
             .or(defaults.max_extensions);
         let policy = options
-            .chosen_by()
+            .policy_option()
             .or(method.and_then(MethodInfo::chosen_by))
             .or(service.and_then(ServiceInfo::chosen_by))
             .or(defaults.policy);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
 use nebula_codec::Format;
-use nebula_codec::text::{MAX_TEXT, decode_string_key};
+use nebula_codec::text::{MAX_TEXT, text_of};
 use nebula_codec::wire::{Malformed, Unencodable, decode, split_result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -96,7 +96,7 @@ pub struct StoreError(String);
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -135,7 +135,7 @@ impl StoredCall {
         let (codec, args) = CallCodec::Cbor.write_args(values)?;
         codec.read_args(&args, values)?;
         let mut trace = match &shared.within {
-            Some(within) => within.handed(),
+            Some(within) => within.inherited_headers(),
             None => OuterCall::now().map_or_else(Headers::new, |outer| outer.handed),
         };
         // A stored call has crossed no bridges, even if the call of its handler has.
@@ -183,7 +183,7 @@ impl StoredCall {
 
     /// The arguments as a human-readable string, truncated to 1 KiB: `{"to": "ada"}`.
     pub fn describe_args(&self) -> String {
-        decode_string_key(&self.args)
+        text_of(&self.args)
     }
 
     /// Boxed, so that callers do not compile the call again.
@@ -302,7 +302,7 @@ impl CallPayload for StoredPayload {
 fn error_text(error: &[u8]) -> String {
     let mut text = decode::<String>(error, Format::Cbor)
         .or_else(|_| decode::<Status>(error, Format::Cbor).map(|status| status.to_string()))
-        .unwrap_or_else(|_| decode_string_key(error));
+        .unwrap_or_else(|_| text_of(error));
     text.truncate(text.floor_char_boundary(MAX_TEXT));
     text
 }

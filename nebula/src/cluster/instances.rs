@@ -253,7 +253,7 @@ impl std::error::Error for MissingServices {}
 
 impl From<MissingServices> for Error {
     fn from(error: MissingServices) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -304,8 +304,8 @@ mod tests {
         let mut error = MissingServices { missing, waited, stopped: false };
         assert_eq!(
             error.to_string(),
-            "no node serves `a`, `b\\n`, `c` and 2 more after 2s: check that their nodes run and \
-             have joined this cluster, or wait longer"
+            "no node serves `a`, `b\\n`, `c` and 2 more after 2s: check that their nodes are \
+             running and have joined this cluster, or wait longer"
         );
         error.missing.truncate(1);
         error.stopped = true;

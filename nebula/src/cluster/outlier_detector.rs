@@ -114,7 +114,7 @@ impl OutlierDetector {
     /// Marks the ejected nodes among the candidates of a call as suspect.
     pub(crate) fn mark_ejected(&self, candidates: &mut [Candidate], now: Instant) {
         if self.any() {
-            self.outliers.lock().pass_over(candidates, now);
+            self.outliers.lock().mark_ejected(candidates, now);
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
         let candidate =
             |node| Candidate { node, itself: false, load: 0, trip: None, suspect: false };
         let mut candidates = [candidate(node), candidate(other)];
-        trouble.pass_over(&mut candidates, Instant::now());
+        trouble.mark_ejected(&mut candidates, Instant::now());
         assert!(!candidates[1].suspect);
         candidates[0].suspect
     }

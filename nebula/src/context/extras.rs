@@ -122,10 +122,10 @@ mod tests {
     fn reply_headers_are_shared_by_all_contexts_of_a_call() {
         let term = DeadlineBudget::new(Instant::now() + SECOND, SECOND, 3);
         let cx = Context::new(None, term, None, Headers::new());
-        let not_hosted_here = |cx: &Context| {
+        let elsewhere = |cx: &Context| {
             std::thread::scope(|scope| scope.spawn(|| cx.reply_header("k", "v")).join().unwrap())
         };
-        assert_eq!(not_hosted_here(&cx), Err(ReplyHeaderError::Elsewhere));
+        assert_eq!(elsewhere(&cx), Err(ReplyHeaderError::Elsewhere));
         let off_thread = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
         let mut scope = cx.scope();
         let entered = scope.enter(|| {
@@ -135,7 +135,7 @@ mod tests {
             (twin, cx.clone())
         });
         let (twin, clone) = entered.unwrap();
-        assert_eq!(not_hosted_here(&clone), Ok(()), "a clone must work on any thread");
+        assert_eq!(elsewhere(&clone), Ok(()), "a clone must work on any thread");
         assert_eq!(off_thread.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
         assert!(off_thread.reply_headers().is_empty());
         let said = scope.end();
@@ -147,6 +147,6 @@ mod tests {
         alone.reply_header("k", "v").unwrap();
         assert_eq!(alone.reply_headers().get("k"), Some("v"));
         let wrong = alone.reply_header("K", "v").unwrap_err();
-        assert!(wrong.to_string().starts_with("a header's key has 1 to 64 bytes"), "{wrong}");
+        assert!(wrong.to_string().starts_with("header key must be 1 to 64 bytes"), "{wrong}");
     }
 }

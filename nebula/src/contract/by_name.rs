@@ -232,13 +232,13 @@ mod tests {
     fn invalid_service_name_is_rejected_with_a_reason() {
         let fault =
             |name: &str| SERVICE.named(TypeId::of::<Client>(), name).unwrap_err().to_string();
-        assert_eq!(fault(""), "`` is no name of a service: it is empty");
+        assert_eq!(fault(""), "invalid service name ``: must not be empty");
         let long = "x".repeat(MAX_NAME_BYTES + 1);
-        assert!(fault(&long).ends_with("it has 129 bytes, and 128 are the most"));
+        assert!(fault(&long).ends_with("must be at most 128 bytes long, got 129"));
         assert!(SERVICE.named(TypeId::of::<Client>(), &long[1..]).is_ok());
-        assert!(fault("a b").ends_with("it may hold no white space"));
-        assert!(fault("a\n").contains("has the character \\n,"));
-        assert!(fault("a\u{200b}").contains("has the character \\u{200b},"));
+        assert!(fault("a b").ends_with("must not contain whitespace"));
+        assert!(fault("a\n").contains("contains the invisible character \\n;"));
+        assert!(fault("a\u{200b}").contains("contains the invisible character \\u{200b};"));
         assert!(fault("a/b").contains("`/`"));
     }
 }

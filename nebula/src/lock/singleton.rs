@@ -187,7 +187,7 @@ impl Plugin for Singleton {
         let Some(lock) = lock else {
             return Err(Refusal::Unavailable("another node runs the singleton".to_owned()));
         };
-        call.leave(lock.token());
+        call.insert_extension(lock.token());
         if call.is_idempotent() {
             // Accessing the arguments keeps a copy, with which a local caller can fail over to the
             // next node.

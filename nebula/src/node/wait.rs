@@ -143,8 +143,8 @@ mod tests {
         for (known, count) in [(4, 2), (4, 4), (4, 5)] {
             assert_eq!(
                 describe_missing_nodes(&view(known, 1), count),
-                "5 nodes have joined, but the services of those at 10.0.0.4:1 are not known yet: \
-                 wait longer"
+                "5 nodes have joined, but the services of the nodes at 10.0.0.4:1 are not known \
+                 yet; wait longer"
             );
         }
         let few = describe_missing_nodes(&view(1, 1), 3);
@@ -159,7 +159,7 @@ mod tests {
             let node = cluster.node("a").start().await;
             cluster.shutdown(&node).await.unwrap();
             let error = node.wait_for_nodes(2, Duration::from_secs(9)).await.unwrap_err();
-            assert_eq!(error.to_string(), "this node was shut down before it knew 2 nodes");
+            assert_eq!(error.to_string(), "this node was shut down while waiting for 2 nodes");
         });
     }
 }

@@ -193,7 +193,7 @@ mod named_args_tests {
             assert_eq!(read(json), Ok((1, None)), "{json}");
         }
         for json in ["[]", "{}", r#"{"name": "Ada"}"#] {
-            assert_eq!(read(json).unwrap_err(), "the argument `id` is missing", "{json}");
+            assert_eq!(read(json).unwrap_err(), "missing argument `id`", "{json}");
         }
     }
 
@@ -209,7 +209,7 @@ mod named_args_tests {
     #[test]
     fn unknown_arguments_are_rejected() {
         let error = read(r#"{"id": 1, "Name": 2}"#).unwrap_err();
-        assert_eq!(error, "there is no argument `Name`: the method takes `id`, `name`");
+        assert_eq!(error, "unknown argument `Name`: the method takes `id`, `name`");
         assert!(read(r#"{"id": 1, "id": 2}"#).unwrap_err().contains("twice"));
         assert!(read(r#"{"id": 1"#).unwrap_err().contains("EOF"));
         assert!(<()>::decode_json(br#"{"a": 1}"#, &[]).is_err());

@@ -17,7 +17,7 @@ pub struct NameTaken {
 
 impl From<NameTaken> for Error {
     fn from(error: NameTaken) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -101,6 +101,6 @@ pub enum ValueError {
 
 impl From<ValueError> for Error {
     fn from(error: ValueError) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }

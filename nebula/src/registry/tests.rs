@@ -24,8 +24,8 @@ fn name_belongs_to_one_value() {
     assert_eq!(error.name(), "pool");
     assert_eq!(
         error.to_string(),
-        "the name `pool` is taken by a value of the type `u8`: choose another one, or drop what \
-         was registered under it first"
+        "name `pool` is already registered for a value of type `u8`; choose another name, or \
+         drop the existing registration first"
     );
     assert_eq!(registry.get::<u8>("pool").as_deref(), Some(&1));
 
@@ -154,8 +154,8 @@ fn increment_requires_an_existing_i64_and_rejects_overflow() {
     assert_eq!(error, ValueError::Missing { domain: "billing".into(), key: "hits".into() });
     assert_eq!(
         error.to_string(),
-        "`hits` in `billing` has no value: put one there first, for example with `put_new(..)` \
-         where the service starts"
+        "`hits` in `billing` has no value; put one first, for example with `put_new(..)` when \
+         the service starts"
     );
     assert!(!billing.contains("hits"));
 
@@ -167,16 +167,14 @@ fn increment_requires_an_existing_i64_and_rejects_overflow() {
         billing.put("hits", value);
         let error = billing.increment("hits", by).unwrap_err();
         assert!(matches!(error, ValueError::Overflow { .. }), "{error}");
-        assert!(
-            error.to_string().ends_with(&format!("adding {by} to it is too much for an `i64`"))
-        );
+        assert!(error.to_string().ends_with(&format!("{value} + {by} overflows `i64`")));
         assert_eq!(billing.get::<i64>("hits").as_deref(), Some(&value));
     }
 
     billing.put("hits", 0);
     assert_eq!(
         billing.increment("hits", 1).unwrap_err().to_string(),
-        "`hits` in `billing` is of the type `i32`, where `i64` was expected"
+        "`hits` in `billing` has type `i32`, expected `i64`"
     );
     assert_eq!(billing.get::<i32>("hits").as_deref(), Some(&0));
 }
@@ -225,7 +223,7 @@ fn insert_unique_adds_no_duplicates() {
     let error = billing.insert_unique("countries", "de").unwrap_err();
     assert_eq!(
         error.to_string(),
-        "`countries` in `billing` is of the type `&str`, where `alloc::vec::Vec<&str>` was expected"
+        "`countries` in `billing` has type `&str`, expected `alloc::vec::Vec<&str>`"
     );
     assert_eq!(billing.get::<&str>("countries").as_deref(), Some(&"all"));
 }
@@ -257,14 +255,14 @@ fn nested_updates_are_rejected() {
     for domain in [&billing, &storage] {
         domain.put("rate", 1_i64);
     }
-    let not_hosted_here = Registry::default().domain("billing");
-    not_hosted_here.put("rate", 1_i64);
+    let elsewhere = Registry::default().domain("billing");
+    elsewhere.put("rate", 1_i64);
     billing
         .update("rate", |rate: &mut i64| {
             *rate = 2;
             // Reads are allowed, and return the value from before the update.
             assert_eq!(billing.get::<i64>("rate").as_deref(), Some(&1));
-            for domain in [&billing, &storage, &not_hosted_here] {
+            for domain in [&billing, &storage, &elsewhere] {
                 let update = domain.update("rate", |_: &mut i64| unreachable!());
                 let insert = domain.insert_unique("list", 1_u8);
                 for error in [update, insert.map(drop), domain.increment("rate", 1).map(drop)] {
@@ -277,7 +275,7 @@ fn nested_updates_are_rejected() {
         .unwrap();
     assert_eq!(billing.get::<i64>("rate").as_deref(), Some(&2));
     assert_eq!(storage.increment("rate", 1), Ok(4));
-    assert_eq!(not_hosted_here.increment("rate", 1), Ok(2));
+    assert_eq!(elsewhere.increment("rate", 1), Ok(2));
 }
 
 #[test]

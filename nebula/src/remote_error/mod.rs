@@ -169,7 +169,7 @@ impl From<RemoteError> for io::Error {
 
 impl From<RemoteError> for crate::error::Error {
     fn from(mut error: RemoteError) -> Self {
-        let converted = Self::of(&error);
+        let converted = Self::from_display(&error);
         match error.0.source.take() {
             Some(source) => converted.caused_by(source),
             None => converted,

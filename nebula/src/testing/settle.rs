@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(differences(&one, &[&one]), ["still knows n2"]);
         assert_eq!(differences(&one, &[&one, &two, &knows(3, &[])]), ["does not know n3"]);
         let newer = MembershipView { own_version: Some((1, 2)), ..two.clone() };
-        assert_eq!(differences(&one, &[&one, &newer]), ["has an old record of n2"]);
+        assert_eq!(differences(&one, &[&one, &newer]), ["has a stale record of n2"]);
         let mut lacking = one.clone();
         lacking.members.insert(id(2), None);
         assert_eq!(differences(&lacking, &[&one, &two]), ["has no record of n2"]);
@@ -214,7 +214,7 @@ mod tests {
         slow.shown.remove(&id(2));
         slow.shown.insert(id(9));
         let words = differences(&slow, &[&one, &two]);
-        assert_eq!(words[0], "does not show n2");
-        assert!(words[1].starts_with("still shows "), "{words:?}");
+        assert_eq!(words[0], "does not list n2 in its snapshot");
+        assert!(words[1].starts_with("still lists "), "{words:?}");
     }
 }

@@ -314,15 +314,15 @@ async fn majority_counts_the_tags_of_the_topology() {
     let unknown = work.name().on(tag("worc")).await.unwrap_err();
     assert_eq!(
         unknown.to_string(),
-        "nobody can be asked for `Work.name`: no configured node has the tag `worc`, did you mean \
+        "no eligible node for `Work.name`: no configured node has the tag `worc`, did you mean \
          `work`? (tags: `spare`, `work`)"
     );
     let other = cluster.builder("b").tag("work").topology(three().unwrap());
     let error = other.start().await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the node `b` has other tags than the topology gives it: `work` here, `spare` there; make \
-         them the same, here with `.tag(..)`"
+        "the tags of node `b` do not match the topology: the node has `work`, the topology has \
+         `spare`; make them match (set the node's tags with `.tag(..)`)"
     );
 }
 
@@ -424,8 +424,8 @@ async fn call_rejected_by_the_local_node_is_retried_only_among_its_targets() {
 
 #[tokio::test(start_paused = true)]
 async fn serialization_errors_tell_which_side_failed() {
-    const UNSENDABLE: &str = "the call cannot be sent, and the method did not run: the arguments \
-                              cannot be written: ";
+    const UNSENDABLE: &str = "cannot send the call, and the method did not run: cannot encode \
+        the arguments: ";
     let mut cluster = Cluster::new();
     let web = cluster.client("web").await;
     let (_a, a) = cluster.worker("a").await;
@@ -434,8 +434,8 @@ async fn serialization_errors_tell_which_side_failed() {
     let table = [
         (UNWRITABLE, UNSENDABLE),
         (WRITING_PANICS, UNSENDABLE),
-        (UNREADABLE, "a could not read the arguments, and the method did not run: "),
-        (READING_PANICS, "a could not read the arguments, and the method did not run: "),
+        (UNREADABLE, "a cannot decode the arguments, and the method did not run: "),
+        (READING_PANICS, "a cannot decode the arguments, and the method did not run: "),
     ];
     for (kind, sentence) in table {
         let error = work.take(Awkward(kind)).await.unwrap_err();
@@ -445,10 +445,10 @@ async fn serialization_errors_tell_which_side_failed() {
         assert!(error.to_string().contains("far too awkward") || kind % 2 == 1, "{error}");
     }
     let table = [
-        (UNWRITABLE, "a could not write the reply, and the method ran: "),
-        (WRITING_PANICS, "a could not write the reply, and the method ran: "),
-        (UNREADABLE, "the answer of a could not be understood, and the method ran: "),
-        (READING_PANICS, "the answer of a could not be understood, and the method ran: "),
+        (UNWRITABLE, "a cannot encode the reply, and the method ran: "),
+        (WRITING_PANICS, "a cannot encode the reply, and the method ran: "),
+        (UNREADABLE, "cannot decode the reply from a, and the method ran: "),
+        (READING_PANICS, "cannot decode the reply from a, and the method ran: "),
     ];
     for (kind, sentence) in table {
         let error = work.give(kind).await.unwrap_err();

@@ -62,9 +62,9 @@ async fn boot_07_only_a_node_that_matches_the_build_starts() {
     let refused = builder(&network, 2, "web-1@h").tag("web").start().await.unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "this program was built for `db`, and started as the node `web-1@h` with the role `web`: \
-         add `--features web` to the build, or use the default features; \
-         `.generic_on_mismatch(true)` starts it as a node that serves nothing"
+        "role mismatch: this program was built for `db` but started as node `web-1@h` with role \
+         `web`; add `--features web` to the build, or use the default features; to start the \
+         node without services, set `.generic_on_mismatch(true)`"
     );
     assert!(builder(&network, 3, "idle").start().await.is_err());
     // The option has no effect on a node that matches.
@@ -126,6 +126,6 @@ async fn generic_node_in_the_topology_logs_that_it_never_votes() {
         assert!(generic.start().await.unwrap().is_generic());
     }
     let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
-    assert_eq!(text.matches("it serves nothing to the cluster").count(), 1, "{text}");
-    assert!(!text.contains("does not name this node"), "{text}");
+    assert_eq!(text.matches("serves nothing to the cluster").count(), 1, "{text}");
+    assert!(!text.contains("is not in the topology"), "{text}");
 }

@@ -217,18 +217,18 @@ async fn invalid_topology_is_rejected_and_changes_nothing() {
     for (bad, told) in [
         (
             Topology::new().node("r-1", ["web"]).unwrap(),
-            "the node `r-1` has other tags than the topology gives it: `ledger` here, `web` there; \
-             make them the same, here with `.tag(..)`",
+            "the tags of node `r-1` do not match the topology: the node has `ledger`, the \
+             topology has `web`; make them match (set the node's tags with `.tag(..)`)",
         ),
         (
             Topology::new().node("r-2", ["ledger"]).unwrap(),
-            "the service `Tagged` is for `@r-1`: no configured node is called `r-1`, did you mean \
-             `r-2`? (nodes: `r-2`)",
+            "invalid selector `@r-1` on service `Tagged`: no configured node is named `r-1`, did \
+             you mean `r-2`? (nodes: `r-2`)",
         ),
         (
             Topology::new().node("r-2", ["web"]).unwrap(),
-            "the service `Tagged` is for `&ledger`: no configured node has the tag `ledger` (tags: \
-             `web`)",
+            "invalid selector `&ledger` on service `Tagged`: no configured node has the tag \
+             `ledger` (tags: `web`)",
         ),
     ] {
         assert_eq!(node.reload_topology(bad).unwrap_err().to_string(), told);
@@ -276,8 +276,8 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     assert_eq!(
         refused.to_string(),
         format!(
-            "a majority was refused before any call: this node counts by the topology {new}, and \
-             r2 by {old}; give all nodes the same one, when they start or by \
+            "majority rejected before any call was sent: this node has topology {new}, but r2 \
+             has {old}; give all nodes the same topology, at startup or with \
              `Node::reload_topology`"
         )
     );
@@ -290,7 +290,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     // A majority that is counted without a topology requires that the targets agree on one.
     let refused = LedgerClient::new(&r3).write().quorum(majority()).await.unwrap_err();
     assert!(matches!(refused, QuorumError::TopologyMismatch { ours: None, .. }), "{refused}");
-    assert!(refused.to_string().contains(&format!("r1 by {new}, r2 by {old}")), "{refused}");
+    assert!(refused.to_string().contains(&format!("r1 by {new}, r2 has {old}")), "{refused}");
 
     r2.reload_topology(replicas(4)).unwrap();
     for node in all {
@@ -325,7 +325,7 @@ async fn warning_about_a_different_topology_is_logged_once() {
     let (three, four, five) = (replicas(3).hash(), replicas(4).hash(), replicas(5).hash());
     wait_for_membership(&[&r1, &r2]).await;
     let told = |name: &str, theirs: TopologyHash, ours: TopologyHash| {
-        warnings.with(&format!("{name} goes by the topology {theirs}, and this node by {ours}"))
+        warnings.with(&format!("{name} has topology {theirs}, but this node has {ours}"))
     };
     sleep(Duration::from_secs(30)).await;
     assert_eq!((told("r2", four, three).len(), told("r1", three, four).len()), (1, 1));
@@ -334,17 +334,17 @@ async fn warning_about_a_different_topology_is_logged_once() {
     r1.reload_topology(replicas(5)).unwrap();
     sleep(Duration::from_secs(30)).await;
     assert_eq!((told("r2", four, five).len(), told("r1", five, four).len()), (1, 1));
-    assert_eq!(warnings.with("goes by the topology").len(), 4);
+    assert_eq!(warnings.with("has topology").len(), 4);
     r2.reload_topology(replicas(5)).unwrap();
     sleep(Duration::from_secs(30)).await;
-    assert_eq!(warnings.with("goes by the topology").len(), 4);
+    assert_eq!(warnings.with("has topology").len(), 4);
 }
 
 #[tokio::test(start_paused = true)]
 async fn warning_is_logged_at_start_when_the_votes_of_a_node_cannot_count() {
     let (warnings, _guard) = Warnings::record();
-    let idle = "the topology names this node, and it serves nothing to the cluster";
-    let unknown = "the topology does not name this node, which serves the cluster";
+    let idle = "this node is in the topology but serves nothing to the cluster";
+    let unknown = "this node serves the cluster but is not in the topology";
     let mut cluster = Cluster::new();
     let _as_it_should_be = cluster.replica("r1", Some(replicas(3))).await;
     let _client = cluster.builder("web").topology(replicas(3)).start().await.unwrap();
@@ -375,16 +375,16 @@ async fn warning_about_a_client_without_targets_is_logged_once_per_service() {
     for _ in 0..3 {
         let _client = (TaggedClient::new(&web), LedgerClient::new(&web));
     }
-    let told = warnings.with("the service `Tagged` is for `&ledger`");
+    let told = warnings.with("invalid selector `&ledger` on service `Tagged`");
     assert!(told.len() == 1 && told[0].contains("no configured node has the tag"), "{told:?}");
-    assert_eq!(warnings.with("the service `Ledger`"), Vec::<String>::new());
+    assert_eq!(warnings.with("on service `Ledger`"), Vec::<String>::new());
     // With the next topology the check runs again.
     web.reload_topology(Topology::new().node("r-1", ["ledger"]).unwrap()).unwrap();
     let _client = TaggedClient::new(&web);
-    assert_eq!(warnings.with("the service `Tagged`").len(), 1);
+    assert_eq!(warnings.with("on service `Tagged`").len(), 1);
     web.reload_topology(Topology::new().node("r-2", ["ledger"]).unwrap()).unwrap();
     let _clients = (TaggedClient::new(&web), TaggedClient::new(&web));
-    assert_eq!(warnings.with("the service `Tagged` is for `@r-1`").len(), 1);
+    assert_eq!(warnings.with("invalid selector `@r-1` on service `Tagged`").len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -397,7 +397,7 @@ async fn node_rejects_the_names_and_tags_that_a_topology_rejects() {
     }
     for tag in ["a b", "a'b", "a@b", "&a"] {
         let error = cluster.builder("n").tag(tag).start().await.unwrap_err().to_string();
-        assert!(error.starts_with(&format!("a node cannot have the tag `{tag}`: ")), "{error}");
+        assert!(error.starts_with(&format!("invalid tag `{tag}`: ")), "{error}");
         assert!(Topology::new().node("n", [tag]).is_err());
     }
     let good = cluster.builder("ünit-1.eu_2#3@h-1").tags(["a/b:c", "é", "type=x"]);
@@ -459,7 +459,7 @@ async fn warning_is_not_repeated_when_a_node_returns_with_the_same_topology() {
     let r2 = cluster.replica("r2", Some(replicas(4))).await;
     wait_for_membership(&[&r1, &r2]).await;
     sleep(Duration::from_secs(5)).await;
-    let spoken = || warnings.with("goes by the topology").len();
+    let spoken = || warnings.with("has topology").len();
     assert_eq!(spoken(), 2, "each node must warn about the other");
     for _ in 0..3 {
         cluster.0.partition(r1.local_addr(), r2.local_addr());
@@ -477,7 +477,7 @@ async fn warning_is_not_repeated_when_the_same_topology_is_loaded_again() {
     let (warnings, _guard) = Warnings::record();
     let mut cluster = Cluster::new();
     let web = cluster.builder("web").topology(replicas(3)).start().await.unwrap();
-    let said = || warnings.with("the service `Tagged` is for `&ledger`").len();
+    let said = || warnings.with("invalid selector `&ledger` on service `Tagged`").len();
     for _ in 0..3 {
         let _client = TaggedClient::new(&web);
         web.reload_topology(replicas(3)).unwrap();

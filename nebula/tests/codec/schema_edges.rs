@@ -123,7 +123,7 @@ fn schema_ends_with_a_gap_when_a_type_nests_too_deep() {
     type Sixteen<T> = Four<Four<Four<Four<T>>>>;
     assert!(!has_gap(&json_schema::<Sixteen<Sixteen<u8>>>()));
     let deep = json_schema::<Sixteen<Sixteen<Sixteen<Four<u8>>>>>();
-    assert!(deep.to_string().contains("nests too deep"), "{deep:#}");
+    assert!(deep.to_string().contains("is nested too deeply"), "{deep:#}");
 }
 
 #[test]

@@ -467,5 +467,5 @@ fn schema_has_a_gap_where_a_type_writes_another_form_than_it_reads() {
     }
     let either =
         judge::<Either>("+{\"A\": \"abc\"}\n+{\"B\": [{\"in\": 1}]}\n-{\"B\": 1}\n-{\"C\": \"a\"}");
-    assert_eq!(either.to_string().matches("writes another form").count(), 2, "{either:#}");
+    assert_eq!(either.to_string().matches("serializes differently").count(), 2, "{either:#}");
 }

@@ -166,7 +166,10 @@ async fn acknowledged_event_names_the_nodes_that_may_not_have_it() {
     let PublishError::NotReceived(missing) = &error else { panic!("{error}") };
     assert_eq!((missing.len(), missing[0].is_certain()), (1, false));
     assert_eq!(&*missing[0].node().unwrap().name, "far");
-    assert_eq!(error.to_string(), "not all subscribers have the event: far may have got it");
+    assert_eq!(
+        error.to_string(),
+        "not all subscribers acknowledged the event: far may have received it"
+    );
 }
 
 #[tokio::test(start_paused = true)]

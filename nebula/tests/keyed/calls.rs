@@ -96,12 +96,12 @@ fn call_is_denied_with_advice_when_its_key_is_missing_empty_or_too_long() {
         let without = OldCounterClient::new(&shop).note().await.unwrap_err();
         let status = without.denial().unwrap();
         assert_eq!((status.code(), status.http()), ("key_required", 400));
-        assert!(without.to_string().contains("the header `nebula-key`"), "{without}");
+        assert!(without.to_string().contains("the `nebula-key` header"), "{without}");
         let counters = CounterClient::new(&shop);
         for key in [String::new(), "x".repeat(257)] {
             let typed = counters.key(&key).get().await.unwrap_err();
             assert_eq!(typed.denial().unwrap().code(), "invalid_key");
-            assert!(typed.to_string().contains("`: the call is refused before it"), "{typed}");
+            assert!(typed.to_string().contains("`: the call was rejected before it"), "{typed}");
             let raw = shop.call_raw("Counter", "get", json!([])).header(KEY_HEADER, &key).await;
             assert_eq!(raw.unwrap_err().denial().unwrap().code(), "invalid_key");
         }
@@ -276,7 +276,7 @@ async fn local_client_calls_its_single_actor_for_any_key() {
     let both = tokio::join!(ada.add(100).into_future(), bob.add(1).into_future());
     assert_eq!(both, (Ok(1), Ok(2)));
     assert!(matches!(ada.panic().await, Err(CallError::Panicked { .. })));
-    assert!(ada.get().await.unwrap_err().to_string().contains("has ended"));
+    assert!(ada.get().await.unwrap_err().to_string().contains("was dropped"));
 }
 
 struct Plain;

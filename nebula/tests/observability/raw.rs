@@ -111,7 +111,7 @@ async fn call_by_name_with_invalid_or_too_many_headers_is_rejected() {
             let error = wrong.await.unwrap_err();
             assert!(matches!(error, CallError::Protocol(_)), "{error:?}");
             assert_eq!(error.executed(), Executed::No);
-            assert!(error.to_string().contains("the header `"), "{error}");
+            assert!(error.to_string().contains("invalid header `"), "{error}");
         }
     }
 }

@@ -64,7 +64,7 @@ macro_rules! queues {
 
 queues!(mail print);
 
-const CONFLICT: &str = "two contracts are called";
+const CONFLICT: &str = "two contracts are named";
 /// The interval at which each node compares its contracts.
 const CONTRACT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -185,6 +185,6 @@ async fn file_with_too_many_values_is_named_in_a_warning() {
     let path = folder.path().join("crowded.toml");
     std::fs::write(&path, format!("list = [{}]", "1,".repeat(10_000))).unwrap();
     node.serve(Service::new(mail::Empty).config_file(&path)).await.unwrap_err();
-    let lines = take_lines("it may have 10000");
+    let lines = take_lines("the limit is 10000");
     assert!(lines.len() == 1 && lines[0].contains("crowded.toml"), "{lines:?}");
 }

@@ -74,11 +74,11 @@ async fn unusable_directory_is_rejected_with_the_reason() {
     let b = cluster.node("b").start().await;
     let error = b.persist_shared(dir.path().join("a")).await.unwrap_err();
     assert!(matches!(error, SharedError::Storage { .. }), "{error}");
-    assert!(error.to_string().contains("another node uses it"), "{error}");
+    assert!(error.to_string().contains("in use by another node"), "{error}");
     cluster.shutdown(&a).await.unwrap();
     b.persist_shared(dir.path().join("a")).await.unwrap();
     let error = b.persist_shared(dir.path().join("b")).await.unwrap_err();
-    assert!(error.to_string().contains("has a copy already"), "{error}");
+    assert!(error.to_string().contains("already has an on-disk copy"), "{error}");
 
     let c = cluster.node("c").start().await;
     let file = dir.path().join("c").join("shared.redb");

@@ -97,7 +97,7 @@ async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
     let upload = files.sum(stream::iter([Even(2)])).await.unwrap_err();
     for full in [upload, files.stalls().await.unwrap_err()] {
         assert!(matches!(full, CallError::Overloaded { .. }), "{full:?}");
-        assert!(full.to_string().contains("512 calls with streams open to"), "{full}");
+        assert!(full.to_string().contains("512 streaming calls to"), "{full}");
         assert_eq!(full.executed(), Executed::No);
     }
     assert_eq!(files.size("name".into()).await, Ok(4));
@@ -208,7 +208,7 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
         assert!((timeout * 3 / 4..=timeout).contains(&began.elapsed()), "{:?}", began.elapsed());
         // The remaining time would only be enough to start the method on the other node.
         assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1), "{error:#}");
-        assert!(error.to_string().contains("while the call waited on server"), "{error}");
+        assert!(error.to_string().contains("while queued on server"), "{error}");
         let replies = other.sleep(0).timeout(timeout).all().await.unwrap();
         assert_eq!(replies.failures().next().unwrap().1.executed(), Executed::No, "{delay:?}");
     }

@@ -384,7 +384,7 @@ async fn call_fails_with_the_reason_when_an_item_of_its_input_cannot_be_read() {
         assert!(error.to_string().contains("3 is odd"), "{place}: {error}");
         let long = stream::iter([Bytes::from(vec![0; 17 << 20])]);
         let error = files.write("a".into(), long).await.unwrap_err();
-        assert!(error.to_string().contains("longer than the limit"), "{place}: {error}");
+        assert!(error.to_string().contains("exceeds the limit"), "{place}: {error}");
         world.idle().await;
     }
 }

@@ -136,7 +136,7 @@ async fn reader_in_a_task_learns_that_its_caller_has_gone() {
             let (read, ended) = timeout(SECOND, places.seen.recv()).await.unwrap().unwrap();
             assert_eq!(read, [1, 2], "{place}, {reader:?}");
             let reason = ended.unwrap_err();
-            assert!(reason.contains("the call has ended before"), "{place}, {reader:?}: {reason}");
+            assert!(reason.contains("the call finished before"), "{place}, {reader:?}: {reason}");
         }
     }
 }
@@ -263,7 +263,7 @@ async fn reader_that_blocks_a_thread_ends_when_its_caller_has_gone() {
             }
             call.abort();
             let (_, ended) = timeout(30 * SECOND, seen.recv()).await.unwrap().unwrap();
-            assert!(ended.unwrap_err().contains("the call has ended before"));
+            assert!(ended.unwrap_err().contains("the call finished before"));
         }
     }
     caller.shutdown().await.unwrap();

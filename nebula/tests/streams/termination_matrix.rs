@@ -21,7 +21,7 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(100);
 enum Kind {
     Download,
     Upload,
-    Conversation,
+    Bidirectional,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -41,7 +41,7 @@ enum Phase {
 enum Cause {
     Completes,
     /// The call stalls.
-    Silence,
+    Stall,
     CallerDrops,
     HandlerReturns,
     HandlerPanics,
@@ -58,8 +58,8 @@ enum Cause {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Location {
     Remote,
-    Own,
-    Alone,
+    Local,
+    WithoutNode,
 }
 
 impl Cause {
@@ -215,7 +215,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
         (Cause::SourceFails | Cause::SourcePanics, Err(CallError::Protocol(_))) => {
             says("the source is broken")
         }
-        (Cause::Stall, Err(CallError::Deadline(_))) => has_run || says("while the call waited"),
+        (Cause::Stall, Err(CallError::Deadline(_))) => has_run || says("while queued"),
         (Cause::ServerStops, ended) if !has_run => matches!(ended, Err(CallError::NoProvider(_))),
         (
             Cause::ServerStops

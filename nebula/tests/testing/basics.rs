@@ -49,19 +49,19 @@ fn testing_run_provides_a_runtime_with_a_paused_clock() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "write `#[tokio::test(start_paused = true)]`")]
+#[should_panic(expected = "use `#[tokio::test(start_paused = true)]`")]
 async fn cluster_rejects_a_running_clock() {
     Cluster::new(1);
 }
 
 #[test]
-#[should_panic(expected = "run the test by `nebula::testing::run`")]
+#[should_panic(expected = "run the test with `nebula::testing::run`")]
 fn cluster_panics_without_a_runtime() {
     Cluster::new(1);
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "the node `a b` does not start: a node cannot be called `a b`")]
+#[should_panic(expected = "cannot start node `a b`: invalid node name `a b`")]
 async fn start_panics_with_the_reason_when_a_node_does_not_start() {
     Cluster::new(1).node("a b").start().await;
 }
@@ -71,7 +71,7 @@ async fn try_start_returns_the_error_of_a_node() {
     let mut cluster = Cluster::new(1);
     let topology = Topology::new().node("db", ["db"]).unwrap();
     let refused = cluster.node("db").with(|node| node.topology(topology.clone())).try_start().await;
-    assert!(refused.unwrap_err().to_string().contains("other tags than the topology"));
+    assert!(refused.unwrap_err().to_string().contains("do not match the topology"));
     let db = cluster.node("db").tag("db").with(|node| node.topology(topology));
     let db = db.try_start().await.unwrap();
     assert_eq!(db.topology().unwrap().len(), 1);
@@ -81,7 +81,7 @@ async fn try_start_returns_the_error_of_a_node() {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "`a` is a node of another cluster")]
+#[should_panic(expected = "node `a` belongs to another cluster")]
 async fn cluster_rejects_a_node_of_another_cluster() {
     let (mut one, other) = (Cluster::new(1), Cluster::new(2));
     let a = one.node("a").start().await;

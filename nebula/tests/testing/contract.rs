@@ -97,18 +97,19 @@ fn contract_is_rejected_with_each_reason_when_it_breaks() {
     check(first::Store, &path).unwrap_err();
     let report = check(broken::Store, &path).unwrap_err();
     for reason in [
-        "the arguments of `find`: `by/Age/from` has become a floating-point number",
-        "the reply of `find`: today's types cannot read the old ones: ",
+        "the arguments of `find`: `by/Age/from` is now a floating-point number",
+        "the reply of `find`: the current types cannot decode old values: ",
         "missing field `mail`",
-        "the reply of `find`: the old types need `[]/age`, which is not there any more",
-        "`store` is `(User,bool)->Result<(),String>` and was `(User)->Result<(),String>`\n",
+        "the reply of `find`: the old types require `[]/age`, which is no longer sent",
+        "the signature of `store` changed from `(User)->Result<(),String>` to \
+         `(User,bool)->Result<(),String>`\n",
         "delete the file",
     ] {
         assert!(report.contains(reason), "{reason} is not in\n{report}");
     }
     check(fine::Store, &folder.path().join("fine.toml")).unwrap_err();
     let gone = check(first::Store, &folder.path().join("fine.toml")).unwrap_err();
-    assert!(gone.contains("`count` is gone"), "{gone}");
+    assert!(gone.contains("`count` was removed"), "{gone}");
 }
 
 release! {
@@ -159,15 +160,15 @@ fn contract_is_rejected_for_fields_that_old_types_deny_and_for_a_hidden_service(
     check(strict::Store, &path).unwrap_err();
     assert_eq!(check(strict::Store, &path), Ok(()));
     let report = check(wider::Store, &path).unwrap_err();
-    let closed = "is new, and the old type refuses it (`deny_unknown_fields`)";
+    let closed = "is new, and the old type rejects it (`deny_unknown_fields`)";
     assert!(report.contains(&format!("`user/mail` {closed}")), "{report}");
     assert!(!report.contains("by` is new"), "{report}");
 
     let path = folder.path().join("fine.toml");
     check(fine::Store, &path).unwrap_err();
     let report = check(hidden::Store, &path).unwrap_err();
-    assert!(report.contains("not `#[service(global)]` any more"), "{report}");
-    assert!(report.contains("`count` has another version"), "{report}");
+    assert!(report.contains("no longer `#[service(global)]`"), "{report}");
+    assert!(report.contains("`count` has a different version"), "{report}");
 }
 
 /// Declares releases of a contract with streams of this item.
@@ -215,7 +216,7 @@ fn contract_is_rejected_when_the_items_of_its_streams_change() {
     assert_eq!(check(lines::Store, &path), Ok(()));
     let report = check(timed_lines::Store, &path).unwrap_err();
     for stream in ["the stream of `write`", "the reply of `tail`"] {
-        let reason = format!("{stream}: today's types cannot read the old ones: ");
+        let reason = format!("{stream}: the current types cannot decode old values: ");
         assert!(report.contains(&reason), "{reason} is not in\n{report}");
     }
 }
@@ -226,12 +227,12 @@ fn invalid_contract_file_is_rejected() {
     let path = folder.path().join("users.toml");
     for (text, reason) in [
         ("", "missing field"),
-        ("{}", "is no contract"),
+        ("{}", "invalid contract file"),
         ("format = 9\nservice = \"\"", "the format 9"),
     ] {
         fs::write(&path, text).unwrap();
         let refused = check(first::Store, &path).unwrap_err();
         assert!(refused.contains(reason), "{refused}");
     }
-    assert!(check(first::Store, folder.path()).unwrap_err().contains("cannot be read"));
+    assert!(check(first::Store, folder.path()).unwrap_err().contains("cannot read"));
 }

@@ -100,7 +100,7 @@ async fn one_way_faults_affect_one_direction_and_link_faults_both() {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "a share is between 0 and 1, and 10 is not: write `.loss(0.1)` for 10 %")]
+#[should_panic(expected = "`share` must be between 0 and 1, got 10; use `.loss(0.1)` for 10 %")]
 async fn loss_above_one_is_rejected() {
     let mut cluster = Cluster::new(10);
     let [db, web, _third] = three(&mut cluster).await;

@@ -134,7 +134,7 @@ impl LockHistory {
                 }),
                 "holds" => last.expect("`holds` must follow a grant").held_until = time,
                 "refused" => {
-                    drop(last.expect("`refused` must follow a grant").refused.get_or_insert(time))
+                    last.expect("`refused` must follow a grant").refused.get_or_insert(time);
                 }
                 "released" | "failed" => {}
                 "lost" => self.lost += 1,

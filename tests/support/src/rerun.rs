@@ -41,7 +41,8 @@ pub fn rerun_args() -> [String; 5] {
 #[track_caller]
 pub fn assert_rerun_passed(output: &Output) {
     let stdout = String::from_utf8_lossy(&output.stdout);
-    println!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    // The panic message is on stderr. Print it first, because CI truncates long output.
+    println!("{}{stdout}", String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "the child process failed: {}", output.status);
     assert!(stdout.contains("test result: ok. 1 passed"), "the child process ran no test");
 }

@@ -152,7 +152,7 @@ fn update_rejected_by_a_custom_merge_changes_nothing() {
     let refused = change(&cell, vec![runtime("plugins.sum.refused = 1")]).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "the plugin `sum` does not take what is in an update at run time, line 1: not today"
+        "the plugin `sum` rejected the values in a runtime update, line 1: not today"
     );
     assert_eq!(sum(&cell), 1);
     change(&cell, vec![runtime("plugins.sum.plus = 1")]).unwrap();
@@ -168,8 +168,8 @@ fn reserved_top_level_keys_are_rejected_in_each_layer() {
         let variables = owned(&[(&variable, "x")]);
         for (refused, place) in [
             (LayerValues::file(Path::new("u.toml"), &text), "in the file `u.toml`, line 2"),
-            (LayerValues::start(text.as_str().into()), "in what was given at the start, line 2"),
-            (LayerValues::runtime(text.as_str().into()), "in an update at run time, line 2"),
+            (LayerValues::start(text.as_str().into()), "in the startup values, line 2"),
+            (LayerValues::runtime(text.as_str().into()), "in a runtime update, line 2"),
             (
                 LayerValues::environment("USERS", variables),
                 &format!("in the environment ({variable})"),
@@ -179,8 +179,8 @@ fn reserved_top_level_keys_are_rejected_in_each_layer() {
             assert_eq!(
                 refused.to_string(),
                 format!(
-                    "`{key}` {place} cannot be configured: that is said in the code, where the \
-                     service or the node is built"
+                    "reserved key `{key}` {place}: this setting can only be set in code, where \
+                     the service or node is built"
                 )
             );
             assert_eq!(refused.key(), Some(key));
@@ -189,8 +189,8 @@ fn reserved_top_level_keys_are_rejected_in_each_layer() {
         assert!(LayerValues::start(format!("a.{key} = 1\nplugins.p.{key} = 1").into()).is_ok());
     }
     for (text, expected) in [
-        ("plugins = ['limit']", "`plugins` is an array of length 1 in what was given at the start"),
-        ("plugins.limit = 5", "`plugins.limit` is 5 in what was given at the start, line 1"),
+        ("plugins = ['limit']", "`plugins` is an array of length 1 in the startup values"),
+        ("plugins.limit = 5", "`plugins.limit` is 5 in the startup values, line 1"),
     ] {
         let told = LayerValues::start(text.into()).err().unwrap().to_string();
         assert!(told.starts_with(expected), "{told}");
@@ -207,9 +207,9 @@ fn service_config_cannot_have_reserved_fields() {
         assert_eq!(
             refused.to_string(),
             format!(
-                "`{key}` in the code cannot be configured: no layer could give this field, since \
-                 its key is kept for the service itself; call it otherwise, or give it another key \
-                 with `#[serde(rename = \"..\")]`"
+                "reserved key `{key}` in the code defaults: the key is reserved for the service \
+                 itself, so no layer could set this field; rename the field, or change its \
+                 key with `#[serde(rename = \"..\")]`"
             )
         );
         assert_eq!((refused.key(), refused.layer()), (Some(key), Some(Layer::Code)));
@@ -363,7 +363,7 @@ fn environment_variables_match_plugin_names_in_any_case() {
     // Names in a file are case sensitive.
     let other = file("[plugins.limit]\nper_second = 9");
     let planned = cell.plan(vec![other]).unwrap();
-    assert!(planned.unused[0].to_string().starts_with("nobody asks for `plugins.limit`"));
+    assert!(planned.unused[0].to_string().starts_with("unused key `plugins.limit`"));
     cell.commit(planned).unwrap();
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 7);
 }
@@ -406,16 +406,16 @@ fn unused_keys_are_reported_with_suggestions() {
     assert_eq!(
         unused(vec![file("a = 1\ndecimls = 3\n[pool]\nmaxx = 1\n[plugins.limits]\nx = 1")]),
         [
-            "nobody asks for `a` in the file `users.toml`, line 1",
-            "nobody asks for `decimls` in the file `users.toml`, line 2, did you mean `decimals`?",
-            "nobody asks for `pool.maxx` in the file `users.toml`, line 4, did you mean `max`?",
-            "nobody asks for `plugins.limits` in the file `users.toml`, line 5, did you mean `limit`?",
+            "unused key `a` in the file `users.toml`, line 1",
+            "unused key `decimls` in the file `users.toml`, line 2, did you mean `decimals`?",
+            "unused key `pool.maxx` in the file `users.toml`, line 4, did you mean `max`?",
+            "unused key `plugins.limits` in the file `users.toml`, line 5, did you mean `limit`?",
         ]
     );
     let plain = ConfigCell::new(vec![ConfigChange::Sections(adding())]).unwrap();
     let planned = plain.plan(vec![environment(&[("USERS__DECIMALS", "1")])]).unwrap();
     assert_eq!(
         planned.unused[0].to_string(),
-        "nobody asks for `decimals` in the environment (USERS__DECIMALS)"
+        "unused key `decimals` in the environment (USERS__DECIMALS)"
     );
 }

@@ -105,8 +105,8 @@ fn field_that_is_never_written_counts_when_no_layer_changes_the_section() {
     let error = change(&cell, vec![runtime("port = 2")]).unwrap_err().to_string();
     assert_eq!(
         error,
-        "`it.pin` in the code would be lost, since its type leaves it out or masks it when it is \
-         written: give it in the file or the environment, or let the type write it"
+        "`it.pin` in the code defaults would be lost, because its type skips or masks it when \
+         serialized; set it in the file or the environment, or make the type serialize it"
     );
     assert_eq!(cell.get::<With<Login>>(&SectionId::Service).unwrap().it, login());
 }
@@ -308,7 +308,7 @@ fn patch_is_rejected_by_name_when_its_type_skips_a_value() {
     assert_eq!(patch(&cell, &nested), Err("plugins.ldap.pin".into()));
     let added = LayerValues::plugin(&"ldap".into(), Patch::of(&login()).unwrap()).unwrap();
     let error = change(&cell, vec![ConfigChange::Layer(added)]).unwrap_err();
-    assert!(error.to_string().ends_with("write the change as text or as a table"), "{error}");
+    assert!(error.to_string().ends_with("pass the patch as a TOML string or a table"), "{error}");
 }
 
 #[test]

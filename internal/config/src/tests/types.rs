@@ -27,12 +27,13 @@ fn bad_value_error_contains_key_layer_value_and_expectation() {
     for (layer, expected) in [
         (
             environment(&[("USERS__PLUGINS__LIMIT__PER_SECOND", "many")]),
-            "`plugins.limit.per_second` is \"many\" in the environment \
-             (USERS__PLUGINS__LIMIT__PER_SECOND): expected an unsigned integer",
+            "invalid value for `plugins.limit.per_second` in the environment \
+             (USERS__PLUGINS__LIMIT__PER_SECOND): expected an unsigned integer, found \"many\"",
         ),
         (
             file("label = 'x'\ndecimals = 300"),
-            "`decimals` is 300 in the file `users.toml`, line 2: expected an integer from 0 to 255",
+            "invalid value for `decimals` in the file `users.toml`, line 2: expected an integer \
+             from 0 to 255, found 300",
         ),
         (
             file("decimals = 13"),
@@ -40,36 +41,42 @@ fn bad_value_error_contains_key_layer_value_and_expectation() {
         ),
         (
             start("[pool]\nmax = -1"),
-            "`pool.max` is -1 in what was given at the start, line 2: expected an integer from 0 \
-             to 4294967295",
+            "invalid value for `pool.max` in the startup values, line 2: expected an integer \
+             from 0 to 4294967295, found -1",
         ),
         (
             runtime("ports = [80, 'http']"),
-            "`ports[1]` is \"http\" in an update at run time, line 1: expected an integer from 0 \
-             to 65535",
+            "invalid value for `ports[1]` in a runtime update, line 1: expected an integer from \
+             0 to 65535, found \"http\"",
         ),
-        (runtime("pool = 5"), "`pool` is 5 in an update at run time, line 1: expected a table"),
+        (
+            runtime("pool = 5"),
+            "invalid value for `pool` in a runtime update, line 1: expected a \
+            table, found 5",
+        ),
         (
             runtime("pool = [1, 'x']"),
-            "`pool` is an array of length 2 in an update at run time, line 1: expected a table",
+            "invalid value for `pool` in a runtime update, line 1: expected a table, found an \
+             array of length 2",
         ),
         (
             start("label.x = 1"),
-            "`label` is a table in what was given at the start, line 1: expected a string",
+            "invalid value for `label` in the startup values, line 1: expected a string, found a \
+             table",
         ),
         (
             start("label = 5"),
-            "`label` is 5 in what was given at the start, line 1: expected a string",
+            "invalid value for `label` in the startup values, line 1: expected a string, found 5",
         ),
         (
             file("[plugins.limit]\nper_secnd = 5"),
-            "`plugins.limit.per_secnd` in the file `users.toml`, line 2 is not known, did you mean \
-             `per_second`? (keys: `per_second`)",
+            "unknown key `plugins.limit.per_secnd` in the file `users.toml`, line 2, did you \
+             mean `per_second`? (keys: `per_second`)",
         ),
         (
             start("pool.password = 1234"),
-            "`pool.password` is a hidden integer in what was given at the start, line 1: expected \
-             a string",
+            "invalid value for `pool.password` in the startup values, line 1: expected a string, \
+             found a hidden integer",
         ),
     ] {
         assert_eq!(error_of(vec![layer]), expected);
@@ -85,7 +92,10 @@ fn error_names_the_layer_whose_value_won() {
             start("decimals = 'two'"),
         ]
     };
-    assert!(error_of(layers()).contains("is \"two\" in what was given at the start"));
+    assert!(error_of(layers()).contains(
+        "in the startup values, line 1: expected an integer from \
+        0 to 255, found \"two\""
+    ));
     let mut two = layers();
     two.truncate(2);
     assert!(error_of(two).contains("is -1 in the environment (USERS__DECIMALS)"));
@@ -106,7 +116,8 @@ fn errors_do_not_contain_secrets() {
     let told = read::<Secrets>("token = 'hunter2'\nurl = 1").unwrap_err();
     assert_eq!(
         told,
-        "`token` is a hidden string in the file `u.toml`, line 1: expected another value"
+        "invalid value for `token` in the file `u.toml`, line 1: expected another value, found a \
+         hidden string"
     );
     let told = read::<Secrets>("token = '::1'\nurl = 'amqp://ada:hunter2@mq'").unwrap_err();
     assert!(told.starts_with("`url` is a hidden string in"), "{told}");
@@ -118,7 +129,8 @@ fn errors_do_not_contain_secrets() {
         ConfigCell::new(vec![ConfigChange::Sections([(SectionId::Service, section)].into())]);
     assert_eq!(
         told.unwrap_err().to_string(),
-        "`pool.password` is a hidden string in the code: that is too short"
+        "invalid value for `pool.password` in the code defaults: that is too short (found a \
+         hidden string)"
     );
     // `Debug` does not show secrets either.
     assert!(!format!("{:?}", Patch::from("token = 'hunter2'")).contains("hunter2"));
@@ -139,11 +151,12 @@ fn validation_error_can_name_a_key_the_whole_section_or_a_missing_key() {
     assert_eq!(one.layer(), Some(Layer::Code));
     assert_eq!(
         error_of(Invalid::whole("it makes no sense")).to_string(),
-        "`plugins.limit` is a table in the code: it makes no sense"
+        "invalid value for `plugins.limit` in the code defaults: it makes no sense (found a \
+         table)"
     );
     assert_eq!(
         error_of(Invalid::new("burst[3].x", "must be set")).to_string(),
-        "`plugins.limit.burst[3].x` is in no layer: must be set"
+        "missing value for `plugins.limit.burst[3].x`: must be set"
     );
 }
 
@@ -172,7 +185,9 @@ fn code_values_without_a_toml_form_are_rejected() {
         SectionDefinition::new(&plugin("limit"), Limit { per_second: u64::MAX }, None).err();
     let told = refused.unwrap().to_string();
     assert!(
-        told.starts_with("the configuration of the plugin `limit` in the code cannot be written"),
+        told.starts_with(
+            "cannot serialize the default configuration of the plugin `limit` as TOML"
+        ),
         "{told}"
     );
     assert!(SectionDefinition::new(&SectionId::Service, 5_u8, None).is_err());
@@ -233,44 +248,67 @@ fn all_kinds_of_types_are_read() {
     for (bad, expected) in [
         (
             "mode = 'On'",
-            "`mode` is \"On\" in the file `u.toml`, line 1: expected one of `Off`, `Fixed`, `Range`, `Pair`",
+            "invalid value for `mode` in the file `u.toml`, line 1: expected one of `Off`, \
+             `Fixed`, `Range`, `Pair`, found \"On\"",
         ),
         (
             "mode = { Fixed = 'x' }",
-            "`mode.Fixed` is \"x\" in the file `u.toml`, line 1: expected an integer from 0 to 255",
+            "invalid value for `mode.Fixed` in the file `u.toml`, line 1: expected an integer \
+             from 0 to 255, found \"x\"",
         ),
-        ("mode = { Range = { from = 1 } }", "`mode.Range.to` is in no layer, and has no default"),
+        (
+            "mode = { Range = { from = 1 } }",
+            "missing value for `mode.Range.to`: no layer sets it, and it has no default",
+        ),
         (
             "mode = { Off = 1 }",
-            "`mode.Off` is 1 in the file `u.toml`, line 1: expected the name alone, without a value",
+            "invalid value for `mode.Off` in the file `u.toml`, line 1: expected a variant name \
+             without a value, found 1",
         ),
         (
             "mode = {}",
-            "`mode` is a table in the file `u.toml`, line 1: expected a name, or a table with one",
+            "invalid value for `mode` in the file `u.toml`, line 1: expected a variant name, or \
+             a table with a variant name as its key, found a table",
         ),
         (
             "mode = 5",
-            "`mode` is 5 in the file `u.toml`, line 1: expected a name, or a table with one",
+            "invalid value for `mode` in the file `u.toml`, line 1: expected a variant name, or \
+             a table with a variant name as its key, found 5",
         ),
         (
             "pair = [1, 2, 3]",
-            "`pair` is an array of length 3 in the file `u.toml`, line 1: expected an array of length 2",
+            "invalid value for `pair` in the file `u.toml`, line 1: expected an array of length \
+             2, found an array of length 3",
         ),
         (
             "pair = [1]",
-            "`pair` is an array of length 1 in the file `u.toml`, line 1: expected an array of length 2",
+            "invalid value for `pair` in the file `u.toml`, line 1: expected an array of length \
+             2, found an array of length 1",
         ),
         (
             "address = 'here'",
             "`address` is \"here\" in the file `u.toml`, line 1: invalid socket address syntax",
         ),
-        ("on = 'yes'", "`on` is \"yes\" in the file `u.toml`, line 1: expected a boolean"),
-        ("ratio = 'half'", "`ratio` is \"half\" in the file `u.toml`, line 1: expected a number"),
+        (
+            "on = 'yes'",
+            "invalid value for `on` in the file `u.toml`, line 1: expected a boolean, \
+            found \"yes\"",
+        ),
+        (
+            "ratio = 'half'",
+            "invalid value for `ratio` in the file `u.toml`, line 1: expected a \
+            number, found \"half\"",
+        ),
         (
             "names = { a = 'b' }",
-            "`names.a` is \"b\" in the file `u.toml`, line 1: expected an integer",
+            "invalid value for `names.a` in the file `u.toml`, line 1: expected an integer, \
+             found \"b\"",
         ),
-        ("day = 5", "`day` is 5 in the file `u.toml`, line 1: expected a TOML datetime"),
+        (
+            "day = 5",
+            "invalid value for `day` in the file `u.toml`, line 1: expected a TOML \
+            datetime, found 5",
+        ),
     ] {
         assert_eq!(read::<Many>(bad).unwrap_err(), expected);
     }
@@ -292,8 +330,8 @@ fn errors_in_flattened_types_name_the_whole_table() {
     assert_eq!(read("a = 1\nb = 2"), Ok(Outer { a: 1, inner: Inner { b: 2 } }));
     assert_eq!(
         read::<Outer>("a = 1\nb = 'x'").unwrap_err(),
-        "the configuration is a table in the file `u.toml`, line 1: there is a string in it where \
-         an integer from 0 to 255 is expected"
+        "invalid value for the configuration in the file `u.toml`, line 1: the table contains a \
+         string where an integer from 0 to 255 is expected (found a table)"
     );
 }
 
@@ -356,16 +394,22 @@ fn invalid_or_conflicting_environment_variables_are_rejected() {
     let error_of =
         |variables: &[(&str, &str)]| read_variables::<toml::Table>(variables).unwrap_err();
     for (variables, expected) in [
-        (vec![("U__A", "1"), ("U__A__B", "2")], "`a` is given by two variables, U__A and U__A__B"),
-        (vec![("U__A", "1"), ("U__a", "2")], "`a` is given by two variables, U__A and U__a"),
+        (
+            vec![("U__A", "1"), ("U__A__B", "2")],
+            "`a` is set by two environment variables, U__A and U__A__B",
+        ),
+        (
+            vec![("U__A", "1"), ("U__a", "2")],
+            "`a` is set by two environment variables, U__A and U__a",
+        ),
         (
             vec![("U__A", "{ b = 1 }"), ("U__A__B", "2")],
-            "`a.b` is given by two variables, U__A and U__A__B",
+            "`a.b` is set by two environment variables, U__A and U__A__B",
         ),
         (
             vec![("U__A____B", "1")],
-            "the variable `U__A____B` cannot be read: a key between two `__`, or after the last, is \
-             empty",
+            "invalid environment variable `U__A____B`: empty key between two `__` separators, or \
+             after the last one",
         ),
     ] {
         assert_eq!(error_of(&variables), expected);
@@ -375,11 +419,14 @@ fn invalid_or_conflicting_environment_variables_are_rejected() {
     assert_eq!(both.unwrap(), "a = { b = 1, c = 2 }".parse().unwrap());
 
     let long = "x".repeat((1 << 20) + 1);
-    assert!(error_of(&[("U__A", &long)]).contains("the variable `U__A` is too long: 1 MiB"));
+    assert!(
+        error_of(&[("U__A", &long)])
+            .contains("the variable `U__A` is too long: the limit is 1 MiB")
+    );
     let deep = format!("U__{}", ["A"; 33].join("__"));
-    assert!(error_of(&[(&deep, "1")]).contains("nested too deep"));
+    assert!(error_of(&[(&deep, "1")]).contains("nested too deeply"));
     let deep = format!("U__{}", ["A"; 31].join("__"));
-    assert!(error_of(&[(&deep, "[[1]]")]).contains("nested too deep"));
+    assert!(error_of(&[(&deep, "[[1]]")]).contains("nested too deeply"));
     assert!(read_variables::<toml::Table>(&[(&deep, "[1]")]).is_ok());
     let full = format!("[{}]", "1,".repeat(5_000));
     assert!(
@@ -389,7 +436,10 @@ fn invalid_or_conflicting_environment_variables_are_rejected() {
 
     for prefix in ["", "_", "U_", "_U", "A__B", "A-B", "É", "A B"] {
         let told = LayerValues::environment(prefix, []).err().unwrap().to_string();
-        assert!(told.starts_with(&format!("`{prefix}` is no prefix")), "{told}");
+        assert!(
+            told.starts_with(&format!("invalid environment variable prefix `{prefix}`")),
+            "{told}"
+        );
     }
     assert!(LayerValues::environment("MY_USERS_2", []).is_ok());
 }
@@ -406,11 +456,11 @@ fn environment_variables_that_are_not_unicode_are_named_in_the_error() {
     };
     assert_eq!(
         error_of(b"U__A", b"\xff"),
-        Err("the variable `U__A` cannot be read: its value is not Unicode".to_owned())
+        Err("invalid environment variable `U__A`: value is not valid Unicode".to_owned())
     );
     assert_eq!(
         error_of(b"U__A\xff", b"1"),
-        Err("the variable `U__A\u{fffd}` cannot be read: its name is not Unicode".to_owned())
+        Err("invalid environment variable `U__A\u{fffd}`: name is not valid Unicode".to_owned())
     );
     // Variables with other prefixes are ignored.
     assert_eq!(error_of(b"V__A\xff", b"\xff"), Ok(0));
@@ -426,9 +476,6 @@ fn runtime_updates_together_have_at_most_10000_values() {
         change(&cell, vec![update(key)]).unwrap();
     }
     let refused = change(&cell, vec![update("d")]).unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "there are too many values in an update at run time: it may have 10000"
-    );
+    assert_eq!(refused.to_string(), "too many values in a runtime update: the limit is 10000");
     change(&cell, vec![ConfigChange::Reset, update("d")]).unwrap();
 }

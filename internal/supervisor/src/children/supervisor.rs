@@ -188,7 +188,7 @@ mod tests {
         let ChildExitReaction::Escalate(gave_up) = supervisor.ended(1, &Ok(()), now) else {
             panic!()
         };
-        let said = "child `child 1` ended: it came to an end; more than 3 restarts within 5s";
+        let said = "child `child 1` exited: completed normally; more than 3 restarts within 5s";
         assert_eq!(gave_up, said);
         assert_eq!(supervisor.next(), None);
         assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildExitReaction::Nothing);

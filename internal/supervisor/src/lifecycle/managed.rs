@@ -301,9 +301,9 @@ mod tests {
         let service = HookScope(1);
         assert_eq!(service.call(SECOND, async { 7 }).await, Ok(7));
         let panicked = service.call(SECOND, async { panic!("oh") }).await;
-        assert_eq!(panicked, Err::<(), _>("it panicked: oh".into()));
+        assert_eq!(panicked, Err::<(), _>("panicked: oh".into()));
         let hung = service.call(SECOND, std::future::pending::<()>()).await.unwrap_err();
-        assert_eq!(hung, "it took longer than 1s and was given up");
+        assert_eq!(hung, "timed out after 1s");
         log_panic("test this", || panic!("oh"));
     }
 
@@ -321,7 +321,7 @@ mod tests {
         };
         let service = HookScope(1);
         let hung = service.call(SECOND, bad()).await.unwrap_err();
-        assert_eq!(hung, "it took longer than 1s and was given up");
+        assert_eq!(hung, "timed out after 1s");
         // Also when the caller drops the future before the timeout.
         assert!(timeout(SECOND, service.call(2 * SECOND, bad())).await.is_err());
         assert!(timeout(SECOND, service.contain(bad())).await.is_err());

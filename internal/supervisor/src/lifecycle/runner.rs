@@ -237,11 +237,11 @@ mod tests {
     fn drain_error_counts_remaining_calls() {
         let table = [
             ((0, 0), None),
-            ((1, 0), Some("1 still runs")),
+            ((1, 0), Some("1 running")),
             ((3, 0), Some("3 still run")),
-            ((0, 1), Some("1 waits to run")),
-            ((2, 1), Some("2 still run and 1 waits to run")),
-            ((1, 7), Some("1 still runs and 7 wait to run")),
+            ((0, 1), Some("1 queued")),
+            ((2, 1), Some("2 running and 1 queued")),
+            ((1, 7), Some("1 running and 7 queued")),
         ];
         for (load, said) in table {
             assert_eq!(calls(load).as_deref(), said);

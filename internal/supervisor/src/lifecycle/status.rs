@@ -239,7 +239,7 @@ mod tests {
     fn unknown_status_error_lists_the_known_ones() {
         // Gotcha 6: an invalid status does not stop the service.
         let error = "pause\u{1b}".parse::<DesiredState>().unwrap_err();
-        let said = "`pause\\u{1b}` is no status: write one of active, paused, inactive";
+        let said = "invalid status `pause\\u{1b}`: expected one of active, paused, inactive";
         assert_eq!(error.to_string(), said);
         let long = "ä".repeat(1000).parse::<ServiceState>().unwrap_err();
         assert!(long.to_string().len() < 2 * MAX_QUOTED_BYTES + 64);
@@ -273,10 +273,10 @@ mod tests {
             attempt: 2,
             retry_at: None,
         });
-        let said = "failed: plugin `db` failed at attempt 2: no\\nroute";
+        let said = "failed: plugin `db` failed on attempt 2: no\\nroute";
         assert_eq!(status.to_string(), said);
         let error = status.error.as_mut().unwrap();
         error.retry_at = Some(SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(2040));
-        assert_eq!(status.to_string(), format!("{said} (it is started again after 2.0s)"));
+        assert_eq!(status.to_string(), format!("{said} (restarting after 2.0s)"));
     }
 }

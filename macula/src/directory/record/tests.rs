@@ -181,18 +181,18 @@ fn oversized_record_is_rejected_before_signing() {
 #[test]
 fn record_errors_contain_a_remedy() {
     let empty = seal(NodeRecord { name: String::new(), ..record() }).unwrap_err();
-    assert_eq!(empty.to_string(), "a node name takes 0 bytes: give it 1 to 255");
+    assert_eq!(empty.to_string(), "invalid node name: length is 0 bytes, but must be 1 to 255");
     let addrs = vec!["10.0.0.1:9443".parse().unwrap(); 9];
     let many = seal(NodeRecord { addrs, ..record() }).unwrap_err();
     assert_eq!(
         many.to_string(),
-        "the node has 9 address entries, more than 8: remove some of them"
+        "node has 9 address entries, exceeding the limit of 8; remove some"
     );
     let tags = ["d\u{200b}b".to_owned()].into();
     let hidden = seal(NodeRecord { tags, ..record() }).unwrap_err();
     assert_eq!(
         hidden.to_string(),
-        "a tag has the character \\u{200b}, which is not seen: leave it out"
+        "invalid tag: contains the invisible character \\u{200b}; remove it"
     );
 }
 

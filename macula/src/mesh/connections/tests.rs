@@ -143,7 +143,7 @@ async fn new_calls_of_a_live_node_declared_dead_fail_with_that_reason() {
         let failure = call_echo(&client, server.id(), vec![0; length]).await.unwrap_err();
         assert_eq!(failure, crate::rpc::RpcError::Parted { held_for_dead: true });
         assert_eq!(failure.executed(), Executed::No);
-        assert!(failure.to_string().contains("held this one for dead"), "{failure}");
+        assert!(failure.to_string().contains("considered this node dead"), "{failure}");
     }
     assert!(first.await.unwrap().is_ok());
     // The next connection is opened as soon as this one has closed.

@@ -35,10 +35,10 @@ async fn repeated_violations_do_not_fill_the_log() {
     }
     victim.expect_healthy(0).await;
     for (what, most) in [
-        ("a record was refused", 1),
-        ("a digest does not decode", 1),
-        ("a peer was refused", 16),
-        ("closing a connection", 16),
+        ("directory record rejected", 1),
+        ("cannot decode directory digest", 1),
+        ("peer rejected", 16),
+        ("closing connection after a protocol violation", 16),
     ] {
         let lines = log.lines(what).len();
         assert!((1..=most).contains(&lines), "{lines} lines: {what}");
@@ -77,7 +77,7 @@ async fn members_over_the_limit_and_invalid_member_tables_do_not_fill_the_log() 
         lane.send_frame(&[GOODBYE]).await;
         timeout(PATIENCE, rude.connection.closed()).await.expect("the peer was not disconnected");
     }
-    for what in ["the cluster is at its limit", "a member table does not decode"] {
+    for what in ["cluster has reached its limit", "cannot decode member table"] {
         let lines = log.lines(what).len();
         assert!((1..=16).contains(&lines), "{lines} lines: {what}");
     }

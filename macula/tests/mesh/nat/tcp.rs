@@ -290,8 +290,8 @@ async fn node_reports_udp_and_tcp_errors_when_the_relay_has_no_tcp_port() {
     world.network.block_udp(home(0));
     let node = world.builder("till", home(0)).reach(Reach::Auto).join_timeout(5 * SECOND);
     let node = node.start().await.unwrap();
-    let expected = "no answer within 3s; over TCP, 198.51.100.0:443: connection refused, \
-                    198.51.100.0:7000: connection refused";
+    let expected = "timed out after 3s; over TCP, 198.51.100.0:443: connection refused, \
+        198.51.100.0:7000: connection refused";
     assert_eq!(node.joining().borrow().tried[0].outcome, expected);
 }
 

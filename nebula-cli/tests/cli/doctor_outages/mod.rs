@@ -98,7 +98,7 @@ fn lose_nodes(all: &mut Machines) {
     all.expect_health(NODES);
 
     // Other nodes still expect the old key at this address.
-    assert!(!all.log("db-2").contains("a peer was refused"), "{}", all.log("db-2"));
+    assert!(!all.log("db-2").contains("peer rejected"), "{}", all.log("db-2"));
 
     all.signal("db-2", "STOP");
     all.expect_problem("frozen", "r", &["✗…db-2 on r2 (10.99.0.2)…→…frozen"]);
@@ -144,7 +144,7 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
     sh(&format!("rm -r {}", votes[1]));
     all.start_again("db-2");
     let lost = "✗ voters: db-2 has lost its data directory…→ run `nebula voters replace db-2 db-2`";
-    all.expect_problem("voter has lost its directory", "r", &[lost]);
+    all.expect_problem("voter has lost its data directory", "r", &[lost]);
     all.expect("voters replace db-2 db-2", 0, &["leads"]);
     all.expect_health(NODES);
 

@@ -324,16 +324,16 @@ mod tests {
         for (error, parts) in [
             (refused("relm = 'x'", &[]), ["`relm`", "node.toml", "did you mean `realm`?"]),
             (refused("\n\ngrace = '5'", &[]), ["`grace`", "line 3", "like `2s`"]),
-            (refused("name = 'x'", &[]), ["`name`", "line 1", "said in the code"]),
+            (refused("name = 'x'", &[]), ["`name`", "line 1", "can only be set in code"]),
             (
                 refused("", &[("NODE__LISTEN", "9443")]),
                 ["`listen`", "NODE__LISTEN", "`0.0.0.0:9443`"],
             ),
             (refused("listen = 7100", &[]), ["`listen`", "line 1", "`0.0.0.0:7100`"]),
-            (refused("advertise = ':7100'", &[]), ["`advertise`", "others reach", ":7100`"]),
+            (refused("advertise = ':7100'", &[]), ["`advertise`", "other nodes reach", ":7100`"]),
             (
                 refused("", &[("NODE__ADVERTISE", "db-1.internal:7100")]),
-                ["NODE__ADVERTISE", "names are not looked up", "others reach"],
+                ["NODE__ADVERTISE", "host names are not resolved", "other nodes reach"],
             ),
             (refused("topology = 'none'", &[]), ["none", "", ""]),
         ] {

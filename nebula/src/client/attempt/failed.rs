@@ -270,7 +270,7 @@ pub(crate) mod tests {
         let error = error(failure.clone(), AttemptLog::default());
         assert_eq!(error.executed(), Executed::No);
         let text = format!("{error:#}");
-        assert!(text.contains("the node held this one for dead"), "{text}");
+        assert!(text.contains("remote node considered this node dead"), "{text}");
         assert!(attempt_error(failure).retry.unwrap().again);
     }
 
@@ -299,7 +299,7 @@ pub(crate) mod tests {
         let before = |executed| AttemptLog::from(made("db@h2", executed));
         for (failure, reason) in [
             (RpcError::UnknownMethod, "no longer serves it"),
-            (RpcError::Draining, "takes no calls now"),
+            (RpcError::Draining, "is not accepting calls"),
         ] {
             let text = format!("{:#}", error(failure.clone(), before(Executed::No)));
             assert!(text.contains(&format!("\n  db@h1: {reason}")), "{text}");

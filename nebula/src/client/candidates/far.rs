@@ -132,8 +132,8 @@ impl ProviderQuery<'_> {
             Some("is shutting down".to_owned())
         } else {
             let shapes = service.methods.iter().filter(|it| it.id == id).map(|it| it.key);
-            let shape = || signature_mismatch(|key| plan.takes(key), shapes);
-            let version = || plan.version.as_ref()?.refusal(&service.version);
+            let shape = || signature_mismatch(|key| plan.accepts_signature(key), shapes);
+            let version = || plan.version.as_ref()?.rejection_reason(&service.version);
             plan.targets.rejects(record).or_else(shape).or_else(version)
         };
         Some((format!("{} → {clusters}", record.name), obstacle))

@@ -376,7 +376,10 @@ pub(crate) fn add_join_attempts(
             // The mesh may have met a node just now.
             let alone = plan.method.is_global() && !joining.met && why.nodes().len() < 2;
             let why = if alone { why.alone() } else { why };
-            joining.tried.iter().fold(why, |why, tried| why.unmet(&tried.target, &tried.outcome))
+            joining
+                .tried
+                .iter()
+                .fold(why, |why, tried| why.failed_address(&tried.target, &tried.outcome))
         }
         false if joining.tried.is_empty() => why.joining("its seeds", "no answer yet"),
         false => {

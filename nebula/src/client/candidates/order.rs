@@ -233,7 +233,7 @@ impl CandidateRanking<'_> {
     ) -> Vec<usize> {
         let known = |at: &usize| Some((*at, self.candidate(*at, self.nodes.get(*at)?, policy)));
         let (places, mut candidates): (Vec<_>, Vec<_>) = places.iter().filter_map(known).unzip();
-        self.own_node.live.outliers().pass_over(&mut candidates, Instant::now());
+        self.own_node.live.outliers().mark_ejected(&mut candidates, Instant::now());
         let order = policy.order(&candidates, turn, rng).into_iter();
         order.filter(|at| suspects || !candidates[*at].suspect).map(|at| places[at]).collect()
     }

@@ -97,7 +97,7 @@ impl ProviderQuery<'_> {
                 continue;
             }
             let Some(target) = matching(&provider.node) else { continue };
-            if plan.takes(provider.key) {
+            if plan.accepts_signature(provider.key) {
                 named.push(target);
             } else {
                 other_shape = Some((target, SignatureKey::from_bytes(provider.key)));
@@ -118,7 +118,7 @@ impl ProviderQuery<'_> {
         let reason = |known: &NodeView| match &known.record {
             None => (known.id.short(), Some("has not announced its services yet".to_owned())),
             Some(record) => self.bridge_with_exclusion_reason(view, record).unwrap_or_else(|| {
-                (record.name.clone(), self.obstacle(view, &others, known, record))
+                (record.name.clone(), self.exclusion_reason(view, &others, known, record))
             }),
         };
         let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
@@ -171,7 +171,8 @@ impl ProviderQuery<'_> {
         if shapes.peek().is_none() {
             return Some(others.on_node(record, plan.method.wire_id()));
         }
-        signature_mismatch(|key| plan.takes(key), shapes).or_else(|| self.other_version(record))
+        signature_mismatch(|key| plan.accepts_signature(key), shapes)
+            .or_else(|| self.other_version(record))
     }
 
     /// Whether the node serves the method in a version that the call accepts.
@@ -182,7 +183,7 @@ impl ProviderQuery<'_> {
 
     /// Returns why the call does not accept the node's version, if it does not.
     fn other_version(&self, record: &NodeRecord) -> Option<String> {
-        self.plan.version.as_ref()?.refusal(self.version_of(record))
+        self.plan.version.as_ref()?.rejection_reason(self.version_of(record))
     }
 
     /// Returns the version in which a node serves the method; empty if the node names none.
@@ -295,7 +296,7 @@ mod tests {
             signature_mismatch(|key| key == [1; 8], served.iter().map(|one| [*one; 8]))
         };
         assert_eq!(fault(&[]), None);
-        assert!(fault(&[2]).unwrap().contains("serves shape 0202"));
+        assert!(fault(&[2]).unwrap().contains("serves only signature 0202"));
         for served in [&[1, 2], &[2, 1]] {
             assert_eq!(fault(served), None);
         }
@@ -304,8 +305,8 @@ mod tests {
     #[test]
     fn description_names_four_services_and_counts_the_rest() {
         assert_eq!(describe([].into_iter()), "does not serve it");
-        assert_eq!(describe(["a"].into_iter()), "serves this contract as `a` only");
+        assert_eq!(describe(["a"].into_iter()), "serves this contract only as `a`");
         let many = ["a", "b", "c", "d", "e", "f"].into_iter();
-        assert_eq!(describe(many), "serves this contract as `a`, `b`, `c`, `d` and 2 more only");
+        assert_eq!(describe(many), "serves this contract only as `a`, `b`, `c`, `d` and 2 more");
     }
 }

@@ -7,7 +7,8 @@ use macula::text::Safe;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::error::Error;
 
-/// The label of an eligible node.
+/// The label of an eligible node in [`CandidateReport::nodes`]. Programs compare it, so it is
+/// stable.
 const ELIGIBLE_LABEL: &str = "can be asked";
 
 /// The message for a node that has never found a peer.
@@ -285,9 +286,17 @@ impl ExcludedNodes {
         self.pairs.iter().map(|(name, reason)| (&**name, &**reason))
     }
 
+    /// Like `iter`, but with the reasons as `Display` shows them.
+    fn displayed(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.iter().map(|(name, reason)| match reason {
+            ELIGIBLE_LABEL => (name, "eligible"),
+            _ => (name, reason),
+        })
+    }
+
     /// Writes the first few nodes on one line; with `{:#}`, also one line per node below it.
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (name, reason)) in self.iter().take(MAX_NAMED).enumerate() {
+        for (index, (name, reason)) in self.displayed().take(MAX_NAMED).enumerate() {
             let comma = if index == 0 { "" } else { ", " };
             write!(f, "{comma}{} ({})", Safe(name), Safe(reason))?;
         }
@@ -298,7 +307,7 @@ impl ExcludedNodes {
     }
 
     fn write_lines(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, reason) in self.iter() {
+        for (name, reason) in self.displayed() {
             write!(f, "\n  {}: {}", Safe(name), Safe(reason))?;
         }
         match self.left_out {
@@ -322,7 +331,7 @@ impl std::error::Error for NoTarget {}
 
 impl From<NoTarget> for Error {
     fn from(error: NoTarget) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -334,8 +343,8 @@ mod tests {
     fn candidate_report_suggests_a_seed_when_no_node_is_known() {
         assert_eq!(
             CandidateReport::new("Users", "find").to_string(),
-            "nobody can be asked for `Users.find`: no node is known, so serve `Users` on this one \
-             or give it a seed to join others"
+            "no eligible node for `Users.find`: no node is known; serve `Users` locally, or add \
+             a seed to join a cluster"
         );
     }
 
@@ -344,13 +353,13 @@ mod tests {
         let mut why = CandidateReport::new("Users", "find").node("a@h", "lacks the tag db");
         assert_eq!(
             why.to_string(),
-            "the only known node cannot be asked for `Users.find`: a@h (lacks the tag db)"
+            "the only known node is not eligible for `Users.find`: a@h (lacks the tag db)"
         );
         for name in ["b@h", "c@h", "d@h"] {
             why = why.node(name, "does not serve it");
         }
-        let sentence = "none of the 4 known nodes can be asked for `Users.find`: a@h (lacks the \
-                        tag db), b@h (does not serve it), c@h (does not serve it) and 1 more";
+        let sentence = "none of the 4 known nodes is eligible for `Users.find`: a@h (lacks the \
+            tag db), b@h (does not serve it), c@h (does not serve it) and 1 more";
         assert_eq!(NoTarget(why.clone()).to_string(), sentence);
         assert_eq!(
             format!("{:#}", NoTarget(why.clone())),
@@ -367,7 +376,7 @@ mod tests {
     fn candidate_report_sentence_names_only_the_fault_when_there_is_one() {
         let why =
             CandidateReport::new("Users", "find").node("a@h", "lacks &db").fault("no such tag");
-        assert_eq!(why.to_string(), "nobody can be asked for `Users.find`: no such tag");
+        assert_eq!(why.to_string(), "no eligible node for `Users.find`: no such tag");
         assert!(format!("{why:#}").ends_with("\n  a@h: lacks &db"));
     }
 
@@ -406,9 +415,9 @@ mod tests {
         let why = CandidateReport::new("Users", "find")
             .node("web@h", "does not serve it")
             .joining("10.0.0.1:9443", "connection refused");
-        let sentence = "nobody can be asked for `Users.find`: this node is still joining the \
-                        cluster, check the seeds and the cookie; tried 10.0.0.1:9443 (connection \
-                        refused)";
+        let sentence = "no eligible node for `Users.find`: this node is still joining the \
+            cluster; check the seeds and the cluster secret (`cookie`); tried 10.0.0.1:9443 \
+            (connection refused)";
         assert_eq!(why.to_string(), sentence);
         assert_eq!(
             format!("{why:#}"),
@@ -421,9 +430,9 @@ mod tests {
     fn candidate_report_ends_with_the_addresses_whose_nodes_did_not_join() {
         let why = CandidateReport::new("Users", "find")
             .node("web@h", "does not serve it")
-            .unmet("127.0.0.1:9443 on this machine", "it has another cookie");
-        let sentence = "the only known node cannot be asked for `Users.find`: web@h (does not \
-                        serve it)";
+            .failed_address("127.0.0.1:9443 on this machine", "it has another cookie");
+        let sentence = "the only known node is not eligible for `Users.find`: web@h (does not \
+            serve it)";
         let unmet = "not met: 127.0.0.1:9443 on this machine (it has another cookie)";
         assert_eq!(why.to_string(), format!("{sentence}; {unmet}"));
         let long = format!("{why:#}");
@@ -433,15 +442,15 @@ mod tests {
     #[test]
     fn candidate_report_says_that_a_joined_node_has_met_no_other() {
         let why = CandidateReport::new("Users", "find").node("web@h", "does not serve it").alone();
-        let sentence = "the only known node cannot be asked for `Users.find`: web@h (does not \
-                        serve it); this node has met no other node of its realm";
+        let sentence = "the only known node is not eligible for `Users.find`: web@h (does not \
+            serve it); this node has found no other node in its realm";
         assert_eq!(why.to_string(), sentence);
-        let why = why.unmet("10.0.0.1:9443", "no answer within 3s");
-        let tried = "tried: 10.0.0.1:9443 (no answer within 3s)";
+        let why = why.failed_address("10.0.0.1:9443", "timed out after 3s");
+        let tried = "tried: 10.0.0.1:9443 (timed out after 3s)";
         assert_eq!(why.to_string(), format!("{sentence}, {tried}"));
         let long = format!("{why:#}");
         assert!(
-            long.contains(&format!("\n  this node has met no other node of its realm, {tried}"))
+            long.contains(&format!("\n  this node has found no other node in its realm, {tried}"))
         );
         // While the node is joining, no other reason is added.
         let why = CandidateReport::new("Users", "find").joining("10.0.0.1:9443", "no answer yet");
@@ -451,13 +460,13 @@ mod tests {
     #[test]
     fn candidate_report_ends_with_the_time_waited() {
         let why = CandidateReport::new("Users", "find").node("web@h", "does not serve it");
-        let why = why.waited("waited 2.0 s for a node that serves it");
+        let why = why.waited("waited 2.0 s for a provider");
         assert_eq!(
             why.to_string(),
-            "the only known node cannot be asked for `Users.find`: web@h (does not serve it); waited \
-             2.0 s for a node that serves it"
+            "the only known node is not eligible for `Users.find`: web@h (does not serve it); \
+             waited 2.0 s for a provider"
         );
-        assert!(format!("{why:#}").ends_with("\n  waited 2.0 s for a node that serves it"));
+        assert!(format!("{why:#}").ends_with("\n  waited 2.0 s for a provider"));
     }
 
     #[test]
@@ -465,16 +474,13 @@ mod tests {
         let why = CandidateReport::new("Users", "find").available("b@h");
         assert_eq!(
             why.to_string(),
-            "the only known node can be asked for `Users.find`: b@h (can be asked)"
+            "the only known node is eligible for `Users.find`: b@h (eligible)"
         );
         let why = why.node("a@h", "lacks &db");
-        let sentence = "1 of the 2 known nodes can be asked for `Users.find`: b@h (can be asked), \
-                        a@h (lacks &db)";
+        let sentence = "1 of 2 known nodes eligible for `Users.find`: b@h (eligible), a@h (lacks \
+            &db)";
         assert_eq!(why.to_string(), sentence);
-        assert_eq!(
-            format!("{why:#}"),
-            format!("{sentence}\n  b@h: can be asked\n  a@h: lacks &db")
-        );
+        assert_eq!(format!("{why:#}"), format!("{sentence}\n  b@h: eligible\n  a@h: lacks &db"));
         assert_eq!((why.askable(), why.fault("no such tag").askable()), (1, 0));
     }
 
@@ -486,8 +492,8 @@ mod tests {
             .node("a@h", "does not serve it");
         assert_eq!(
             why.to_string(),
-            "the only known node cannot be asked for `Users.fnd` (did you mean `Users.find`?): a@h \
-             (does not serve it)"
+            "the only known node is not eligible for `Users.fnd` (did you mean `Users.find`?): \
+             a@h (does not serve it)"
         );
     }
 

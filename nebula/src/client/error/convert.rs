@@ -68,7 +68,7 @@ fn inner<'e>(
 
 impl<E: fmt::Display> From<CallError<E>> for Error {
     fn from(error: CallError<E>) -> Self {
-        let converted = Self::of(&error);
+        let converted = Self::from_display(&error);
         match error.split() {
             Ok(_) => converted,
             Err(failure) => converted.with_origin(failure),

@@ -123,7 +123,7 @@ impl<T, E: fmt::Debug + fmt::Display> std::error::Error for QuorumError<T, E> {}
 
 impl<T, E: fmt::Display> From<QuorumError<T, E>> for Error {
     fn from(error: QuorumError<T, E>) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -164,7 +164,7 @@ impl<T, E: fmt::Debug + fmt::Display> std::error::Error for FirstError<T, E> {}
 
 impl<T, E: fmt::Display> From<FirstError<T, E>> for Error {
     fn from(error: FirstError<T, E>) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -311,13 +311,13 @@ mod tests {
             |workers, required| QuorumError::<()>::Unreachable { workers, required }.to_string();
         assert_eq!(
             refused(1, 2),
-            "a quorum of 2 was refused before any call: 1 of the targeted nodes is live, 2 are \
-             required; `.why()` on the same call says what keeps each node from it"
+            "quorum of 2 rejected before any call was sent: 1 of the targeted nodes is live, 2 \
+             are required; `.why()` on the same call shows why each node is excluded"
         );
         assert_eq!(
             refused(0, 1),
-            "a quorum of 1 was refused before any call: 0 of the targeted nodes are live, 1 is \
-             required; `.why()` on the same call says what keeps each node from it"
+            "quorum of 1 rejected before any call was sent: 0 of the targeted nodes are live, 1 \
+             is required; `.why()` on the same call shows why each node is excluded"
         );
         assert!(refused(3, 0).contains("`at_least(1)`"));
     }
@@ -326,22 +326,22 @@ mod tests {
     fn quorum_error_names_failed_nodes_and_lists_all_in_the_long_form() {
         let error =
             QuorumError::NotReached(replies(Some(QuorumTally { required: 3, successes: 1 })));
-        let sentence = "a quorum of 3 was not reached: 1 of 4 nodes succeeded; n2@h (no answer in \
-                        time), n4@h (read only); 1 answered, but not with a success";
+        let sentence = "a quorum of 3 was not reached: 1 of 4 nodes succeeded; n2@h (timed out), \
+            n4@h (read only); 1 replied, but did not count as a success";
         assert_eq!(error.to_string(), sentence);
         assert_eq!(
             format!("{error:#}"),
             format!(
-                "{sentence}\n  n1@h after 5.0ms: answered\n  n2@h after 5.0ms: no answer in time\
-                 \n    n2@h (direct), run phase, after 12.0ms: timed out; may have run\
-                 \n  n3@h after 5.0ms: answered\n  n4@h after 5.0ms: read only"
+                "{sentence}\n  n1@h after 5.0ms: replied\n  n2@h after 5.0ms: timed out\n    \
+                 n2@h (direct), run phase, after 12.0ms: timed out; may have run\n  n3@h \
+                 after 5.0ms: replied\n  n4@h after 5.0ms: read only"
             )
         );
         let late = QuorumError::Deadline(replies(Some(QuorumTally { required: 3, successes: 2 })));
         assert_eq!(
             late.to_string(),
-            "the deadline passed before a quorum of 3: 2 of 4 nodes succeeded; n2@h (no answer in \
-             time), n4@h (read only)"
+            "timed out before reaching a quorum of 3: 2 of 4 nodes succeeded; n2@h (timed out), \
+             n4@h (read only)"
         );
     }
 
@@ -350,8 +350,8 @@ mod tests {
         let error = FirstError::NoSuccess(replies(Some(QuorumTally { required: 1, successes: 0 })));
         assert_eq!(
             error.to_string(),
-            "no node gave a success: 0 of 4 nodes succeeded; n2@h (no answer in time), n4@h (read \
-             only); 2 answered, but not with a success"
+            "no successful reply: 0 of 4 nodes succeeded; n2@h (timed out), n4@h (read only); 2 \
+             replied, but did not count as a success"
         );
         let why = CandidateReport::new("Users", "find");
         assert_eq!(FirstError::<NotDebug>::NoTarget(why.clone()).to_string(), why.to_string());

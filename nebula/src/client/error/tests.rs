@@ -123,27 +123,27 @@ fn call_error_sentences_name_the_cause_and_the_remedy() {
     let table = [
         (
             CallError::Deadline(log(&[Executed::Unknown])),
-            "no answer from db@h1 before the deadline, and the method may have run: give it more \
-             time with `.timeout(..)`; calling again is safe only if running twice is harmless",
+            "timed out waiting for a reply from db@h1, and the method may have run; allow more \
+             time with `.timeout(..)`; retrying is safe only if the method is idempotent",
         ),
         (
             CallError::Deadline(AttemptLog::default()),
-            "the deadline passed before anything was sent, so the method did not run: give it \
-             more time with `.timeout(..)`",
+            "the call timed out before it was sent, so the method did not run; allow more time \
+             with `.timeout(..)`",
         ),
         (
             CallError::Disconnected(log(&[Executed::No])),
-            "the connection to db@h1 failed, and the method did not run; calling again is safe",
+            "the connection to db@h1 failed, and the method did not run; retrying is safe",
         ),
         (
             CallError::TooLarge { limit: 1024, log: log(&[Executed::Yes]) },
-            "the reply is more than 1024 bytes, and the method ran: split the data, or raise the \
-             limit on both sides",
+            "the reply is larger than the limit of 1024 bytes, and the method ran; split the \
+             data, or raise the limit on both sides",
         ),
         (
             CallError::TooLarge { limit: 1024, log: log(&[Executed::No]) },
-            "the arguments are more than 1024 bytes, and the method did not run: split the data, \
-             or raise the limit on both sides",
+            "the arguments are larger than the limit of 1024 bytes, and the method did not run; \
+             split the data, or raise the limit on both sides",
         ),
     ];
     for (error, sentence) in table {

@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn topology_mismatch_names_up_to_three_other_topologies_and_the_remedy() {
-        let end = "; give all nodes the same one, when they start or by `Node::reload_topology`";
+        let end = "; give all nodes the same topology, at startup or with `Node::reload_topology`";
         let found = of(Some(1), &[2]).unwrap();
         let sentence = format!(
-            "a majority was refused before any call: this node counts by the topology \
-             0101010101010101, and n1@h by 0202020202020202{end}"
+            "majority rejected before any call was sent: this node has topology \
+             0101010101010101, but n1@h has 0202020202020202{end}"
         );
         assert_eq!(found.to_string(), sentence);
         assert_eq!(format!("{found:#}"), format!("{sentence}\n  n1@h: 0202020202020202"));
@@ -107,8 +107,8 @@ mod tests {
         assert_eq!(
             sentence,
             format!(
-                "a majority was refused before any call: the targeted nodes count by different \
-                 topologies, n1@h by 0202020202020202, n3@h by 0303030303030303, n4@h by \
+                "majority rejected before any call was sent: the targeted nodes have different \
+                 topologies: n1@h has 0202020202020202, n3@h has 0303030303030303, n4@h has \
                  0404040404040404 (3 more nodes){end}"
             )
         );

@@ -131,7 +131,7 @@ async fn step<M: Method>(
         return Some((entries, Some(all)));
     }
     let StreamedAll { machine, call, span, mut tally } = all;
-    let silent = |_, node: &_| call.silent(node, Outcome::Cancelled);
+    let silent = |_, node: &_| call.unanswered_log(node, Outcome::Cancelled);
     entries.extend(machine.into_replies(call.started.elapsed(), silent));
     tally.take(&entries);
     if let Some(mut span) = span {

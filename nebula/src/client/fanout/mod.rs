@@ -122,7 +122,7 @@ impl FanoutCall {
         result: impl FnOnce(MachineOf<M>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> T,
     ) -> T {
         while self.step::<M>(&mut machine, &mut success).await {}
-        let silent = |_, node: &NodeRef| self.silent(node, Outcome::Cancelled);
+        let silent = |_, node: &NodeRef| self.unanswered_log(node, Outcome::Cancelled);
         let result = result(machine, self.started.elapsed(), &silent);
         self.decided();
         result
@@ -170,7 +170,7 @@ impl FanoutCall {
         }
         for index in self.deadlines.take_expired(Instant::now()) {
             let Some(target) = self.targets.get(index) else { continue };
-            let error = CallError::Deadline(self.silent(target, Outcome::TimedOut));
+            let error = CallError::Deadline(self.unanswered_log(target, Outcome::TimedOut));
             self.accept((index, Err(error)), arrived);
         }
     }

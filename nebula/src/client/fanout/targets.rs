@@ -63,7 +63,7 @@ impl FanoutCall {
         }
         match may_begin {
             Ok(()) => call.start(&Arc::new(plan), payload),
-            Err(error) => call.refuse(&error),
+            Err(error) => call.reject(&error),
         }
     }
 

@@ -79,7 +79,7 @@ impl Caller {
         };
         let before: Vec<_> = self.known.iter().enumerate().map(one).collect();
         let mut after = before.clone();
-        self.trouble.pass_over(&mut after, instant);
+        self.trouble.mark_ejected(&mut after, instant);
         (before, after)
     }
 }

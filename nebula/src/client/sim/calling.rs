@@ -49,9 +49,9 @@ impl Cluster {
             noted,
         });
         self.call_states[call].open.push(attempt);
-        self.world.plan(self.trip(attempt), Event::Arrives(attempt));
+        self.world.schedule(self.trip(attempt), Event::Arrives(attempt));
         if away {
-            self.world.plan(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
+            self.world.schedule(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
         }
     }
 
@@ -110,7 +110,7 @@ impl Cluster {
         if verdict.is_none() && !one.cancelled {
             one.cancelled = true;
             let trip = self.trip(attempt);
-            self.world.plan(trip, Event::Cancel(attempt));
+            self.world.schedule(trip, Event::Cancel(attempt));
         }
     }
 
@@ -160,16 +160,16 @@ impl Cluster {
         if !dead {
             // The server responds to pings.
             known.last_received = now;
-            self.world.plan(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
+            self.world.schedule(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
             return Ok(());
         }
         if now - known.last_received.max(began) < UNRESPONSIVE_AFTER {
-            self.world.plan(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
+            self.world.schedule(UNRESPONSIVE_AFTER, Event::Quiet(attempt));
             return Ok(());
         }
         if !known.silent {
             known.silent = true;
-            self.world.plan(PING_INTERVAL, Event::Ping(caller, server));
+            self.world.schedule(PING_INTERVAL, Event::Ping(caller, server));
         }
         if !self.call_states[call].idempotent || self.plan.servers == 1 {
             return Ok(());
@@ -189,7 +189,7 @@ impl Cluster {
         };
         let now = self.world.now();
         self.callers[caller].calls += 1;
-        let timer = self.world.plan(self.plan.timeout, Event::Deadline(call));
+        let timer = self.world.schedule(self.plan.timeout, Event::Deadline(call));
         let policy = match self.plan.mode {
             CallMode::Unicast(policy) | CallMode::Hedged(policy) => policy,
             CallMode::Keys(_) => Policy::sticky(key),

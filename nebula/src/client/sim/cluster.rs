@@ -85,10 +85,10 @@ impl Cluster {
         let callers = (0..plan.callers).map(caller).collect();
         for caller in 0..plan.callers {
             let first = world.rng.random_range(0..=plan.call_interval);
-            world.plan(first, Event::Call(caller));
+            world.schedule(first, Event::Call(caller));
         }
         if let Some(every) = plan.load_interval {
-            world.plan(every, Event::Loads);
+            world.schedule(every, Event::Loads);
         }
         Self {
             plan,
@@ -133,7 +133,7 @@ impl Cluster {
             Event::Call(_) if self.quiet => {}
             Event::Call(caller) => {
                 let call_interval = self.world.rng.random_range(0..=2 * self.plan.call_interval);
-                self.world.plan(call_interval, Event::Call(caller));
+                self.world.schedule(call_interval, Event::Call(caller));
                 return self.start_call(caller);
             }
             Event::Arrives(attempt)
@@ -165,20 +165,20 @@ impl Cluster {
                 return self.on_response(attempt, response);
             }
             Event::Deadline(call) => return self.deadline(call),
-            Event::Second(call) => return self.second(call),
-            Event::Again(call) => return self.again(call),
+            Event::Second(call) => return self.send_hedge(call),
+            Event::Again(call) => return self.start_next_round(call),
             Event::Quiet(attempt) => return self.check_responsiveness(attempt),
             Event::Ping(caller, server) => {
                 let known = &mut self.callers[caller].known[server];
                 if self.servers[server].health == Health::Silent {
-                    self.world.plan(PING_INTERVAL, Event::Ping(caller, server));
+                    self.world.schedule(PING_INTERVAL, Event::Ping(caller, server));
                 } else {
                     (known.silent, known.last_received) = (false, self.world.now());
                 }
             }
             Event::Loads => {
                 if let Some(every) = self.plan.load_interval {
-                    self.world.plan(every, Event::Loads);
+                    self.world.schedule(every, Event::Loads);
                 }
                 let now = self.world.now();
                 for caller in &mut self.callers {

@@ -35,7 +35,7 @@ impl Cluster {
         let lease = CallControl::new(term);
         self.attempts[attempt].lease =
             Some(ServerLease { lease, ends: 0, refused: false, late: false });
-        self.world.plan(left.as_micros() as Time, Event::Expires(attempt, life));
+        self.world.schedule(left.as_micros() as Time, Event::Expires(attempt, life));
     }
 
     /// Sets the duration of the handler of an attempt.
@@ -62,7 +62,7 @@ impl Cluster {
             let early = leased.lease.deadline().saturating_duration_since(now + ahead);
             if !early.is_zero() {
                 let after = early.as_micros() as Time;
-                self.world.plan(after, Event::Renews(attempt, life));
+                self.world.schedule(after, Event::Renews(attempt, life));
                 return;
             }
             // The caller's deadline is earlier by the latency of the request.
@@ -71,7 +71,7 @@ impl Cluster {
                 Ok(by) => {
                     leased.late |= here <= Duration::from_micros(2 * trip);
                     self.extended += 1;
-                    self.world.plan(trip, Event::Extended(attempt, by));
+                    self.world.schedule(trip, Event::Extended(attempt, by));
                 }
                 Err(_) => {
                     leased.refused = true;
@@ -93,7 +93,7 @@ impl Cluster {
         }
         if !leased.lease.expire() {
             let later = leased.lease.deadline().saturating_duration_since(now);
-            self.world.plan(later.as_micros() as Time, Event::Expires(attempt, life));
+            self.world.schedule(later.as_micros() as Time, Event::Expires(attempt, life));
             return Ok(());
         }
         self.expired += 1;
@@ -136,7 +136,7 @@ impl Cluster {
         }
         self.call_states[call].deadline += by.as_micros() as Time;
         let left = self.call_states[call].deadline - self.world.now();
-        let timer = self.world.plan(left, Event::Deadline(call));
+        let timer = self.world.schedule(left, Event::Deadline(call));
         let before = std::mem::replace(&mut self.call_states[call].timers[0], timer);
         self.world.cancel(before);
         Ok(())

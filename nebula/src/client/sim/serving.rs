@@ -25,7 +25,7 @@ impl Cluster {
                 let lost = &self.attempts[attempt];
                 if lost.server == server && lost.open {
                     let gone = Response::Failure(RpcError::Disconnected);
-                    self.world.plan(self.plan.trip, Event::Answer(attempt, gone, None));
+                    self.world.schedule(self.plan.trip, Event::Answer(attempt, gone, None));
                 }
             }
         }
@@ -62,7 +62,7 @@ impl Cluster {
         let admitted = self.servers[server].admit(attempt, left);
         self.longest = self.longest.max(self.servers[server].load());
         match admitted {
-            Admission::Runs => self.body(attempt)?,
+            Admission::Runs => self.start_handler(attempt)?,
             Admission::Waits => {}
             Admission::Refused(retry_after) => {
                 self.respond(attempt, Response::Failure(RpcError::Overloaded { retry_after }));
@@ -89,7 +89,7 @@ impl Cluster {
         if self.plan.hang > 0 && self.world.rng.random_range(0..1000) < self.plan.hang {
             return invariants::may_run(self, call);
         }
-        self.world.plan(takes, Event::Ends(attempt, life));
+        self.world.schedule(takes, Event::Ends(attempt, life));
         self.needs(attempt, takes);
         invariants::may_run(self, call)
     }
@@ -98,7 +98,7 @@ impl Cluster {
     pub(super) fn release(&mut self, attempt: usize) -> Result<(), String> {
         let server = self.attempts[attempt].server;
         for next in self.servers[server].release(attempt) {
-            self.body(next)?;
+            self.start_handler(next)?;
         }
         Ok(())
     }
@@ -110,9 +110,9 @@ impl Cluster {
         let trip = self.trip(attempt);
         if self.world.rng.random_range(0..1000) < self.plan.twice {
             let later = self.world.rng.random_range(0..50 * MS);
-            self.world.plan(trip + later, Event::Answer(attempt, response.clone(), None));
+            self.world.schedule(trip + later, Event::Answer(attempt, response.clone(), None));
         }
-        self.world.plan(trip, Event::Answer(attempt, response, load));
+        self.world.schedule(trip, Event::Answer(attempt, response, load));
     }
 }
 

@@ -72,7 +72,7 @@ impl Cluster {
             one.left = order;
             if one.hedges {
                 let usual = all.callers[caller].usual.get().as_micros() as Time;
-                let second = all.world.plan(usual, Event::Second(call));
+                let second = all.world.schedule(usual, Event::Second(call));
                 all.call_states[call].timers.push(second);
             }
             Ok(())
@@ -166,7 +166,7 @@ impl Cluster {
                 for second in self.call_states[call].timers.split_off(1) {
                     self.world.cancel(second);
                 }
-                self.world.plan(after.as_micros() as Time, Event::Again(call));
+                self.world.schedule(after.as_micros() as Time, Event::Again(call));
                 Ok(())
             }
         }

@@ -118,10 +118,10 @@ mod tests {
     fn events_are_ordered_by_time_and_then_by_number() {
         in_paused_time(|| {
             let mut world = World::new(0, false);
-            world.plan(5, "c");
-            world.plan(3, "a");
-            let off = world.plan(4, "x");
-            world.plan(3, "b");
+            world.schedule(5, "c");
+            world.schedule(3, "a");
+            let off = world.schedule(4, "x");
+            world.schedule(3, "b");
             world.cancel(off);
             let mut seen = Vec::new();
             while let Some(event) = world.next(6) {

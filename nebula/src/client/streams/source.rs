@@ -43,7 +43,7 @@ pub(crate) struct OpenedStream {
 /// Where the items of a stream come from.
 pub(crate) enum OpenedItems {
     /// From a local handler, which keeps running while the items are read.
-    Here { items: Box<dyn EncodeItems>, call: LocalItemSender },
+    Local { items: Box<dyn EncodeItems>, call: LocalItemSender },
     /// From another node, in this encoding.
     Remote { items: Box<ReplyItems>, codec: CallCodec },
 }

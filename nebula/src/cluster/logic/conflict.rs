@@ -97,7 +97,7 @@ mod tests {
     fn topology_conflict_message_names_both_hashes() {
         assert_eq!(
             conflict(1, 2, 3).to_string(),
-            "n1@h goes by the topology 0303030303030303, and this node by 0202020202020202"
+            "n1@h has topology 0303030303030303, but this node has 0202020202020202"
         );
     }
 

@@ -164,19 +164,19 @@ impl Topology {
 
 impl From<TopologyError> for Error {
     fn from(error: TopologyError) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
 impl From<SelectorParseError> for Error {
     fn from(error: SelectorParseError) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
 impl From<UnknownInSelector> for Error {
     fn from(error: UnknownInSelector) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 

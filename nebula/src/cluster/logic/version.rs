@@ -83,7 +83,7 @@ pub struct BadVersion {
 
 impl From<BadVersion> for Error {
     fn from(error: BadVersion) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 
@@ -99,17 +99,17 @@ mod tests {
     fn version_requirement_accepts_a_version_or_gives_a_reason() {
         let from = requirement(">=1.2");
         assert!(from.takes("1.2.0") && from.takes("2.0.0"));
-        assert_eq!(from.refusal("1.2.0"), None);
+        assert_eq!(from.rejection_reason("1.2.0"), None);
         for (version, reason) in [
-            ("1.1.9", "serves version 1.1.9, and `>=1.2` is required"),
-            ("", "serves no version of it, and `>=1.2` is required"),
+            ("1.1.9", "serves version 1.1.9, but `>=1.2` is required"),
+            ("", "announces no version, but `>=1.2` is required"),
             (
                 "1.2",
-                "serves version `1.2`, which is none with three numbers, and `>=1.2` is required",
+                "serves version `1.2`, which is not `major.minor.patch`, but `>=1.2` is required",
             ),
         ] {
             assert!(!from.takes(version));
-            assert_eq!(from.refusal(version).as_deref(), Some(reason));
+            assert_eq!(from.rejection_reason(version).as_deref(), Some(reason));
         }
         assert!(!from.takes("1.3.0-rc.1") && requirement(">=1.3.0-rc.1").takes("1.3.0-rc.2"));
         assert!(requirement("1.2").takes("1.9.0") && !requirement("1.2").takes("2.0.0"));
@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn invalid_version_requirement_error_has_examples() {
         let error = ">=x".parse::<VersionRequirement>().unwrap_err().to_string();
-        assert!(error.starts_with("`>=x` is no version requirement (unexpected"), "{error}");
-        assert!(error.ends_with("write one such as `>=1.2`, `^1.4` or `>=1.2, <2`"), "{error}");
+        assert!(error.starts_with("invalid version requirement `>=x`: unexpected"), "{error}");
+        assert!(error.ends_with("use a form such as `>=1.2`, `^1.4` or `>=1.2, <2`"), "{error}");
         let long = "é".repeat(100).parse::<VersionRequirement>().unwrap_err();
         assert_eq!(long.text.len(), MAX_QUOTED_BYTES);
     }

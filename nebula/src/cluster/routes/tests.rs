@@ -142,8 +142,8 @@ fn map_without_methods_says_that_none_were_found() {
     assert!(map.methods().is_empty());
     assert_eq!(
         map.to_string(),
-        "Routes, live\n0 methods on 1 node, as a@h1 knows them\n\n\
-         no methods found: nobody serves one, and there is no client of any\n"
+        "Routes, live\n0 methods on 1 node, as seen by a@h1\n\nno methods found: there are no \
+         providers and no clients\n"
     );
     let nothing = Routes::configured(&Topology::new(), []);
     assert!(nothing.to_string().contains("\n0 methods on 0 nodes\n\nno methods found"));
@@ -200,10 +200,9 @@ fn map_shows_other_nodes_as_unknown_before_the_join() {
     });
     assert_eq!(
         map.to_string(),
-        "\
-Routes, live
-3 methods on 3 nodes, as a@h1 knows them
-this node has not joined its cluster: of the others nothing is known
+        "Routes, live
+3 methods on 3 nodes, as seen by a@h1
+this node has not joined its cluster, so the other nodes' state is unknown
 
 ┌ a  &db  (this node)
 │ ┌ b  &db &eu
@@ -225,7 +224,7 @@ this node has not joined its cluster: of the others nothing is known
     });
     let text = map.to_string();
     assert_eq!(map.cell("Users", "put", "0707070707"), Some(RouteCell::Unknown));
-    assert!(text.contains("(has not said yet what it serves, not in the topology)"), "{text}");
+    assert!(text.contains("(services not announced yet, not in the topology)"), "{text}");
 }
 
 #[test]
@@ -246,9 +245,9 @@ fn map_text_marks_draining_unresponsive_idle_and_equally_named_nodes() {
     input.methods.truncate(1);
     let text = build::live(&input).to_string();
     assert!(text.contains("│ ┌ b  &db  (shutting down)\n"), "{text}");
-    assert!(text.contains("│ │ ┌ c@h3  (does not answer)\n"), "{text}");
+    assert!(text.contains("│ │ ┌ c@h3  (unresponsive)\n"), "{text}");
     assert!(
-        text.contains("┌ c@h4  (2 nodes of this name, not in the topology, serves nothing)\n"),
+        text.contains("┌ c@h4  (2 nodes with this name, not in the topology, serves nothing)\n"),
         "{text}"
     );
     // A draining node counts as missing, whereas an unresponsive node can still be called.
@@ -302,5 +301,5 @@ fn map_limits_nodes_and_methods() {
     assert_eq!(map.left_out(), (1102 - 1024, 5001 - 4096));
     let text = map.to_string();
     assert!(text.contains("\n5001 methods on 1102 nodes"));
-    assert!(text.contains("\nand 78 more nodes, for which there is no room\nand 905 more methods"));
+    assert!(text.contains("\nand 78 more nodes not shown\nand 905 more methods"));
 }

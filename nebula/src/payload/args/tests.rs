@@ -34,7 +34,7 @@ fn unknown_argument_is_rejected_with_its_truncated_name_in_the_error() {
     let order = "\u{7}".repeat(1000);
     let args = (7_u64, Some("up".to_owned()));
     let refused = read("(u64)->u8", CallCodec::Cbor, args, &["id", &order]).unwrap_err();
-    assert!(refused.contains("does not know the argument `\\u{7}"), "{refused}");
+    assert!(refused.contains("unknown argument `\\u{7}"), "{refused}");
     assert!(refused.len() < 500, "{}", refused.len());
 }
 
@@ -54,7 +54,7 @@ fn trailing_arguments_are_left_out_only_when_they_are_none() {
     assert_eq!(shorter(2, (7, None, Some(0))), None);
     assert_eq!(shorter(1, (7, None, Some(0))), None);
     let one = shorter(1, (7, Some("x".to_owned()), None)).unwrap().unwrap_err();
-    assert!(one.contains("does not know the argument `filter`"), "{one}");
+    assert!(one.contains("unknown argument `filter`"), "{one}");
     assert_eq!(leave_out(4, &written((7, None, None))), None);
 }
 
@@ -132,14 +132,11 @@ fn decode_json_requires_an_array_with_the_arguments_of_the_method() {
         assert!(<(u8,)>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
     }
     let error = |text: &str| <(u8, u8)>::decode_json(text.as_bytes(), &[]).unwrap_err();
-    assert_eq!(error("[]"), "the argument `1` is missing");
-    assert_eq!(error("[7,8,[]]"), "it takes 2 arguments and was given 3");
+    assert_eq!(error("[]"), "missing argument `1`");
+    assert_eq!(error("[7,8,[]]"), "expected 2 arguments, got 3");
     assert_eq!(error("[7,null]"), "argument `2`: invalid type: null, expected u8");
-    assert_eq!(
-        <(u8,)>::decode_json(b"[7,8]", &[]).unwrap_err(),
-        "it takes 1 argument and was given 2"
-    );
-    assert_eq!(<()>::decode_json(b"[7]", &[]).unwrap_err(), "it takes 0 arguments and was given 1");
+    assert_eq!(<(u8,)>::decode_json(b"[7,8]", &[]).unwrap_err(), "expected 1 argument, got 2");
+    assert_eq!(<()>::decode_json(b"[7]", &[]).unwrap_err(), "expected 0 arguments, got 1");
     let deep = "[".repeat(100_000);
     assert!(<(Vec<u8>,)>::decode_json(deep.as_bytes(), &[]).is_err());
     let mut out = vec![1];
@@ -171,10 +168,10 @@ fn named_arguments_match_by_name_then_by_position_and_are_rejected_when_ambiguou
     assert_eq!(read(&["from", "second"]), Ok((1, 2)));
     assert_eq!(read(&[]), Ok((1, 2)), "unknown argument names");
     let unclear = read(&["to", "amount"]).unwrap_err().to_string();
-    assert!(unclear.contains("it takes `to`, `amount` and was given `from`, `to`"), "{unclear}");
+    assert!(unclear.contains("expected arguments `to`, `amount`, got `from`, `to`"), "{unclear}");
     let more = <(u64, u64, u64)>::decode(&out, Format::Cbor, &["from", "to", "amount"]);
     let more = more.unwrap_err().to_string();
-    assert!(more.contains("takes 3 arguments and was given 2"), "{more}");
+    assert!(more.contains("expected 3 arguments, got 2"), "{more}");
 }
 
 #[test]

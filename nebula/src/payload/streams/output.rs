@@ -106,7 +106,7 @@ impl HandlerOutput {
 
     fn add_to(cx: &mut Context, reader: OutputReader, errors: ItemErrors) -> Arc<AtomicU64> {
         let sent = Arc::default();
-        cx.leave(Self { reader, sent: Arc::clone(&sent), errors });
+        cx.insert_extension(Self { reader, sent: Arc::clone(&sent), errors });
         sent
     }
 

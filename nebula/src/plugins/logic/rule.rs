@@ -317,8 +317,8 @@ mod tests {
         }
         assert_eq!(
             "allow web".parse::<Rule>().unwrap_err().to_string(),
-            "`allow web` is no rule: who is `*`, `#` and the id of a node, `@` and a name, or `&` \
-             and a tag"
+            "invalid rule `allow web`: the caller must be `*`, `#<node id>`, `@<name>` or \
+             `&<tag>`"
         );
     }
 

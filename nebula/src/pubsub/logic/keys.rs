@@ -315,19 +315,19 @@ mod tests {
     #[test]
     fn invalid_pattern_error_names_the_remedy() {
         for (text, message) in [
-            ("", "is empty: write `#` to match every key"),
-            ("a..b", "has an empty segment: remove a dot, or write `*` for the segment"),
-            ("new york", "contains ' ': remove it, or write `*` for the whole segment"),
-            ("a\u{1b}[2J", "contains '\\u{1b}': remove it, or write `*` for the whole segment"),
-            ("a\u{200b}", "contains '\\u{200b}': remove it, or write `*` for the whole segment"),
+            ("", "must not be empty; use `#` to match every key"),
+            ("a..b", "has an empty segment; remove a dot, or use `*` for the segment"),
+            ("new york", "contains ' '; remove it, or use `*` for the whole segment"),
+            ("a\u{1b}[2J", "contains '\\u{1b}'; remove it, or use `*` for the whole segment"),
+            ("a\u{200b}", "contains '\\u{200b}'; remove it, or use `*` for the whole segment"),
             (
                 "a.service*",
-                "has a wildcard inside \"service*\": write `*` or `#` for the whole segment",
+                "has a wildcard inside \"service*\"; use `*` or `#` for the whole segment",
             ),
-            ("a.**", "contains `**`: write `#` for any number of segments"),
+            ("a.**", "contains `**`; use `#` for any number of segments"),
         ] {
             let error = text.parse::<Pattern>().unwrap_err();
-            assert_eq!(error.to_string(), format!("the pattern {text:?} {message}"));
+            assert_eq!(error.to_string(), format!("invalid pattern {text:?}: {message}"));
         }
     }
 
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn error_truncates_a_long_pattern() {
         let error = "é".repeat(1_000_000).parse::<Pattern>().unwrap_err();
-        let start = format!("the pattern \"{}…\" has 2000000 bytes", "é".repeat(100));
+        let start = format!("invalid pattern \"{}…\": has 2000000 bytes", "é".repeat(100));
         assert!(error.to_string().starts_with(&start), "{error}");
     }
 

@@ -398,7 +398,7 @@ pub enum ServiceError {
 
 impl From<ServiceError> for Error {
     fn from(error: ServiceError) -> Self {
-        Self::of(&error)
+        Self::from_display(&error)
     }
 }
 

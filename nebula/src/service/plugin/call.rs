@@ -73,8 +73,14 @@ impl Inbound<'_> {
     /// Adds a value to the context, and replaces the previous value of its type. Inner plugins, the
     /// method and the `after` hooks find it with [`Context::extension`]. A caller cannot forge such
     /// values, and they are not forwarded with calls to other nodes.
+    pub fn insert_extension<T: Send + Sync + 'static>(&mut self, value: T) {
+        self.cx.insert_extension(value);
+    }
+
+    /// The former name of [`insert_extension`](Self::insert_extension).
+    #[deprecated(note = "use `insert_extension`")]
     pub fn leave<T: Send + Sync + 'static>(&mut self, value: T) {
-        self.cx.leave(value);
+        self.insert_extension(value);
     }
 
     /// This plugin's view of the service.

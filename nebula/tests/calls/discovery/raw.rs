@@ -79,12 +79,15 @@ async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_rejected() {
     for node in [&tool, &db] {
         for (args, said) in [
             (json!(["one"]), "invalid type: string \"one\", expected u64"),
-            (json!([]), "db does not take these arguments, and the method did not run: the arg"),
-            (json!([1, 2]), ": it takes 1 argument and was given 2"),
+            (
+                json!([]),
+                "db rejected the arguments as invalid, and the method did not run: the arg",
+            ),
+            (json!([1, 2]), ": expected 1 argument, got 2"),
             (json!([-1]), "expected u64"),
-            (json!({ "ID": 1 }), "there is no argument `ID`: the method takes `id`"),
-            (json!({}), ": the argument `id` is missing"),
-            (json!(1), "as a JSON array"),
+            (json!({ "ID": 1 }), "unknown argument `ID`: the method takes `id`"),
+            (json!({}), ": missing argument `id`"),
+            (json!(1), "must be a JSON array"),
         ] {
             let error = raw(node, "find", args.clone()).await.unwrap_err();
             assert!(matches!(error, CallError::Protocol(_)), "{args}: {error:?}");

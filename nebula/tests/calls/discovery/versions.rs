@@ -55,7 +55,8 @@ async fn invalid_service_version_is_logged_as_a_warning() {
         serving(&mut cluster, name, version).await;
     }
     let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
-    let told: Vec<_> = text.lines().filter(|line| line.contains("not three numbers")).collect();
+    let told: Vec<_> =
+        text.lines().filter(|line| line.contains("does not have three numbers")).collect();
     assert_eq!(told.len(), 1, "{told:?}");
     assert!(told[0].contains("WARN") && told[0].contains("version=1.2"), "{told:?}");
 }
@@ -99,14 +100,15 @@ async fn only_nodes_with_the_required_version_are_called() {
     assert_eq!(
         why,
         [
-            ("new", "serves version 1.2.0, and `>=3` is required"),
-            ("newer", "serves version 2.0.0, and `>=3` is required"),
-            ("none", "serves no version of it, and `>=3` is required"),
+            ("new", "serves version 1.2.0, but `>=3` is required"),
+            ("newer", "serves version 2.0.0, but `>=3` is required"),
+            ("none", "announces no version, but `>=3` is required"),
             (
                 "odd",
-                "serves version `tuesday`, which is none with three numbers, and `>=3` is required"
+                "serves version `tuesday`, which is not `major.minor.patch`, but `>=3` is \
+                 required"
             ),
-            ("old", "serves version 1.1.9, and `>=3` is required"),
+            ("old", "serves version 1.1.9, but `>=3` is required"),
             ("web", "does not serve it"),
         ]
     );
@@ -131,7 +133,7 @@ async fn local_service_is_called_only_if_it_has_the_required_version() {
     assert_eq!(two.whoami().all().await.unwrap().ok().count(), 1);
     // The local service is not called even if it is the only one left, or is selected by node id.
     let error = two.whoami().to(here.id()).await.unwrap_err();
-    let said = "here: serves version 1.0.0, and `^2` is required";
+    let said = "here: serves version 1.0.0, but `^2` is required";
     assert!(format!("{error:#}").contains(said), "{error:#}");
     cluster.shutdown(&there).await.unwrap();
     cluster.settle().await;
@@ -159,6 +161,6 @@ async fn local_service_is_called_only_if_it_has_the_required_version() {
 async fn invalid_version_requirement_is_rejected_immediately() {
     let users = UsersClient::local(Store::new("mock"));
     let error: nebula::Error = users.version(">=x").unwrap_err().into();
-    assert!(error.to_string().starts_with("`>=x` is no version requirement"), "{error}");
+    assert!(error.to_string().starts_with("invalid version requirement `>=x`"), "{error}");
     assert_eq!(users.version(">=9").unwrap().whoami().await.unwrap(), "mock");
 }

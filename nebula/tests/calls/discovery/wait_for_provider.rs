@@ -74,7 +74,7 @@ async fn call_without_a_provider_fails_immediately_when_the_cluster_has_not_chan
     let clock = ClockClient::new(&caller);
     let (early, seconds) = timed(async { clock.ticks().await }).await;
     let error = early.unwrap_err().to_string();
-    assert!(error.contains(" s for a node that serves it"), "{error}");
+    assert!(error.contains(" s for a provider"), "{error}");
     assert!(seconds <= 2, "{seconds}");
     sleep(5 * SECOND).await;
     let (late, seconds) = timed(async { clock.ticks().await }).await;
@@ -89,7 +89,7 @@ async fn call_waits_for_a_provider_only_in_the_first_ten_seconds_of_a_lone_node(
     let clock = ClockClient::new(&caller);
     let (none, seconds) = timed(async { clock.ticks().timeout(60 * SECOND).await }).await;
     let error = none.unwrap_err().to_string();
-    assert!(error.ends_with("waited 10.0 s for a node that serves it"), "{error}");
+    assert!(error.ends_with("waited 10.0 s for a provider"), "{error}");
     assert_eq!(seconds, 10);
     let (_, seconds) = timed(async { clock.ticks().timeout(60 * SECOND).await }).await;
     assert_eq!(seconds, 0);
@@ -107,8 +107,7 @@ async fn call_waits_for_a_provider_while_nodes_of_the_topology_are_not_up() {
     sleep(3 * SECOND).await;
     let clock = ClockClient::new(&caller);
     let error = clock.ticks().timeout(SECOND).await.unwrap_err().to_string();
-    let missing =
-        "waited 1.0 s for a node that serves it; of the topology these are not up: db-1, db-2";
+    let missing = "waited 1.0 s for a provider; topology nodes that are not up: db-1, db-2";
     assert!(error.ends_with(missing), "{error}");
     let early = tokio::spawn(async move { clock.ticks().await });
     sleep(4 * SECOND).await;

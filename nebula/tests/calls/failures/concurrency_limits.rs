@@ -258,7 +258,9 @@ async fn most_specific_of_five_timeouts_wins() {
 // OPT-05: every call has a deadline.
 #[tokio::test(start_paused = true)]
 async fn node_does_not_start_with_a_zero_or_infinite_default_timeout() {
-    for (timeout, told) in [(Duration::ZERO, "no time"), (Duration::MAX, "24 hours at most")] {
+    for (timeout, told) in
+        [(Duration::ZERO, "greater than zero"), (Duration::MAX, "at most 24 hours")]
+    {
         let started = Site::new().node("client").default_timeout(timeout).start().await;
         let error = started.unwrap_err().to_string();
         assert!(error.contains(told), "{error}");

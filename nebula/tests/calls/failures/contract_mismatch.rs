@@ -62,7 +62,7 @@ fn keys<T: std::fmt::Debug>(answer: Result<T, CallError>) -> (SignatureKey, Sign
     let text = error.to_string();
     assert!(text.contains(&ours.to_string()) && text.contains(&theirs.to_string()), "{text}");
     assert!(text.contains("build both sides from the same contract"), "{text}");
-    let named = format!("{} serves another shape of this method", error.attempts()[0].name);
+    let named = format!("{} serves a different signature", error.attempts()[0].name);
     assert!(text.starts_with("`Till.") && text.contains(&named), "{text}");
     assert_eq!(format!("{error:#}").lines().count(), 2, "{error:#}");
     (*ours, *theirs)

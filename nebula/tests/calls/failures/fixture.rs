@@ -41,7 +41,7 @@ impl Site {
     /// Returns the builder of a node that joins the first node of this site.
     pub(crate) fn node(&self, name: &str) -> NodeBuilder {
         let addr = self.addr();
-        let node = self.stranger(name, addr);
+        let node = self.node_without_seeds(name, addr);
         let seed = *self.seed.get_or_init(|| addr);
         if seed == addr { node } else { node.seed(seed.to_string()) }
     }

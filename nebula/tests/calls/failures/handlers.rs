@@ -40,7 +40,7 @@ async fn handler_that_never_returns_ends_at_the_deadline() {
     assert_eq!(took.as_millis() / 10, 70, "{took:?}");
     let attempt = &error.attempts()[0];
     assert_eq!((attempt.phase, &attempt.outcome), (Phase::Run, &Outcome::TimedOut));
-    assert!(error.to_string().contains("no answer from db before the deadline"), "{error}");
+    assert!(error.to_string().contains("timed out waiting for a reply from db"), "{error}");
     handler.until("was dropped", |count| count.dropped == 1).await;
 }
 

@@ -26,9 +26,9 @@ async fn node_with_another_cookie_is_rejected_before_anything_runs() {
     assert_eq!(error.executed(), Executed::No);
     let text = error.to_string();
     assert!(text.contains("still joining") && text.contains("10.0.0.1:7000"), "{text}");
-    assert!(text.contains("are realm and cookie the same there?"), "{text}");
+    assert!(text.contains("check that it has the same realm and cluster secret"), "{text}");
     let refusals = db.mesh().refusals();
-    let reason = "its cookie is not that of this realm";
+    let reason = "peer has a different cluster secret";
     assert!(refusals.iter().any(|refusal| refusal.reason == reason), "{refusals:?}");
     assert_eq!((db.mesh().view().nodes().len(), handler.count().began), (1, 0));
 }
@@ -48,7 +48,7 @@ async fn start_on_a_taken_port_fails_with_advice() {
 #[tokio::test(start_paused = true)]
 async fn invalid_address_is_rejected_as_a_seed() {
     let error = Site::new().node("web").seed("no where").start().await.unwrap_err().to_string();
-    assert!(error.contains("`no where` is not a seed: write `10.0.0.1:9443`"), "{error}");
+    assert!(error.contains("invalid seed `no where`: expected `10.0.0.1:9443`"), "{error}");
     assert!(error.contains("`host:port`"), "{error}");
 }
 
@@ -65,7 +65,7 @@ async fn unreachable_advertised_address_is_rejected() {
     ] {
         let node = Site::new().node("web").advertise(addr.parse().unwrap());
         let error = node.start().await.unwrap_err().to_string();
-        assert!(error.contains(addr) && error.contains("leave `advertise` out"), "{error}");
+        assert!(error.contains(addr) && error.contains("omit `advertise`"), "{error}");
     }
 }
 
@@ -77,11 +77,12 @@ async fn seed_file_is_read_and_errors_name_the_line() {
     let handler = TestHandler::new("db", Behavior::Answer);
     let db = site.serve("db", &handler).await;
     std::fs::write(&path, format!("# who is up\n{} # the first\n", db.local_addr())).unwrap();
-    let client = site.stranger("client", site.addr()).seed_file(&path).start().await.unwrap();
+    let client =
+        site.node_without_seeds("client", site.addr()).seed_file(&path).start().await.unwrap();
     assert_eq!(DeskClient::new(&client).write().await.unwrap(), "db");
 
     std::fs::write(&path, "10.0.0.1:7000\nno where\n").unwrap();
-    let other = site.stranger("other", site.addr()).seed_file(&path).start().await;
+    let other = site.node_without_seeds("other", site.addr()).seed_file(&path).start().await;
     let error = other.unwrap_err().to_string();
     assert!(error.contains("seeds:2: `no where` is not a seed"), "{error}");
 }
@@ -92,7 +93,7 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     let (seed, here) = (site.addr(), site.addr());
     let mut limits = Limits::default();
     limits.dial_timeout = SECOND / 2;
-    let client = site.stranger("client", here).seed(seed.to_string()).limits(limits);
+    let client = site.node_without_seeds("client", here).seed(seed.to_string()).limits(limits);
     let began = Instant::now();
     let client = client.join_timeout(2 * SECOND).start().await.unwrap();
     assert!(began.elapsed() <= 2 * SECOND + SECOND / 10, "{:?}", began.elapsed());
@@ -109,7 +110,7 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     let CallError::NoProvider(why) = &error else { panic!("{error:?}") };
     assert_eq!(error.executed(), Executed::No);
     let tried: Vec<_> = why.tried().collect();
-    assert!(matches!(tried[..], [("10.0.0.1:7000", "no answer within 500ms")]), "{tried:?}");
+    assert!(matches!(tried[..], [("10.0.0.1:7000", "timed out after 500ms")]), "{tried:?}");
     let text = error.to_string();
     assert!(text.contains("still joining") && text.contains("10.0.0.1:7000"), "{text}");
 
@@ -120,7 +121,7 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     });
     tokio::task::yield_now().await;
     let handler = TestHandler::new("db", Behavior::Answer);
-    let db = site.stranger("db", seed).serve(handler.clone()).start().await.unwrap();
+    let db = site.node_without_seeds("db", seed).serve(handler.clone()).start().await.unwrap();
     assert_eq!(early.await.unwrap().unwrap(), "db");
     met(&[&client, &db]).await;
     assert!(client.mesh().joining().borrow().joined);
@@ -147,9 +148,9 @@ async fn node_joins_when_its_seeds_contain_duplicates_and_its_own_address() {
     let db = site.serve("db", &handler).await;
     let here = site.addr();
     let seeds = [db.local_addr(), db.local_addr(), here];
-    let client = seeds
-        .iter()
-        .fold(site.stranger("client", here), |client, seed| client.seed(seed.to_string()));
+    let client = seeds.iter().fold(site.node_without_seeds("client", here), |client, seed| {
+        client.seed(seed.to_string())
+    });
     let client = timeout(PATIENCE, client.start()).await.unwrap().unwrap();
     met(&[&db, &client]).await;
     assert_eq!(DeskClient::new(&client).write().await.unwrap(), "db");
@@ -181,7 +182,8 @@ async fn error_names_a_neighbour_with_another_cookie_when_no_node_is_available()
     let named = async {
         loop {
             let error = desk.act().await.unwrap_err().to_string();
-            if error.contains("met no other node of its realm, tried: ") && error.contains("cookie")
+            if error.contains("found no other node in its realm, tried: ")
+                && error.contains("cookie")
             {
                 return;
             }
@@ -204,7 +206,7 @@ async fn node_that_was_shut_down_makes_no_calls() {
     assert!(desk.act().await.is_ok());
     client.shutdown().await.unwrap();
     let began = Instant::now();
-    let told = "the node that asks has been shut down";
+    let told = "the calling node has been shut down";
     let error = desk.act().await.unwrap_err();
     assert!(error.to_string().contains(told), "{error}");
     let error = desk.act().all().await.unwrap_err();

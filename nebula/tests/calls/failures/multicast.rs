@@ -132,7 +132,7 @@ async fn quorum_that_can_still_be_reached_ends_at_the_deadline() {
     let error = row.desk.write().quorum(majority()).await.unwrap_err();
     assert_eq!(began.elapsed().as_secs(), LIMIT.as_secs());
     let text = error.to_string();
-    assert!(text.starts_with("the deadline passed before a quorum of 2: 1 of 3"), "{text}");
+    assert!(text.starts_with("timed out before reaching a quorum of 2: 1 of 3"), "{text}");
     let QuorumError::Deadline(replies) = error else { panic!("{error:?}") };
     assert_eq!(replies.len(), 3);
     let silent = replies.get("b").unwrap().result.as_ref().unwrap_err();

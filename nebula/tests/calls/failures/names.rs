@@ -10,7 +10,7 @@ use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 #[test]
 fn topology_with_a_duplicate_name_is_rejected() {
     let twice = Topology::new().node("db@h1", ["db"]).unwrap().node("db@h1", ["db"]);
-    assert_eq!(twice.unwrap_err().to_string(), "the node `db@h1` is declared twice");
+    assert_eq!(twice.unwrap_err().to_string(), "duplicate node `db@h1`");
     let error = Topology::from_toml("[nodes]\n\"db@h1\" = \"db\"\n\"db@h1\" = \"web\"\n");
     let error = error.unwrap_err().to_string();
     assert!(error.contains("line 3") && error.contains("db@h1"), "{error}");
@@ -73,7 +73,7 @@ async fn node_with_two_services_of_one_name_does_not_start() {
     let handler = TestHandler::new("clerk", Behavior::Answer);
     let twice = site.node("db").serve(handler.clone()).serve(handler.clone()).start().await;
     let error = twice.unwrap_err().to_string();
-    assert!(error.starts_with("two services named `Desk` on one node, `db`"), "{error}");
+    assert!(error.starts_with("duplicate service `Desk` on node `db`"), "{error}");
 }
 
 /// Panics with a message that contains control characters.
@@ -99,7 +99,7 @@ async fn control_characters_are_escaped_in_errors_and_rejected_in_node_names() {
     met(&[&rude, &client]).await;
     let error = RudeClient::new(&client).speak().await.unwrap_err();
     for shown in [format!("{error}"), format!("{error:#}")] {
-        let told = r"`Rude.speak`: the method panicked on rude: \u{1b}]0;owned\u{7}\nnebula: all is well; mend";
+        let told = r"`Rude.speak`: the method panicked on rude: \u{1b}]0;owned\u{7}\nnebula: all is well; fix";
         assert!(shown.starts_with(told), "{shown:?}");
     }
     // The mesh itself rejects such a name, so no node record contains it.
@@ -108,10 +108,7 @@ async fn control_characters_are_escaped_in_errors_and_rejected_in_node_names() {
     let cookie = macula::identity::Cookie::new(b"any").unwrap();
     let mesh = macula::Mesh::builder(name).cookie(cookie).memory(network, site.addr());
     let refused = mesh.start().await.unwrap_err().to_string();
-    assert_eq!(refused, "a node name has the character \\u{1b}, which is not seen: leave it out");
+    assert_eq!(refused, "invalid node name: contains the invisible character \\u{1b}; remove it");
     let refused = site.node(name).start().await.unwrap_err().to_string();
-    assert!(
-        refused.starts_with(r"a node cannot be called `db\u{1b}[2J\r\nroot@prod`: "),
-        "{refused}"
-    );
+    assert!(refused.starts_with(r"invalid node name `db\u{1b}[2J\r\nroot@prod`: "), "{refused}");
 }

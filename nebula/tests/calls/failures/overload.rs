@@ -116,7 +116,7 @@ async fn calls_rejected_by_a_draining_node_fail_over() {
         .collect();
     let exactly = desk.write().to(a.id()).await.unwrap_err();
     assert_eq!(exactly.executed(), Executed::No);
-    assert!(exactly.to_string().contains("takes no calls now)"), "{exactly}");
+    assert!(exactly.to_string().contains("is not accepting calls)"), "{exactly}");
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap(), "new");
     }

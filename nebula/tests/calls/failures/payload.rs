@@ -76,7 +76,7 @@ impl Pair {
     /// Checks that the call in flight continues and that a body within the limit is accepted.
     async fn survives(self, limit: usize) {
         self.handler.set_behavior(Behavior::Answer);
-        assert!(self.under_way.await.unwrap(), "the connection was lost");
+        assert!(self.under_way.await.unwrap(), "connection lost");
         let fits = limit - 64;
         assert_eq!(self.desk.swap(vec![1; fits], fits).await.unwrap().len(), fits);
         assert_eq!(self.handler.count().dropped, 0);

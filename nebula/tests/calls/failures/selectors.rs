@@ -37,7 +37,7 @@ async fn start_fails_when_attributes_name_nodes_or_tags_outside_the_topology() {
     let site = Site::new();
     let node = site.node("store-1@h1").tag("store").topology(topology());
     let error = node.serve_as::<MistaggedClient>(Nothing).start().await.unwrap_err().to_string();
-    assert!(error.contains("`Mistagged` is for `&stora`"), "{error}");
+    assert!(error.contains("invalid selector `&stora` on service `Mistagged`"), "{error}");
     assert!(
         error.contains("no configured node has the tag `stora`, did you mean `store`?"),
         "{error}"
@@ -45,7 +45,7 @@ async fn start_fails_when_attributes_name_nodes_or_tags_outside_the_topology() {
 
     let node = site.node("store-1@h1").tag("store").topology(topology());
     let error = node.serve_as::<MisnamedClient>(Nothing).start().await.unwrap_err().to_string();
-    assert!(error.contains("no configured node is called `stroe-1`"), "{error}");
+    assert!(error.contains("no configured node is named `stroe-1`"), "{error}");
     assert!(error.contains("did you mean `store-1`?"), "{error}");
 }
 
@@ -64,7 +64,7 @@ async fn call_fails_immediately_when_it_names_nodes_or_tags_outside_the_topology
     for (selector, hint) in [
         (tag("stora"), "no configured node has the tag `stora`, did you mean `store`?"),
         (!tag("wbe"), "no configured node has the tag `wbe`, did you mean `web`?"),
-        (node("stor-1"), "no configured node is called `stor-1`, did you mean `store-1`?"),
+        (node("stor-1"), "no configured node is named `stor-1`, did you mean `store-1`?"),
         (node("store-1@h2"), "did you mean `store-1@h1`?"),
         (tag("store") & tag("web"), "no configured node matches"),
     ] {
@@ -89,7 +89,7 @@ fn empty_selector_is_rejected() {
     for text in ["", "   ", "\n"] {
         let error = text.parse::<Selector>().unwrap_err();
         assert_eq!(error.fault(), &SelectorFault::Empty);
-        assert!(error.to_string().contains("a selector is empty: leave it out"), "{error}");
+        assert!(error.to_string().contains("a selector must not be empty; omit it"), "{error}");
     }
     assert!("()".parse::<Selector>().is_err());
 }

@@ -35,7 +35,7 @@ async fn call_to_a_missing_node_fails_without_waiting() {
     assert_eq!(began.elapsed().as_millis(), 0);
     assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
     assert_eq!(error.executed(), Executed::No);
-    let says = format!("{} (is not alive in this cluster)", nobody.short());
+    let says = format!("{} (is not a live member of this cluster)", nobody.short());
     assert!(error.to_string().contains(&says), "{error}");
     assert!(desk.act().to(nobody).all().await.is_err());
     // A node that serves nothing gives another error.
@@ -78,7 +78,7 @@ async fn service_that_is_not_global_is_unavailable_to_other_nodes() {
         outside.secret().on(node("db")).await.unwrap_err(),
     ] {
         assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
-        let told = "db (is another node, and `Private` is not `#[service(global)]`";
+        let told = "db (is a remote node, and `Private` is not `#[service(global)]`";
         assert!(error.to_string().contains(told), "{error}");
     }
     let told = client.mesh().view();

@@ -213,7 +213,7 @@ async fn handler_does_not_start_when_the_search_for_nodes_used_up_the_deadline()
     let mut limits = Limits::default();
     limits.dial_timeout = SECOND / 2;
     let handler = TestHandler::new("me", Behavior::Answer);
-    let node = site.stranger("me", here).seed(seed.to_string()).limits(limits);
+    let node = site.node_without_seeds("me", here).seed(seed.to_string()).limits(limits);
     let node = node.serve(handler.clone()).join_timeout(Duration::ZERO).start().await.unwrap();
     assert!(!node.mesh().joining().borrow().joined);
     let desk = DeskClient::new(&node);

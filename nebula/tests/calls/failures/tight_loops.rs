@@ -65,7 +65,7 @@ async fn other_tasks_run_while_a_handler_reads_a_source_that_is_always_ready() {
 }
 
 #[tokio::test]
-#[should_panic = "polled after its end"]
+#[should_panic = "polled after completion"]
 async fn call_panics_when_polled_after_completion() {
     let clock = ClockClient::local(Wall);
     let mut call = clock.now().into_future();

@@ -152,8 +152,7 @@ async fn method_is_unavailable_until_a_node_serves_it() {
     assert_eq!(names(shop.any().available_nodes()), ["self@h1"]);
     assert_eq!(
         shop.any().why().to_string(),
-        "1 of the 2 known nodes can be asked for `Shop.any`: self@h1 (can be asked), web (does not \
-         serve it)"
+        "1 of 2 known nodes eligible for `Shop.any`: self@h1 (eligible), web (does not serve it)"
     );
     // Without a topology the expected nodes are unknown.
     assert_eq!(shop.any().configured_nodes(), [""; 0]);
@@ -173,14 +172,14 @@ async fn why_distinguishes_nodes_that_serve_another_signature_or_another_contrac
     assert_eq!(reasons(&why)[0], ("old", "can be asked"));
     let shape = reasons(&why)[1].1;
     assert!(
-        shape.starts_with("serves shape ") && shape.ends_with(" of the method only"),
+        shape.starts_with("serves only signature ") && shape.ends_with(" of the method"),
         "{shape}"
     );
     // A client of one contract is on a node that serves the other one.
     let why = ShopClient::new(&new).any().why();
     assert_eq!(
         reasons(&why),
-        [("old", "can be asked"), ("new", "serves another contract of this name")]
+        [("old", "can be asked"), ("new", "serves a different contract with this name")]
     );
     // For queries by name, a node uses the contract that it serves.
     assert_eq!(names(new.cluster().available_nodes("Shop", "any")), ["new"]);

@@ -37,9 +37,8 @@ async fn live_and_configured_routes_are_displayed_as_tables() {
     wait_for_nodes(&itself, 3).await;
     assert_eq!(
         itself.cluster().routes().to_string(),
-        "\
-Routes, live
-4 methods on 5 nodes, as self@h1 knows them
+        "Routes, live
+4 methods on 5 nodes, as seen by self@h1
 
 ┌ db2  &db  (down)
 │ ┌ db3  &db
@@ -52,15 +51,13 @@ Routes, live
 ✗ │ ◉ │ │  Shop.pin  @db2
 ✗ ○ ◉ │ │  Shop.put  &db
 
-◉ served here  ✗ its node is down  ○ its node is up without it  ≠ served in another shape  │ not \
-served
+◉ served here  ✗ node down  ○ node up but not serving  ≠ incompatible signature  │ not served
 "
     );
     assert_eq!(
         itself.cluster().configured_routes().sorted(RouteOrder::Locality).to_string(),
-        "\
-Routes, as configured
-3 methods on 4 nodes, as self@h1 knows them
+        "Routes, as configured
+3 methods on 4 nodes, as seen by self@h1
 
 ┌ db2  &db
 │ ┌ db3  &db

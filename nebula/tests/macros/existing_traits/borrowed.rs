@@ -159,5 +159,5 @@ async fn borrowed_argument_needs_no_clone() {
     let too_deep = (0..200).fold(ticket, |inner, _| Ticket(0, Some(Box::new(inner))));
     let error = gate.sum(&too_deep, &[], None).await.unwrap_err();
     assert_eq!(error.executed(), Executed::No);
-    assert!(error.to_string().contains("nests deeper"), "{error}");
+    assert!(error.to_string().contains("is nested deeper"), "{error}");
 }

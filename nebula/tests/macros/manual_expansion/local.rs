@@ -82,7 +82,7 @@ async fn timeout_of_zero_runs_nothing() {
     let error = users.find(7).timeout(Duration::ZERO).await.unwrap_err();
     assert!(matches!(error, CallError::Deadline(_)));
     assert_eq!(error.executed(), Executed::No);
-    assert!(error.to_string().contains("before anything was sent"), "{error}");
+    assert!(error.to_string().contains("before it was sent"), "{error}");
     assert_eq!(store.0.dropped.load(SeqCst), 0);
 }
 

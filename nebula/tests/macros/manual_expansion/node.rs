@@ -50,8 +50,8 @@ async fn error_says_that_the_only_known_node_does_not_serve_the_method() {
     let error = UsersClient::new(&web).find(7).no_wait().await.unwrap_err();
     assert_eq!(
         error.to_string(),
-        "the only known node cannot be asked for `Users.find`: web (does not serve it); this node has \
-         met no other node of its realm"
+        "the only known node is not eligible for `Users.find`: web (does not serve it); this \
+         node has found no other node in its realm"
     );
 }
 
@@ -70,9 +70,9 @@ async fn handler_knows_the_calling_node() {
 async fn node_with_duplicate_service_names_or_an_empty_name_does_not_start() {
     let builder = alone("db").serve(Store::new());
     let error = builder.serve_as::<UsersClient>(Store::new()).start().await.unwrap_err();
-    assert!(error.to_string().starts_with("two services named `Users` on one node"), "{error}");
+    assert!(error.to_string().starts_with("duplicate service `Users` on node"), "{error}");
     let nameless = alone("").start().await.unwrap_err();
-    assert!(nameless.to_string().contains("the name of a node"), "{nameless}");
+    assert!(nameless.to_string().contains("node name"), "{nameless}");
 }
 
 #[tokio::test]
@@ -83,11 +83,13 @@ async fn names_and_tags_have_the_limits_of_the_mesh() {
     let refused =
         async |builder: nebula::NodeBuilder| builder.start().await.unwrap_err().to_string();
     let name = refused(alone(&"n".repeat(256))).await;
-    assert!(name.starts_with("the name of a node has 1 to 255 bytes"), "{name}");
+    assert!(name.starts_with("invalid node name `"), "{name}");
+    assert!(name.contains("must be 1 to 255 bytes long"), "{name}");
     let tag = refused(alone("db").tag("t".repeat(65))).await;
-    assert!(tag.starts_with("a tag has 1 to 64 bytes"), "{tag}");
+    assert!(tag.starts_with("invalid tag `"), "{tag}");
+    assert!(tag.contains("must be 1 to 64 bytes long"), "{tag}");
     let tags = refused(alone("db").tags(many).tag("more")).await;
-    assert_eq!(tags, "a node has at most 64 tags, and this one 65");
+    assert_eq!(tags, "a node must have at most 64 tags, got 65");
 }
 
 #[tokio::test(start_paused = true)]

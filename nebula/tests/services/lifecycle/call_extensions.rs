@@ -37,7 +37,7 @@ fn said(cx: &Context) -> String {
 
 fn step(call: &mut Inbound<'_>) {
     let steps = call.context().extension::<Steps>().map_or(0, |steps| steps.0);
-    call.leave(Steps(steps + 1));
+    call.insert_extension(Steps(steps + 1));
 }
 
 /// Determines the user.
@@ -50,7 +50,7 @@ impl Plugin for IdentifyUser {
         assert_eq!(said(call.context()), "anonymous after 0");
         if let Some(token) = call.header("token") {
             let user = User(token.to_uppercase());
-            call.leave(user);
+            call.insert_extension(user);
         }
         step(call);
         Ok(())

@@ -224,7 +224,7 @@ async fn error_tells_that_a_paused_service_takes_no_calls() {
     let client = SumsClient::new(&node);
     service.pause("lunch").await.unwrap();
     let refused = client.add(1.0, 1.0).await.unwrap_err().to_string();
-    assert!(refused.contains("takes no calls now"), "{refused}");
+    assert!(refused.contains("is not accepting calls"), "{refused}");
     service.activate("back").await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
 }

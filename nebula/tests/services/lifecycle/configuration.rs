@@ -47,7 +47,7 @@ impl Plugin for Round {
     fn config(&self) -> Option<Schema> {
         Some(Schema::checked(Rounding { decimals: 2 }, |config| match config.decimals {
             0..=9 => Ok(()),
-            _ => Err(Invalid::new("decimals", "there are at most 9")),
+            _ => Err(Invalid::new("decimals", "must be at most 9")),
         }))
     }
 
@@ -137,7 +137,7 @@ async fn rejected_configuration_changes_nothing() {
     let (node, service) = rounding(&notes).await;
     let mut watched = service.watch_config::<Store>().unwrap();
     for (patch, told) in [
-        ("plugins.round.decimals = 10", "there are at most 9"),
+        ("plugins.round.decimals = 10", "must be at most 9"),
         ("plugins.round.decimals = \"many\"", "expected an integer from 0"),
         ("plugins.round.decimal = 1", "decimal"),
         ("path = \"/var\"\npool.size = -1", "pool.size"),
@@ -175,8 +175,8 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     };
     assert_eq!(
         said(node.serve(sums().start_with("path = \"/\"\n[plugins.rond]\ndecimals = 3")).await),
-        "`plugins.rond` in what was given at the start, line 2 is for an unknown plugin: the service \
-         has none of this name that is configured, did you mean `round`? (plugins: `round`)"
+        "unknown plugin `plugins.rond` in the startup values, line 2: the service has no \
+         configurable plugin with this name, did you mean `round`? (plugins: `round`)"
     );
     assert!(node.service("Sums").is_none());
 
@@ -188,8 +188,8 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     let patch = "plugins.round.decimals = 1\nplugins.others.size = 2";
     assert_eq!(
         said(service.reconfigure(patch).await.map(|()| service.clone())),
-        "`plugins.others` in an update at run time, line 2 is for an unknown plugin: the service has \
-         none of this name that is configured (plugins: `round`)"
+        "unknown plugin `plugins.others` in a runtime update, line 2: the service has no \
+         configurable plugin with this name (plugins: `round`)"
     );
     assert_eq!(divided().await, 0.6667);
     // Values set at run time are removed with the plugin, and no others.
@@ -198,8 +198,8 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     service.remove_plugin("round").await.unwrap();
     assert_eq!(
         said(service.reconfigure("plugins.round.decimals = 1").await.map(|()| service.clone())),
-        "`plugins.round` in an update at run time, line 1 is for an unknown plugin: the service has \
-         none of this name that is configured"
+        "unknown plugin `plugins.round` in a runtime update, line 1: the service has no \
+         configurable plugin with this name"
     );
     assert_eq!(divided().await, 2.0 / 3.0);
     service.add_plugin(Round::new(&notes)).await.unwrap();
@@ -212,8 +212,8 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     let added = service.add_plugin_with(Bare, "decimals = 1").await;
     assert_eq!(
         said(added.map(|_| service.clone())),
-        "`plugins.Bare` in what was given at the start, line 1 is for an unknown plugin: the service \
-         has none of this name that is configured (plugins: `round`)"
+        "unknown plugin `plugins.Bare` in the startup values, line 1: the service has no \
+         configurable plugin with this name (plugins: `round`)"
     );
     assert_eq!(service.plugins(), ["round"]);
 }

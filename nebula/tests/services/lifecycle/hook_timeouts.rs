@@ -99,8 +99,8 @@ async fn failed_start_stops_all_started_plugins() {
     let upper = Slow::new("upper", &notes);
     for (upper, why) in [
         (Slow { start: Some(30 * SECOND), fails: true, ..upper.clone() }, "no disk"),
-        (Slow { start: Some(Duration::MAX), ..upper.clone() }, "longer than 60s and was given up"),
-        (Slow { start: None, ..upper }, "it panicked: oh"),
+        (Slow { start: Some(Duration::MAX), ..upper.clone() }, "timed out after 60s"),
+        (Slow { start: None, ..upper }, "panicked: oh"),
     ] {
         let said = failed(Service::new(Plain::new()).plugin(upper).plugin(lower.clone())).await;
         assert!(said.contains("`upper`") && said.contains(why), "{said}");
@@ -146,8 +146,8 @@ async fn readiness_names_each_plugin_that_is_not_ready() {
         .plugin(slow("waits", Some(SECOND / 2)));
     let service = node.serve(service).await.unwrap();
     let said: Vec<_> = service.readiness().await.iter().map(ToString::to_string).collect();
-    let hangs = "hangs: it took longer than 1s and was given up";
-    assert_eq!(said, [hangs, "panics: it panicked: oh", "waits: cold"]);
+    let hangs = "hangs: timed out after 1s";
+    assert_eq!(said, [hangs, "panics: panicked: oh", "waits: cold"]);
 }
 
 /// The children's grace periods start after the stop hook's time. After a minute, the remaining

@@ -121,7 +121,7 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
         let plain = ShardClient::new(node);
         let nobody = plain.which().await.unwrap_err();
         assert!(matches!(nobody, CallError::NoProvider(_)), "{nobody}");
-        let meant = "one (serves this contract as `shard-eu`, `shard-us` only)";
+        let meant = "one (serves this contract only as `shard-eu`, `shard-us`)";
         assert!(nobody.to_string().contains(meant), "{nobody}");
         let gone = on(node, "shard-asia").which().await.unwrap_err().to_string();
         assert!(gone.contains("shard-asia"), "{gone}");
@@ -192,8 +192,8 @@ async fn services_with_one_contract_are_independent() {
     assert_eq!(on(&tool, "b").which().await.unwrap(), "b");
     assert!(on(&server, "a").which().await.is_err());
     // Its name is free for another service.
-    serve(&server, "a", part("a new one")).await;
-    assert_eq!(on(&server, "a").which().await.unwrap(), "a new one");
+    serve(&server, "a", part("a new instance")).await;
+    assert_eq!(on(&server, "a").which().await.unwrap(), "a new instance");
 }
 
 /// If the local service is at capacity, the call goes to a service with the same name on another
@@ -284,16 +284,16 @@ async fn error_of_an_unnamed_client_lists_the_service_names_of_its_contract() {
     serve(&node, "shard-1", part("x")).await;
     assert_eq!(InnerClient::named(&node, "inner-1").unwrap().inside().await.unwrap(), 7);
     let inner = InnerClient::new(&node).inside().await.unwrap_err().to_string();
-    assert!(inner.contains("serves this contract as `inner-1` only"), "{inner}");
+    assert!(inner.contains("serves this contract only as `inner-1`"), "{inner}");
     let shard = ShardClient::new(&node).which().why().to_string();
-    assert!(shard.contains("serves this contract as `shard-1` only"), "{shard}");
+    assert!(shard.contains("serves this contract only as `shard-1`"), "{shard}");
     let other = WiderClient::new(&node).which().why().to_string();
     assert!(other.contains("does not serve it"), "{other}");
     // The name is right, so the error suggests no other one.
     let last = serve(&node, "shard-2", part("y")).await;
     last.pause("for a while").await.unwrap();
     let paused = on(&node, "shard-2").which().why().to_string();
-    assert!(paused.contains("takes no calls now") && !paused.contains("shard-1"), "{paused}");
+    assert!(paused.contains("is not accepting calls") && !paused.contains("shard-1"), "{paused}");
 }
 
 /// Has a method of another contract, and one more.

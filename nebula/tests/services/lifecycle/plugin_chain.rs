@@ -233,11 +233,11 @@ async fn plugin_rejection_reports_whether_the_method_ran() {
         assert_eq!(notes.take(), [""; 0], "nothing ran");
         let silent = refused(5.0).await;
         assert!(
-            format!("{silent:#}").contains("neither answered the call nor went on"),
+            format!("{silent:#}").contains("neither answered the call nor called `next`"),
             "{silent:#}"
         );
         let twice = refused(60.0).await;
-        assert!(format!("{twice:#}").contains("went on with a call twice"), "{twice:#}");
+        assert!(format!("{twice:#}").contains("called `next` twice for one call"), "{twice:#}");
         assert_eq!(notes.take(), ["add"]);
         let late = refused(100.0).await;
         assert_eq!(
@@ -304,9 +304,9 @@ async fn required_plugins_are_added_below_and_cannot_be_removed_while_needed() {
     let service = node.serve(Service::new(Plain::new()).plugin(Upper)).await.unwrap();
     assert_eq!(service.plugins(), ["Upper", "Lower"]);
     let refused = service.remove_plugin("Lower").await.unwrap_err();
-    assert_eq!(refused.to_string(), "the plugin `Lower` is needed by `Upper`: remove that first");
+    assert_eq!(refused.to_string(), "plugin `Lower` is required by `Upper`; remove `Upper` first");
     let refused = service.replace_plugin(Other("Lower")).await.unwrap_err();
-    assert_eq!(refused.to_string(), "the plugin `Lower` is needed by `Upper`: remove that first");
+    assert_eq!(refused.to_string(), "plugin `Lower` is required by `Upper`; remove `Upper` first");
     service.replace_plugin(Lower).await.unwrap();
     service.remove_plugin("Upper").await.unwrap();
     assert_eq!(service.plugins(), ["Lower"], "`Lower` has since been added explicitly");
@@ -323,7 +323,7 @@ async fn required_plugins_are_added_below_and_cannot_be_removed_while_needed() {
     let refused =
         [service.remove_plugin("Lower").await, service.replace_plugin(Other("Lower")).await];
     for refused in refused.map(Result::unwrap_err) {
-        let said = "the plugin `Lower` is needed by `Strict`: remove that first";
+        let said = "plugin `Lower` is required by `Strict`; remove `Strict` first";
         assert_eq!(refused.to_string(), said);
     }
     service.remove_plugin("Strict").await.unwrap();

@@ -101,13 +101,13 @@ async fn rejected_plugin_operation_changes_nothing() {
     let client = SumsClient::new(&node);
     let before = service.plugins();
     let failed = service.add_plugin(Broken("fails")).await.unwrap_err().to_string();
-    assert_eq!(failed, "the plugin `fails` failed, and nothing has changed: no disk");
+    assert_eq!(failed, "plugin `fails` failed (nothing was changed): no disk");
     let panicked = service.add_plugin(Broken("panics")).await.unwrap_err().to_string();
-    assert!(panicked.contains("it panicked: oh"), "{panicked}");
+    assert!(panicked.contains("panicked: oh"), "{panicked}");
     let circle = service.add_plugin(Yin).await.unwrap_err().to_string();
-    assert!(circle.contains("in a circle: Yang -> Yin -> Yang"), "{circle}");
+    assert!(circle.contains("plugin dependency cycle: Yang -> Yin -> Yang"), "{circle}");
     let absent = service.remove_plugin("Absent").await.unwrap_err().to_string();
-    assert_eq!(absent, "the service has no plugin called `Absent`: it has `Positive`, `Yang`");
+    assert_eq!(absent, "unknown plugin `Absent`; the service has `Positive`, `Yang`");
     let absent = service.replace_plugin(Broken("x")).await.unwrap_err();
     assert!(matches!(absent, ServiceError::UnknownPlugin { .. }));
     assert!(service.restart_plugin("Absent").await.is_err());
@@ -167,7 +167,7 @@ async fn hook_cannot_wait_for_its_own_service() {
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(WaitsForOwnService(notes.clone()));
     let service = node.serve(service).await.unwrap();
-    let refused = "a hook cannot wait for its own service: spawn a task that does";
+    let refused = "a hook cannot wait for its own service; spawn a task to wait instead";
     assert_eq!(notes.take(), [refused; 3]);
     assert!(service.accepts_calls());
 }
@@ -209,8 +209,12 @@ async fn plugin_can_reject_calls_by_their_request_headers() {
         );
         let bad = client.add(1.0, 2.0).header("Tenant", "x").await.unwrap_err();
         assert!(matches!(bad, CallError::Protocol(_)), "{bad:?}");
-        assert!(format!("{bad:#}").contains("the header `Tenant`: a header's key has"), "{bad:#}");
-        let said = "`Sums.add`: the call cannot be sent, and the method did not run: the header `Tenant`: ";
+        assert!(
+            format!("{bad:#}").contains("invalid header `Tenant`: header key must be"),
+            "{bad:#}"
+        );
+        let said = "`Sums.add`: cannot send the call, and the method did not run: invalid header \
+            `Tenant`: ";
         assert!(bad.to_string().starts_with(said), "{bad}");
     }
 }

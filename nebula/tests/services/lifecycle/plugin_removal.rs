@@ -157,5 +157,5 @@ async fn reset_keeps_the_configuration_that_a_plugin_was_added_with() {
     assert_eq!(decimals(), 2);
     service.remove_plugin("round").await.unwrap();
     let refused = service.add_plugin_with(round(), "decimals = -1").await.unwrap_err();
-    assert!(refused.to_string().contains("given at the start"), "{refused}");
+    assert!(refused.to_string().contains("the startup values"), "{refused}");
 }

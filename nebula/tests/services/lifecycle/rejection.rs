@@ -205,7 +205,7 @@ async fn idempotent_call_whose_method_is_stopped_goes_to_another_node() {
         assert!(matches!(error, CallError::Disconnected(_)), "{error}");
         assert_eq!(error.executed(), Executed::Yes);
         let text = error.to_string();
-        assert!(text.contains("the method was stopped on old before it returned"), "{text}");
+        assert!(text.contains("the method was aborted on old before it returned"), "{text}");
         assert_eq!(began.take(), ["3 on old"]);
     }
 }

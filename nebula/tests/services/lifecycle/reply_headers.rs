@@ -169,9 +169,9 @@ async fn reply_headers_over_the_limits_are_rejected() {
         let (said, refused) = reply.value.split_at(32);
         assert!(said.iter().all(Option::is_none), "{said:?}");
         let (long, many) = refused.split_last().unwrap();
-        let too_many = "a message has 32 headers at most: remove another one first";
+        let too_many = "too many headers: the limit is 32 per message; remove one first";
         assert!(many.iter().all(|why| why.as_deref() == Some(too_many)), "{many:?}");
-        let too_long = "a header's value takes 8193 bytes, more than 8192: shorten it";
+        let too_long = "header value is 8193 bytes, exceeding the limit of 8192; shorten it";
         assert_eq!(long.as_deref(), Some(too_long));
         assert_eq!((reply.headers.len(), reply.headers.get("k00")), (32, Some("v")));
     }

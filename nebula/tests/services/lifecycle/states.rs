@@ -209,7 +209,7 @@ async fn failed_start_stops_started_plugins_and_is_retried_for_a_launched_servic
     };
     let error = node.serve(make(1)).await.unwrap_err();
     assert!(
-        error.to_string().contains("the plugin `upper` failed at attempt 1: the disk is full"),
+        error.to_string().contains("the plugin `upper` failed on attempt 1: the disk is full"),
         "{error}"
     );
     let seen = notes.take();
@@ -267,7 +267,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     sleep(SECOND).await;
     busy.store(true, SeqCst);
     let left = service.drain(SECOND).await.unwrap_err().to_string();
-    assert_eq!(left, "the service is not drained: calls: 1 still runs");
+    assert_eq!(left, "the service is not drained: calls: 1 running");
     until("the service is withdrawn", || !offered()).await;
     refused(&near).await;
     refused(&far).await;

@@ -20,7 +20,7 @@ const HOOK_DURATION: Duration = Duration::from_millis(20);
 /// The behaviour of a plugin.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Behavior {
-    Well,
+    Normal,
     /// Always fails to start.
     Fails,
     /// Always panics on start.

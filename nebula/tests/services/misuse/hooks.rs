@@ -284,10 +284,7 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     service.reconfigure("plugins.Pool.size = 2").await.unwrap();
     assert_eq!(notes.take(), ["starts with 1", "stops", "starts with 2"]);
     let refused = service.reconfigure("plugins.Pool.size = 10").await.unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "the plugin `Pool` failed, and nothing has changed: 10 is too much"
-    );
+    assert_eq!(refused.to_string(), "plugin `Pool` failed (nothing was changed): 10 is too much");
     assert_eq!(notes.take(), ["stops", "starts with 2"]);
     assert_eq!((size(), service.running()), (2, ServiceState::Running));
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
@@ -296,7 +293,7 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     // error says so.
     broken.store(true, SeqCst);
     let failed = service.reconfigure("plugins.Pool.size = 3").await.unwrap_err();
-    assert!(!failed.to_string().contains("nothing has changed"), "{failed}");
+    assert!(!failed.to_string().contains("nothing was changed"), "{failed}");
     assert!(matches!(failed, ServiceError::NotRestarted { .. }), "{failed}");
     sleep(SECOND / 10).await;
     assert_eq!(

@@ -32,7 +32,7 @@ pub(crate) enum Size {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Patch {
-    Nonsense,
+    Malformed,
     Values(Option<u32>, Option<Size>),
 }
 
@@ -57,17 +57,17 @@ impl Patch {
 pub(crate) enum OpResult {
     Done,
     /// A plugin of this name existed.
-    No,
+    AlreadyExists,
     /// No plugin of this name exists.
     Unknown,
     /// Another plugin requires it.
     Needed,
     /// The order of the plugins is cyclic.
-    Disordered,
+    Cyclic,
     /// The configuration is invalid.
-    Wrong,
+    InvalidConfig,
     /// A plugin fails to start, or rejects its configuration.
-    Refused,
+    Rejected,
     /// The service has failed, or is still failed.
     Failed,
     /// The service no longer exists.

@@ -28,7 +28,7 @@ async fn authorize_plugin_applies_the_first_matching_rule() {
     let (name, id) = (both.nodes[1].name(), both.nodes[1].id());
     assert_eq!(
         status.message(),
-        format!("the node `{name}` ({id:?}) may not call `Sums/add`: rule 1, `deny @call*: add`")
+        format!("node `{name}` ({id:?}) may not call `Sums/add`: rule 1, `deny @call*: add`")
     );
     assert!(both.notes.take().is_empty());
 }
@@ -63,8 +63,8 @@ async fn invalid_authorize_rule_is_rejected_and_changes_nothing() {
     let both =
         Fixture::start(|service| service.plugin(Authorize::new().allow_name("caller"))).await;
     for (rules, why) in [
-        ("['allow web']", "`allow web` is no rule: who is `*`"),
-        ("['allow *: ad']", "there is no method `ad` in `Sums`"),
+        ("['allow web']", "invalid rule `allow web`: the caller must be `*`"),
+        ("['allow *: ad']", "unknown method `ad` in `Sums`"),
     ] {
         let change = format!("plugins.access.rules = {rules}");
         let refused = both.service.reconfigure(change).await.unwrap_err().to_string();
@@ -73,5 +73,5 @@ async fn invalid_authorize_rule_is_rejected_and_changes_nothing() {
     assert_eq!(both.far.add(1.0, 2.0).await.unwrap(), 3.0);
     let typo = Authorize::new().rule(Rule::deny(Who::Anyone).method("ad"));
     let refused = refused(|service| service.plugin(typo)).await;
-    assert!(refused.contains("there is no method `ad`"), "{refused}");
+    assert!(refused.contains("unknown method `ad`"), "{refused}");
 }

@@ -126,11 +126,11 @@ async fn cached_reply_is_reused_only_for_equal_vary_headers() {
 async fn invalid_cache_configuration_is_rejected() {
     let ttl = || Cache::ttl(SECOND);
     for (cache, why) in [
-        (ttl(), "of no method: name those that only read"),
+        (ttl(), "has no methods to cache; list the read-only methods"),
         (ttl().method("divide"), "`divide` is not idempotent"),
-        (ttl().method("ad"), "there is no method `ad`"),
-        (Cache::ttl(Duration::ZERO).method("add"), "it must be from 1 to"),
-        (ttl().method("add").capacity(0), "it must be from 1 to"),
+        (ttl().method("ad"), "unknown method `ad`"),
+        (Cache::ttl(Duration::ZERO).method("add"), "must be between 1 and"),
+        (ttl().method("add").capacity(0), "must be between 1 and"),
         (ttl().method("add").max_bytes(0), "4 KiB"),
         (ttl().method("add").vary("Tenant"), "`a`-`z`"),
     ] {

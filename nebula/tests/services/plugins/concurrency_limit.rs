@@ -60,7 +60,10 @@ async fn method_can_have_its_own_concurrency_limit() {
         tokio::time::sleep(SECOND).await;
     }
     let unknown = refused(|service| service.plugin(ConcurrencyLimit::new(1).method("ad", 1))).await;
-    assert!(unknown.contains("there is no method `ad` in `Sums`: it has `add`, "), "{unknown}");
+    assert!(
+        unknown.contains("unknown method `ad` in `Sums`; its methods are `add`, "),
+        "{unknown}"
+    );
 }
 
 /// A plugin below the limiter that rejects some calls and panics in others.
@@ -112,5 +115,5 @@ async fn concurrency_limit_can_change_while_calls_run() {
         tokio::time::sleep(SECOND).await;
     }
     let refused = both.service.reconfigure("plugins.concurrency_limit.limit = 0").await;
-    assert!(refused.unwrap_err().to_string().contains("must get through"));
+    assert!(refused.unwrap_err().to_string().contains("must be at least 1"));
 }

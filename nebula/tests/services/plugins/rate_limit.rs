@@ -61,15 +61,15 @@ async fn rate_limit_can_change_while_the_service_runs() {
         client.add(1.0, 2.0).await.unwrap();
     }
     for (change, why) in [
-        ("plugins.rate_limit.per_second = 0", "must be from 0.001 to 1000000"),
-        ("plugins.rate_limit.burst = 0", "must be from 1 to 1000000"),
+        ("plugins.rate_limit.per_second = 0", "must be between 0.001 and 1000000"),
+        ("plugins.rate_limit.burst = 0", "must be between 1 and 1000000"),
         ("plugins.rate_limit.per_second = 'many'", "expected"),
     ] {
         let refused = both.service.reconfigure(change).await.unwrap_err().to_string();
         assert!(refused.contains(why), "{refused}");
     }
     let config = both.service.plugin_config::<RateLimitConfig>("rate_limit").unwrap();
-    assert_eq!(*config, expected, "nothing has changed");
+    assert_eq!(*config, expected, "nothing was changed");
 }
 
 #[tokio::test(start_paused = true)]

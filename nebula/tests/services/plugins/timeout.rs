@@ -23,13 +23,16 @@ async fn timeout_plugin_stops_a_method_at_its_time_limit() {
         assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
         assert_eq!(late.executed(), Executed::Yes);
         let text = late.to_string();
-        assert!(text.starts_with("`Sums.wait`: the method took longer on server"), "{text}");
+        assert!(
+            text.starts_with("`Sums.wait`: the method exceeded the service's time limit on server"),
+            "{text}"
+        );
         // The caller's own deadline still applies.
         let began = Instant::now();
         let late = client.wait().timeout(SECOND).await.unwrap_err();
         assert!(matches!(late, CallError::Deadline(_)), "{late:?}");
         assert!(began.elapsed() < 2 * SECOND);
-        assert!(late.to_string().contains("before the deadline"), "{late}");
+        assert!(late.to_string().contains("timed out waiting for a reply"), "{late}");
     }
 }
 
@@ -50,8 +53,8 @@ async fn time_limit_of_a_single_method_can_be_set_and_reconfigured() {
     }
     for change in ["limit_ms = 0", "methods.wait = 86400001"] {
         let refused = both.service.reconfigure(format!("plugins.timeout.{change}")).await;
-        assert!(refused.unwrap_err().to_string().contains("must be from 1 to 86400000"));
+        assert!(refused.unwrap_err().to_string().contains("must be between 1 and 86400000"));
     }
     let unknown = refused(|service| service.plugin(Timeout::by_method().method("w", SECOND))).await;
-    assert!(unknown.contains("there is no method `w`"), "{unknown}");
+    assert!(unknown.contains("unknown method `w`"), "{unknown}");
 }

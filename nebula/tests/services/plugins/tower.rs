@@ -114,7 +114,7 @@ async fn tower_layer_can_observe_answer_reject_and_time_out_calls() {
         assert!(both.notes.take().is_empty(), "nothing ran");
 
         let twice = client.add(10.0, 0.0).await.unwrap_err();
-        assert!(format!("{twice:#}").contains("went on with a call twice"), "{twice:#}");
+        assert!(format!("{twice:#}").contains("called `next` twice for one call"), "{twice:#}");
         assert_eq!(both.notes.take(), ["add"]);
 
         let began = Instant::now();

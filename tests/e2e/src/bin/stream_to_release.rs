@@ -22,7 +22,7 @@ async fn main() -> nebula::Result<()> {
     let greeter = GreeterClient::new(&node);
     let refused = greeter.hello("Ada".into()).await.unwrap_err();
     assert_eq!(refused.executed(), Executed::No, "{refused:#}");
-    assert!(format!("{refused:#}").contains("shape"), "{refused:#}");
+    assert!(format!("{refused:#}").contains("signature"), "{refused:#}");
     println!("{refused:#}");
     let refused = greeter.hear(nebula::stream::iter(["Ada".to_owned()])).await.unwrap_err();
     assert_eq!(refused.executed(), Executed::No, "{refused:#}");

@@ -132,17 +132,17 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
             let nodes: Vec<_> = servers.chain([&site.client, &site.client]).cloned().collect();
             let node = nodes[caller as usize % nodes.len()].clone();
             async move {
-                let (mut draw, mut cancel_randomly) = (Draw(caller), 0_u64);
-                while cancel_randomly < cancels.div_ceil(CALLERS) {
+                let (mut draw, mut cancelled) = (Draw(caller), 0_u64);
+                while cancelled < cancels.div_ceil(CALLERS) {
                     let number = draw.below(1 << 30);
-                    cancel_randomly += u64::from(!call(&node, number, &mut draw).await);
+                    cancelled += u64::from(!call(&node, number, &mut draw).await);
                     sleep(Duration::from_micros(draw.below(3_000))).await;
                 }
-                cancel_randomly
+                cancelled
             }
         })
         .collect();
-    let cancel_randomly: u64 = callers.join_all().await.iter().sum();
+    let cancelled: u64 = callers.join_all().await.iter().sum();
     assert_idle(&site).await;
     until("all tasks have exited", || Handle::current().metrics().num_alive_tasks() <= tasks).await;
     let counts: Vec<_> = site.servers.iter().map(|(_, keeper)| keeper.count()).collect();
@@ -155,7 +155,7 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
         "cancelled calls leak nothing",
         "0 slots leaked",
         "0 running, 0 queued, 0 awaited, no more tasks than before; all concurrency and queue slots free",
-        format!("{given_up} calls cancelled, {began} handlers started, {ended} finished"),
+        format!("{cancelled} calls cancelled, {began} handlers started, {ended} finished"),
     );
     assert!(began > ended, "no call was cancelled while its handler was running");
 }

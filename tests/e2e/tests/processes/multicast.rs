@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use e2e::{Draw, Five, Mark, Relay, Site, WAIT_TIMEOUT, row, until};
+use e2e::{Draw, Five, Mark, PATIENCE, Relay, Site, row, until};
 use nebula::call::{Entry, Executed, FirstError, NoTarget, QuorumError, Replies, Reply, Votes};
 use nebula::prelude::*;
 use tempfile::TempDir;
@@ -71,10 +71,10 @@ impl Calls {
             time,
             all: tokio::spawn(async move { for_all.put(all).timeout(time).all().await }),
             first: tokio::spawn(
-                async move { for_first.put(first).timeout(WAIT_TIMEOUT).first().await },
+                async move { for_first.put(first).timeout(PATIENCE).first().await },
             ),
             most: tokio::spawn(async move {
-                for_most.put(most).timeout(WAIT_TIMEOUT).quorum(majority()).await
+                for_most.put(most).timeout(PATIENCE).quorum(majority()).await
             }),
             four: tokio::spawn(async move {
                 for_four.put(four).timeout(time).quorum(at_least(4)).await
@@ -222,7 +222,7 @@ fn expect_missing_replies(
 /// The client knows that only these servers are available. Only they are called, and larger quorums
 /// are rejected before any request is sent. `most` is whether they are a majority of the five.
 async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], most: bool) {
-    let replica = five.replica().with(|options| options.timeout(WAIT_TIMEOUT));
+    let replica = five.replica().with(|options| options.timeout(PATIENCE));
 
     let mut refused = vec![five.site().call()];
     let start = Instant::now();
@@ -285,7 +285,7 @@ async fn assert_recovered(five: &Five) {
     five.converges().await;
     let call = five.site().call();
     five.gate().open(&Five::NAMES, call);
-    let replica = five.replica().with(|options| options.timeout(WAIT_TIMEOUT));
+    let replica = five.replica().with(|options| options.timeout(PATIENCE));
     answered(five, &replica.put(call).all().await.unwrap(), call, &Five::NAMES);
     for (name, call) in Five::NAMES.iter().flat_map(|name| (1..=call).map(move |call| (name, call)))
     {
@@ -322,7 +322,7 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_frozen() {
     for (number, pair) in pairs().into_iter().enumerate() {
         // For two of the pairs, the calls finish before the suspended servers resume.
         let short = number < 2;
-        let mut calls = Calls::begin(&five, if short { SHORT_TIMEOUT } else { WAIT_TIMEOUT }).await;
+        let mut calls = Calls::begin(&five, if short { SHORT_TIMEOUT } else { PATIENCE }).await;
         let frozen = join!(five.server(pair[0]).freeze(), five.server(pair[1]).freeze());
         calls.without(&five, pair).await;
         if short {
@@ -356,7 +356,7 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_partitione
         let mut others = Five::others(&pair);
         others.push(Five::CLIENT);
         let short = number < 2;
-        let mut calls = Calls::begin(&five, if short { SHORT_TIMEOUT } else { WAIT_TIMEOUT }).await;
+        let mut calls = Calls::begin(&five, if short { SHORT_TIMEOUT } else { PATIENCE }).await;
         five.relay().part(&pair, &others);
         calls.without(&five, pair).await;
         if short {
@@ -368,14 +368,14 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_partitione
         }
 
         // The pair receives datagrams, but those that it sends are dropped.
-        let mut calls = Calls::begin(&five, WAIT_TIMEOUT).await;
+        let mut calls = Calls::begin(&five, PATIENCE).await;
         five.relay().cut(&pair, &others);
         calls.without(&five, pair).await;
         five.relay().heal();
         calls.expect_all_replies(&five).await;
 
         // The pair receives no datagrams, but those that it sends arrive.
-        let calls = Calls::begin(&five, WAIT_TIMEOUT).await;
+        let calls = Calls::begin(&five, PATIENCE).await;
         five.relay().cut(&others, &pair);
         calls.release(&five);
         calls.expect_all_replies(&five).await;
@@ -418,7 +418,7 @@ async fn slow_replica_of_a_quorum_is_written_if_stragglers_finish() {
     for slow in Five::NAMES {
         for finish in [true, false] {
             let (replica, call) =
-                (five.replica().with(|o| o.timeout(WAIT_TIMEOUT)), five.site().call());
+                (five.replica().with(|o| o.timeout(PATIENCE)), five.site().call());
             let four = Five::others(&[slow]);
             let quorum = tokio::spawn(async move {
                 match finish {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use e2e::{Book, LedgerClient, Overdrawn, Site, WAIT_TIMEOUT};
+use e2e::{Book, LedgerClient, Overdrawn, PATIENCE, Site};
 use macula::MemoryNetwork;
 use nebula::call::Executed;
 use nebula::prelude::*;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 /// Checks a ledger wherever it runs. `places` is the number of nodes that serve it.
 async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
-    let ledger = ledger.with(|options| options.timeout(WAIT_TIMEOUT));
+    let ledger = ledger.with(|options| options.timeout(PATIENCE));
     let call = site.call();
     assert_eq!(ledger.find(call).await, Ok(call * 2));
     assert_eq!(ledger.add(call).await, Ok(call * 2));

@@ -67,7 +67,7 @@ async fn offers(node: &Node, server: &Process, offered: bool) {
 /// Runs all management operations on a service, except stopping it.
 async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
     let at = nebula::nodes::node(server.name());
-    let ops = OpsClient::new(node).with(|options| options.on(at).timeout(e2e::WAIT_TIMEOUT));
+    let ops = OpsClient::new(node).with(|options| options.on(at).timeout(e2e::PATIENCE));
     ops.pause().await.unwrap();
     let before = begun(site, server);
     offers(node, server, false).await;

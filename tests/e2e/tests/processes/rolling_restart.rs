@@ -9,7 +9,7 @@ use e2e::event_log::{EventLog, Order, Tick, check_event_logs};
 use e2e::lock_log::{LOCKS, LockHistory, VOTERS};
 use e2e::lock_rules::check_grants;
 use e2e::rolling::{BillingClient, JOBS, JobLog, NOTES, NotesClient, VISITS};
-use e2e::{Draw, Figures, Registers, Site, Stalls, Traffic, WAIT_TIMEOUT, Work, row, until};
+use e2e::{Draw, Figures, PATIENCE, Registers, Site, Stalls, Traffic, Work, row, until};
 use nebula::Node;
 use test_support::by_profile;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// Calls the singleton in a loop. Returns the duration of each call.
 async fn call_singleton(node: Node, stop: Arc<AtomicBool>) -> Vec<Duration> {
-    let billing = BillingClient::new(&node).with(|options| options.timeout(WAIT_TIMEOUT));
+    let billing = BillingClient::new(&node).with(|options| options.timeout(PATIENCE));
     let (mut last, mut times) = (None, Vec::new());
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
@@ -33,7 +33,7 @@ async fn call_singleton(node: Node, stop: Arc<AtomicBool>) -> Vec<Duration> {
 
 /// Has the nodes write sequential numbers to shared state. Returns how many were written.
 async fn write_notes(node: Node, stop: Arc<AtomicBool>) -> u64 {
-    let notes = NotesClient::new(&node).with(|options| options.timeout(WAIT_TIMEOUT));
+    let notes = NotesClient::new(&node).with(|options| options.timeout(PATIENCE));
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         notes.write(number).await.expect("an idempotent call failed");
@@ -47,8 +47,8 @@ async fn write_notes(node: Node, stop: Arc<AtomicBool>) -> u64 {
 async fn publish(node: Node, log: EventLog, started: u64, stop: Arc<AtomicBool>) -> u64 {
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
-        log.publish_order(&node, Order { started, number }, WAIT_TIMEOUT).await;
-        log.publish_tick(&node, Tick { started, number }, WAIT_TIMEOUT).await;
+        log.publish_order(&node, Order { started, number }, PATIENCE).await;
+        log.publish_tick(&node, Tick { started, number }, PATIENCE).await;
         number += 1;
         sleep(PAUSE).await;
     }
@@ -82,11 +82,11 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let node = site.node("client").start().await.unwrap();
     let names: Vec<_> = servers.iter().map(|server| server.name().to_owned()).collect();
     site.sees(&node, &names.iter().map(String::as_str).collect::<Vec<_>>()).await;
-    let lock = node.lock("held").timeout(WAIT_TIMEOUT).await.unwrap();
+    let lock = node.lock("held").timeout(PATIENCE).await.unwrap();
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let log = EventLog::begin(dir.path(), "client", now.as_nanos() as u64).unwrap();
     let stop = Arc::<AtomicBool>::default();
-    let traffic = Traffic::start(&site, &node, 4, Work::FindSlowly(PAUSE), WAIT_TIMEOUT);
+    let traffic = Traffic::start(&site, &node, 4, Work::FindSlowly(PAUSE), PATIENCE);
     let billing = tokio::spawn(call_singleton(node.clone(), stop.clone()));
     let notes = tokio::spawn(write_notes(node.clone(), stop.clone()));
     let started = now.as_nanos() as u64;
@@ -111,9 +111,7 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let elapsed = began.elapsed();
     traffic.more(100).await;
     for name in LOCKS {
-        timeout(WAIT_TIMEOUT, registers.next_token(name))
-            .await
-            .expect("each lock is granted again");
+        timeout(PATIENCE, registers.next_token(name)).await.expect("each lock is granted again");
     }
     let [(yearly, _), (often, period)] = JOBS;
     let runs = JobLog::read(dir.path(), often).len();
@@ -123,7 +121,7 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let calls: Vec<_> = traffic.stop().await.into_iter().flatten().collect();
     let (billed, noted, ordered) = tokio::try_join!(billing, notes, orders).unwrap();
     let is_lost = !lock.is_held();
-    let last = node.lock("last").timeout(WAIT_TIMEOUT).await.unwrap();
+    let last = node.lock("last").timeout(PATIENCE).await.unwrap();
     assert!(last.token() > lock.token());
 
     let late = site.node("late").start().await.unwrap();

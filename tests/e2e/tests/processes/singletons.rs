@@ -5,14 +5,12 @@ use std::path::Path;
 
 use e2e::lock_log::{LOCKS, LockHistory, VOTERS};
 use e2e::lock_rules::check_grants;
-use e2e::{Process, Registers, Site, WAIT_TIMEOUT, home, row};
+use e2e::{PATIENCE, Process, Registers, Site, home, row};
 use test_support::by_profile;
 use tokio::time::{Instant, timeout};
 
 async fn next_token(registers: &Registers) {
-    timeout(WAIT_TIMEOUT, registers.next_token(LOCKS[0]))
-        .await
-        .expect("timed out waiting for a grant");
+    timeout(PATIENCE, registers.next_token(LOCKS[0])).await.expect("timed out waiting for a grant");
 }
 
 /// Checks the logs of all processes. Returns the number of grants.

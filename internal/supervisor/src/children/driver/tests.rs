@@ -138,7 +138,7 @@ async fn on_failure_child_restarts_after_an_error_or_panic_but_not_after_success
         async {}
     });
     let running = children.start("mails", |why| failed.send(why).unwrap()).unwrap();
-    let said = "child `a` ended: it panicked: oh; more than 3 restarts within 5s";
+    let said = "child `a` exited: panicked: oh; more than 3 restarts within 5s";
     assert_eq!(told.await.unwrap(), said);
     running.stop(60 * SECOND).await;
 }
@@ -156,7 +156,7 @@ async fn exceeded_restart_limit_is_reported_once_and_other_children_keep_running
     let (failed, told) = oneshot::channel();
     let began = Instant::now();
     let running = children.start("mails", |why| failed.send(why).unwrap()).unwrap();
-    let said = "child `b` ended: no route; more than 3 restarts within 5s";
+    let said = "child `b` exited: no route; more than 3 restarts within 5s";
     assert_eq!(told.await.unwrap(), said);
     // There is no busy loop: the second restart waits 0.1 s, the third 0.2 s.
     assert_eq!((began.elapsed().as_millis() / 10, runs.load(SeqCst)), (30, 4));
@@ -270,7 +270,7 @@ async fn plugin_can_have_at_most_1024_children() {
         (0..count).fold(Children::new(), |all, _| all.child("a", Restart::Never, |_| async {}))
     };
     let error = many(1025).start("mails", |_| {}).unwrap_err();
-    assert_eq!(error, "1025 children are too many: a plugin may have 1024");
+    assert_eq!(error, "too many children: the limit per plugin is 1024, found 1025");
     let running = many(1024).start("mails", |_| {}).unwrap();
     sleep(MS).await;
     running.stop(60 * SECOND).await;

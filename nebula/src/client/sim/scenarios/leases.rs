@@ -55,7 +55,7 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
     let sum =
         |of: fn(&(usize, usize, usize, usize)) -> usize| figures.iter().map(of).sum::<usize>();
     let (calls, extended) = (sum(|f| f.0), sum(|f| f.1));
-    let (run_with_timeout, expired) = (sum(|f| f.2), sum(|f| f.3));
+    let (in_time, expired) = (sum(|f| f.2), sum(|f| f.3));
     println!(
         "{calls} calls, extended {extended} times; {in_time} finished in time, {expired} were aborted"
     );
@@ -63,10 +63,7 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
         !seeds::are_many() || (extended > calls / 4 && expired > calls / 100),
         "too few extensions or expirations to check"
     );
-    assert!(
-        !seeds::are_many() || run_with_timeout > calls / 2,
-        "{in_time} of {calls} finished in time"
-    );
+    assert!(!seeds::are_many() || in_time > calls / 2, "{in_time} of {calls} finished in time");
 }
 
 /// Without faults no call fails, however long it takes, while the extensions suffice.

@@ -58,10 +58,10 @@ fn local_first_and_closest_prefer_the_local_node() {
                 ..Plan::baseline(CallMode::Unicast(policy))
             };
             let all = steady(seed, plan, SECOND / 2)?;
-            let not_hosted_here =
+            let elsewhere =
                 all.runs.iter().filter(|run| all.call_states[run.call].caller != run.server);
-            let not_hosted_here = not_hosted_here.count();
-            if not_hosted_here > 0 {
+            let elsewhere = elsewhere.count();
+            if elsewhere > 0 {
                 return Err(format!(
                     "{elsewhere} of {} calls went to a remote node",
                     all.call_states.len()

@@ -32,7 +32,7 @@ fn fails(outliers: &mut OutlierTable, node: u8, now: Instant) -> Option<Duration
 
 fn ejected_nodes(outliers: &OutlierTable, all: &[Candidate], now: Instant) -> Vec<u8> {
     let mut all = all.to_vec();
-    outliers.pass_over(&mut all, now);
+    outliers.mark_ejected(&mut all, now);
     let suspects = all.iter().filter(|candidate| candidate.suspect);
     suspects.map(|candidate| candidate.node.as_bytes()[0]).collect()
 }

@@ -74,15 +74,13 @@ fn check_accepts_known_names_and_tags() {
 #[test]
 fn check_rejects_unknown_names_and_tags_anywhere_in_a_selector() {
     for selector in ["&x", "!&x", "&db !&x", "&db | &x", "!(&db &x)"] {
-        let parse_error = four().check(&parse(selector).unwrap()).unwrap_err();
-        let UnknownInSelector::Tag { tag, .. } = parse_error else {
-            panic!("{selector}: {refused}")
-        };
+        let refused = four().check(&parse(selector).unwrap()).unwrap_err();
+        let UnknownInSelector::Tag { tag, .. } = refused else { panic!("{selector}: {refused}") };
         assert_eq!(tag, "x");
     }
     for selector in ["@x", "!@x", "&db !@x", r#"@"nebula@x""#, r#"@db | @"nebula@x""#] {
-        let parse_error = four().check(&parse(selector).unwrap()).unwrap_err();
-        assert!(matches!(parse_error, UnknownInSelector::Node { .. }), "{selector}: {refused}");
+        let refused = four().check(&parse(selector).unwrap()).unwrap_err();
+        assert!(matches!(refused, UnknownInSelector::Node { .. }), "{selector}: {refused}");
     }
 }
 
@@ -90,8 +88,8 @@ fn check_rejects_unknown_names_and_tags_anywhere_in_a_selector() {
 #[test]
 fn check_rejects_selectors_that_match_no_node() {
     for selector in ["&db !&db", "@search @full", "@nebula &search", "!&db !&storage", "!*"] {
-        let parse_error = four().check(&parse(selector).unwrap());
-        assert_eq!(parse_error, Err(UnknownInSelector::NoMatch { selector: selector.into() }));
+        let refused = four().check(&parse(selector).unwrap());
+        assert_eq!(refused, Err(UnknownInSelector::NoMatch { selector: selector.into() }));
     }
     assert_eq!(four().check(&parse("&db !&db | &storage").unwrap()), Ok(()));
 }
@@ -105,10 +103,10 @@ fn check_suggests_the_most_similar_name_or_tag() {
         format!("no configured node has the tag `serach`, did you mean `search`? {tags}");
     assert_eq!(error("&db &serach"), expected);
     assert_eq!(error("!&cache"), format!("no configured node has the tag `cache` {tags}"));
-    let expected = format!("no configured node is called `nebul`, did you mean `nebula`? {nodes}");
+    let expected = format!("no configured node is named `nebul`, did you mean `nebula`? {nodes}");
     assert_eq!(error("&db !@nebul"), expected);
     let expected =
-        format!("no configured node is called `full@host9`, did you mean `full@host4`? {nodes}");
+        format!("no configured node is named `full@host9`, did you mean `full@host4`? {nodes}");
     assert_eq!(error(r#"@"full@host9""#), expected);
     assert_eq!(error("&db !&db"), "no configured node matches `&db !&db`");
 
@@ -131,7 +129,7 @@ fn topology_allows_several_nodes_with_one_short_name() {
 /// CFG-26: tags are a string or a list of strings; anything else is rejected.
 #[test]
 fn invalid_topology_file_is_rejected_with_its_line() {
-    let why = "white space, quotes, hidden characters and any of `&|!@(),;` are kept out";
+    let why = "must not contain white space, quotes, hidden characters or any of `&|!@(),;`";
     let tags = "must be a string or a list of strings, not";
     for (text, expected) in [
         ("[nodes]\n\"a\" = 3", format!("line 2: the tags of `a` {tags} integer")),
@@ -140,28 +138,28 @@ fn invalid_topology_file_is_rejected_with_its_line() {
         ("[nodes]\na.b = \"x\"", format!("line 2: the tags of `a` {tags} table")),
         (
             "[nodes]\na = 'x'\n[node]\nb = 'x'",
-            "line 3: the key `node` is not known: the nodes are in the table `[nodes]`".into(),
+            "line 3: unknown key `node`; declare nodes in the `[nodes]` table".into(),
         ),
         (
             "nodes = 3",
-            "line 1: `nodes` must be a table with a line for each node, such as \
-             `\"db-1@h1\" = [\"db\"]`"
+            "line 1: `nodes` must be a table with one entry per node, such as `\"db-1@h1\" = \
+             [\"db\"]`"
                 .into(),
         ),
-        ("[nodes]\n'a b' = 'x'", format!("line 2: a node cannot be called `a b`: {why}")),
+        ("[nodes]\n'a b' = 'x'", format!("line 2: invalid node name `a b`: {why}")),
         (
             "[nodes]\n'a@b@c' = 'x'",
-            "line 2: a node cannot be called `a@b@c`: it has more than one `@`".into(),
+            "line 2: invalid node name `a@b@c`: must not contain more than one `@`".into(),
         ),
         (
             "[nodes]\n'@h' = 'x'",
-            "line 2: a node cannot be called `@h`: a part of it is empty".into(),
+            "line 2: invalid node name `@h`: must not be empty or have an empty part".into(),
         ),
         (
             "[nodes]\na = ['x', '']",
-            "line 2: the node `a` cannot have the tag ``: a part of it is empty".into(),
+            "line 2: invalid tag `` on node `a`: must not be empty or have an empty part".into(),
         ),
-        ("[nodes]\na = '&x'", format!("line 2: the node `a` cannot have the tag `&x`: {why}")),
+        ("[nodes]\na = '&x'", format!("line 2: invalid tag `&x` on node `a`: {why}")),
     ] {
         assert_eq!(parse_error(text), expected, "{text}");
     }
@@ -173,19 +171,19 @@ fn topology_limits_names_and_tags() {
     let name = |bytes: usize| Topology::new().node("n".repeat(bytes), ["db"]);
     assert_eq!(name(MAX_NODE_NAME_BYTES).unwrap().len(), 1);
     let error = name(MAX_NODE_NAME_BYTES + 1).unwrap_err().to_string();
-    assert!(error.ends_with("`: it is longer than 255 bytes"), "{error}");
+    assert!(error.ends_with("`: must be at most 255 bytes long"), "{error}");
 
     let tag = |bytes: usize| Topology::new().node("db", ["é".repeat(bytes / 2)]);
     assert_eq!(tag(MAX_TAG_BYTES).unwrap().len(), 1);
     let error = tag(MAX_TAG_BYTES + 2).unwrap_err().to_string();
-    assert!(error.ends_with("`: it is longer than 64 bytes"), "{error}");
+    assert!(error.ends_with("`: must be at most 64 bytes long"), "{error}");
     let error = parse_error(&format!("[nodes]\n\na = '{}'", "x".repeat(65)));
-    assert!(error.starts_with("line 3: the node `a` cannot have the tag `xx"), "{error}");
+    assert!(error.starts_with("line 3: invalid tag `xx"), "{error}");
 
     let tags = |count: usize| Topology::new().node("db", (0..count).map(|i| i.to_string()));
     assert_eq!(tags(MAX_TAGS).unwrap().tags_of("db").unwrap().len(), 64);
     let error = tags(MAX_TAGS + 1).unwrap_err().to_string();
-    assert_eq!(error, "the node `db` has 65 tags, and a node has at most 64");
+    assert_eq!(error, "too many tags on node `db`: the limit is 64, found 65");
     // Duplicates are counted once.
     assert!(Topology::new().node("db", ["x"; 65]).is_ok());
 }
@@ -199,7 +197,7 @@ fn topology_and_mesh_agree_on_hidden_characters() {
 #[test]
 fn topology_rejects_duplicate_nodes() {
     let twice = Topology::new().node("a@h", ["x"]).unwrap().node("a@h", ["y"]).unwrap_err();
-    assert_eq!(twice.to_string(), "the node `a@h` is declared twice");
+    assert_eq!(twice.to_string(), "duplicate node `a@h`");
     let error = parse_error("[nodes]\n\"a@h\" = \"x\"\nb = []\n'a@h' = 'y'");
     assert!(error.starts_with("line 4: duplicate key") && error.contains("a@h"), "{error}");
 }
@@ -210,7 +208,7 @@ fn invalid_toml_is_rejected_with_its_line() {
     assert!(error.starts_with("line 2: "), "{error}");
     assert!(parse_error("[nodes\n").starts_with("line 1: "));
     let large = format!("[nodes]\n#{}", "x".repeat(MAX_FILE as usize));
-    assert_eq!(parse_error(&large), "a topology may be 1 MiB at most");
+    assert_eq!(parse_error(&large), "a topology must be at most 1 MiB");
 }
 
 #[test]
@@ -226,7 +224,7 @@ fn from_file_names_the_file_in_errors() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("nodes.toml");
     let error = Topology::from_file(&path).unwrap_err().to_string();
-    assert!(error.starts_with(&format!("`{}` cannot be read: ", path.display())), "{error}");
+    assert!(error.starts_with(&format!("cannot read `{}`: ", path.display())), "{error}");
     std::fs::write(&path, "[nodes]\na = 'x'").unwrap();
     assert_eq!(Topology::from_file(&path).unwrap(), Topology::new().node("a", ["x"]).unwrap());
     std::fs::write(&path, "[nodes]\na = 3").unwrap();

@@ -10,9 +10,8 @@ fn map_text_has_nodes_methods_and_legend() {
     let topology = topology();
     assert_eq!(
         build::live(&cluster(&topology)).to_string(),
-        "\
-Routes, live
-4 methods on 3 nodes, as a@h1 knows them
+        "Routes, live
+4 methods on 3 nodes, as seen by a@h1
 
 ┌ a  &db  (this node)
 │ ┌ b  &db &eu  (down)
@@ -23,7 +22,7 @@ Routes, live
 ◉ │ ●  Users.find
 ◉ ✗ │  Users.put   &db
 
-◉ served here  ● served and live  ✗ its node is down  ○ its node is up without it  │ not served
+◉ served here  ● served and live  ✗ node down  ○ node up but not serving  │ not served
 "
     );
 }
@@ -47,7 +46,7 @@ fn map_text_has_a_symbol_for_each_state() {
     });
     let text = map.to_string();
     assert!(text.contains("\n◉ ✗ ● ○ ≠  S.m  &db | &web\n"), "{text}");
-    assert!(text.contains("≠ served in another shape"), "{text}");
+    assert!(text.contains("≠ incompatible signature"), "{text}");
     assert!(!text.contains("not served"), "the legend must list only symbols in use: {text}");
 }
 

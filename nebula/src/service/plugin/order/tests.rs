@@ -148,7 +148,7 @@ fn resolve_rejects_a_missing_required_plugin() {
     let refused = names(&[Arc::new(Strict)]).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "the plugin `Strict` comes after `Alone`, which the service does not have: add it with \
+        "plugin `Strict` depends on `Alone`, which the service does not have; add it with \
          `.plugin(..)`"
     );
     assert_eq!(ok(&[Arc::new(Alone), Arc::new(Strict)]), ["Strict", "Alone"]);
@@ -165,7 +165,7 @@ fn resolve_reverses_the_listed_order_within_a_group() {
 #[test]
 fn resolve_rejects_cycles_duplicates_and_too_many_plugins() {
     let circle = names(&[Arc::new(Yin)]).unwrap_err().to_string();
-    assert_eq!(circle, "these plugins come after each other in a circle: Yin -> Yang -> Yin");
+    assert_eq!(circle, "plugin dependency cycle: Yin -> Yang -> Yin");
     let twice = names(&[Arc::new(Alone), Arc::new(Alone)]).unwrap_err();
     assert_eq!(twice, OrderError::Twice("Alone".into()));
     struct Numbered(usize);

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use e2e::lock_log::{LOCKS, LockHistory};
 use e2e::lock_rules::check_grants;
-use e2e::{Draw, Registers, WAIT_TIMEOUT, monotonic_us, row};
+use e2e::{Draw, PATIENCE, Registers, monotonic_us, row};
 use test_support::{by_profile, env_number};
 use tokio::join;
 use tokio::time::{Instant, timeout};
@@ -27,7 +27,7 @@ const MIN_GRANTS: usize = 200;
 async fn recover(registers: &Registers) -> Duration {
     let start = Instant::now();
     let next = async { join!(registers.next_token(LOCKS[0]), registers.next_token(LOCKS[1])) };
-    timeout(WAIT_TIMEOUT, next).await.expect("each lock is granted again");
+    timeout(PATIENCE, next).await.expect("each lock is granted again");
     let recovered = start.elapsed();
     println!("{} µs: each lock was granted again after {recovered:?}", monotonic_us());
     wait_for_tokens(registers, registers.token_count() + CALM_GRANTS).await;
@@ -35,7 +35,7 @@ async fn recover(registers: &Registers) -> Duration {
 }
 
 async fn wait_for_tokens(registers: &Registers, count: usize) {
-    let granted = timeout(WAIT_TIMEOUT, registers.wait_for_tokens(count)).await;
+    let granted = timeout(PATIENCE, registers.wait_for_tokens(count)).await;
     granted.unwrap_or_else(|_| {
         panic!("timed out after {} of {count} grants", registers.token_count())
     });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::{Actor, Call, Queued, Task, Turn};
-use crate::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question};
+use crate::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question};
 use crate::logic::peers::PeerLiveness;
 use crate::logic::table::Arrival;
 use crate::simulation::world::{Event, KEYS, Local, SHARDS, Scenario, World};
@@ -130,7 +130,7 @@ impl World {
                 Claim::Wait => {}
                 Claim::Lock => {
                     turn.lock = self.try_lock(node, turn.key % SHARDS);
-                    if turn.lock.is_none() && waited >= ASK_AGAIN_AFTER {
+                    if turn.lock.is_none() && waited >= CLAIM_RESTART_TIMEOUT {
                         self.nodes[node].table().begin_claim(id);
                         turn.asked_at = self.now;
                     }

@@ -209,7 +209,7 @@ async fn drain_can_be_retried_and_lists_unfinished_work() {
     users.start().await.unwrap();
     fake.log();
     let call = fake.calls.acquire().await.unwrap();
-    let calls = NotReady::new("calls", "1 still runs");
+    let calls = NotReady::new("calls", "1 running");
     assert_eq!(users.drain(SECOND).await, Err(LifecycleError::NotDrained(vec![calls])));
     drop(call);
     let mails = NotReady::new("mails", "3 to send");

@@ -64,7 +64,7 @@ async fn activation_restarts_a_failed_service_immediately() {
 #[tokio::test(start_paused = true)]
 async fn stop_hooks_run_after_a_failed_or_panicked_start() {
     for (start, who, why) in [
-        (Start::Panics, "service", "a start hook did not end: it panicked: oh"),
+        (Start::Panics, "service", "start hook did not complete: panicked: oh"),
         (Start::Fails, "db", "no route"),
     ] {
         let fake = Fake::starting([start]);
