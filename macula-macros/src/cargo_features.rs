@@ -142,7 +142,7 @@ mod tests {
             fault
                 .starts_with("unknown feature `dbb`, did you mean `db`? (features: `db`, `http`, ")
         );
-        assert!(fault.contains("write `dbb = []` under `[features]`"), "{fault}");
+        assert!(fault.contains("add `dbb = []` under `[features]`"), "{fault}");
         let none = CargoFeatures(CargoFeatures::declared("")).fault("db").unwrap();
         assert!(none.starts_with("unknown feature `db` (features: none); "), "{none}");
         for name in ["a b", "", "-a", "a/b", "a@h"] {

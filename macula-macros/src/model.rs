@@ -302,7 +302,7 @@ mod tests {
             (quote!(max_extensions = "3"), "an unsigned integer"),
             (quote!(max_extensions), "write `max_extensions = 2`"),
             (quote!(idempotent = true), "does not take a value"),
-            (quote!(idempotent, idempotent), "duplicate"),
+            (quote!(idempotent, idempotent), "duplicate option `idempotent`"),
             (quote!(no_wait, wait_for_provider), "are mutually exclusive"),
             (quote!(stragglers = "drop"), "`\\\"cancel\\\"` or"),
             (quote!(policy = "sticky"), "write `.policy(Policy::sticky(key))` on the call"),

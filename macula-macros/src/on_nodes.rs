@@ -273,7 +273,7 @@ mod tests {
             ("&db { f(1) + 2 }", "expected an item"),
             ("&default {}", "invalid role `default`"),
             ("if !@default { 1 }", "invalid role `default`"),
-            ("&dbb {}", "no feature `dbb`, did you mean `db`?"),
+            ("&dbb {}", "unknown feature `dbb`, did you mean `db`?"),
             ("!@web-2 {}", "did you mean `web-1`?"),
             ("@\"db@h1\" {}", "write `@db`"),
             ("&\"a b\" {}", "invalid role `a b`"),

@@ -102,7 +102,7 @@ mod tests {
             ("(db)", "expected comma-separated role names"),
             ("&db", "expected comma-separated role names"),
             ("default, db", "invalid role `default`"),
-            ("dbb", "no feature `dbb`, did you mean `db`?"),
+            ("dbb", "unknown feature `dbb`, did you mean `db`?"),
         ] {
             let text = expanded(source);
             assert!(text.contains(says), "{source}: {text}");

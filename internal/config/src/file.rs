@@ -77,7 +77,7 @@ mod tests {
         assert!(told.to_string().contains("users.toml"), "{told}");
         let told = read_file(Path::new("not/there.toml")).err().unwrap().to_string();
         let place = std::env::current_dir().unwrap().join("not/there.toml");
-        assert!(told.starts_with(&format!("the file `{}` cannot", place.display())), "{told}");
+        assert!(told.starts_with(&format!("cannot read file `{}`", place.display())), "{told}");
 
         std::fs::write(&path, "decimals = 4").unwrap();
         assert_eq!(read_file(&path).ok().unwrap().parts.len(), 1);

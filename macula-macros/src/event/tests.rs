@@ -98,12 +98,12 @@ fn invalid_option_errors_suggest_a_fix() {
     for (args, says) in [
         ("bogus", "unknown option `bogus` for `#[event]`; expected one of: key, keep_last"),
         ("keep_last, keep_last", "duplicate option `keep_last`"),
-        ("keep_last = true", "write just `keep_last`"),
-        ("idempotent = 1", "write just `idempotent`"),
+        ("keep_last = true", "does not take a value; write `keep_last`"),
+        ("idempotent = 1", "does not take a value; write `idempotent`"),
         ("version = 0", "must be greater than zero"),
         ("version = \"2\"", "write `version = 2`"),
         ("crate = nebula", "write `crate = \"my::nebula\"`"),
-        ("name = orders", "`name` takes a text"),
+        ("name = orders", "`name` expects a string literal"),
         ("name = \"\"", "must not be empty"),
         ("name = \"a b\"", "must not contain ' '"),
         ("name = \"a/b\"", "must not contain `/`"),
@@ -114,7 +114,11 @@ fn invalid_option_errors_suggest_a_fix() {
         ("key = \"room\"", "write `key = room`"),
         ("key = self.room", "write `key = room`"),
         ("key = -1", "write `key = room`"),
-        ("key = rooms", "no field `rooms`, did you mean `room`? (fields: `room`, `from`)"),
+        (
+            "key = rooms",
+            "no field `rooms` on type `Message`, did you mean `room`? (fields: \
+            `room`, `from`)",
+        ),
         ("key = 0", "no field `0` on type `Message` (fields: `room`, `from`)"),
     ] {
         let found = error_messages(args, MESSAGE);
@@ -133,15 +137,15 @@ fn invalid_item_errors_suggest_a_fix() {
     let long = format!("struct {};", "N".repeat(101));
     for (args, item, says) in [
         ("", "struct E<T>(T);", "cannot have type parameters, because its type is the topic"),
-        ("", "enum E<'a> { A(&'a str) }", "no lifetime parameters"),
-        ("", "struct E<const N: usize>;", "no const parameters"),
+        ("", "enum E<'a> { A(&'a str) }", "cannot have lifetime parameters"),
+        ("", "struct E<const N: usize>;", "cannot have const parameters"),
         ("", "union E { a: u8 }", "use a struct or an enum"),
         ("", "#[inline] fn e() {}", "`#[event]` can only be applied to a struct or an enum"),
         ("", "impl E {}", "`#[event]` can only be applied to a struct or an enum"),
         ("", &long, "add `#[event(name = \"..\")]`"),
         ("key = a", "enum E { A { a: u8 } }", "wrap the enum in a struct"),
         ("key = a", "struct E;", "`E` has no fields; remove `key`"),
-        ("key = 2", "struct E(u8, u8);", "no field `2` (fields: `0`, `1`)"),
+        ("key = 2", "struct E(u8, u8);", "no field `2` on type `E` (fields: `0`, `1`)"),
     ] {
         let found = error_messages(args, item);
         assert!(found.len() == 1 && found[0].contains(says), "{item}: {says:?} in {found:?}");

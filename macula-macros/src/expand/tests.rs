@@ -205,7 +205,7 @@ fn transparent_services_need_a_complete_client() {
     );
     assert_eq!(found.len(), 3, "{found:?}");
     assert!(found[0].contains("write `nebula::Result<u8>`"));
-    assert!(found[1].contains("cannot provide `required`"));
+    assert!(found[1].contains("cannot implement `required`"));
     assert!(found[2].contains("remove it from `context`"));
 }
 

@@ -163,7 +163,7 @@ fn errors_suggest_a_fix() {
                 #[status(code = "not_found", public)]
                 A
             ),
-            "is `name = \\\"..\\\"`",
+            "machine-readable code with `name = \\\"..\\\"`",
         ),
         (
             quote!(
@@ -184,14 +184,14 @@ fn errors_suggest_a_fix() {
                 #[status(name = "Not found")]
                 A
             ),
-            "and \\\"Not found\\\" is none",
+            "invalid status name \\\"Not found\\\"",
         ),
         (
             quote!(
                 #[status(name = "")]
                 A
             ),
-            "1 to 64 letters",
+            "1 to 64 characters",
         ),
         (
             quote!(
@@ -281,7 +281,7 @@ fn errors_suggest_a_fix() {
                 #[status(data)]
                 b: u8
             }),
-            "already called `b`",
+            "duplicate data key `b`",
         ),
         (
             quote!(A {
@@ -309,7 +309,7 @@ fn errors_suggest_a_fix() {
                 #[status(status = 404)]
                 A
             ),
-            "unknown option `status` of `#[status]` on a variant",
+            "unknown option `status` for `#[status]` on a variant",
         ),
         (
             quote!(

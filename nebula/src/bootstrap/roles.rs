@@ -181,7 +181,8 @@ mod tests {
              features; to start the node without services, set `.generic_on_mismatch(true)`"
         );
         assert!(
-            refusal(NONE, "db", &[]).starts_with("this program was built for none of its roles, ")
+            refusal(NONE, "db", &[])
+                .starts_with("role mismatch: this program was built for none of its roles but")
         );
     }
 }

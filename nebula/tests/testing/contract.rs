@@ -228,7 +228,7 @@ fn invalid_contract_file_is_rejected() {
     for (text, reason) in [
         ("", "missing field"),
         ("{}", "invalid contract file"),
-        ("format = 9\nservice = \"\"", "the format 9"),
+        ("format = 9\nservice = \"\"", "has format 9"),
     ] {
         fs::write(&path, text).unwrap();
         let refused = check(first::Store, &path).unwrap_err();

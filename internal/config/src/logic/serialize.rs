@@ -480,12 +480,12 @@ mod tests {
     #[test]
     fn value_without_a_toml_form_is_rejected_with_its_path() {
         let table = [
-            (refused(u64::MAX), "`outer.inner` is over 9223372036854775807, the"),
+            (refused(u64::MAX), "`outer.inner` exceeds 9223372036854775807, the"),
             (refused(5_i128), "`outer.inner` is a 128-bit integer"),
             (refused(vec![Some(1), None]), "`outer.inner[1]` is `None`"),
-            (refused([()]), "`outer.inner[0]` has no value"),
-            (refused(Large::Named { port: u64::MAX }), "`outer.inner.Named.port` is over"),
-            (refused(Large::Two(1, u64::MAX)), "`outer.inner.Two[1]` is over"),
+            (refused([()]), "`outer.inner[0]` is a unit value"),
+            (refused(Large::Named { port: u64::MAX }), "`outer.inner.Named.port` exceeds"),
+            (refused(Large::Two(1, u64::MAX)), "`outer.inner.Two[1]` exceeds"),
             (refused(BTreeMap::from([(80, 1)])), "`outer.inner` has non-string keys"),
             (refused(BTreeMap::from([((1, 2), 1)])), "`outer.inner` has non-string keys"),
         ];

@@ -189,8 +189,17 @@ fn reserved_top_level_keys_are_rejected_in_each_layer() {
         assert!(LayerValues::start(format!("a.{key} = 1\nplugins.p.{key} = 1").into()).is_ok());
     }
     for (text, expected) in [
-        ("plugins = ['limit']", "`plugins` is an array of length 1 in the startup values"),
-        ("plugins.limit = 5", "`plugins.limit` is 5 in the startup values, line 1"),
+        (
+            "plugins = ['limit']",
+            "invalid value for `plugins` in the startup values, line 1: \
+            expected a table with one section per plugin, such as `[plugins.rate_limit]` \
+            (plugins themselves are added in code), found an array of length 1",
+        ),
+        (
+            "plugins.limit = 5",
+            "invalid value for `plugins.limit` in the startup values, line 1: \
+            expected a table with the plugin's settings, found 5",
+        ),
     ] {
         let told = LayerValues::start(text.into()).err().unwrap().to_string();
         assert!(told.starts_with(expected), "{told}");

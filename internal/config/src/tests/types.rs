@@ -37,7 +37,8 @@ fn bad_value_error_contains_key_layer_value_and_expectation() {
         ),
         (
             file("decimals = 13"),
-            "`decimals` is 13 in the file `users.toml`, line 1: there are at most 12",
+            "invalid value for `decimals` in the file `users.toml`, line 1: there are at most 12 \
+             (found 13)",
         ),
         (
             start("[pool]\nmax = -1"),
@@ -98,7 +99,10 @@ fn error_names_the_layer_whose_value_won() {
     ));
     let mut two = layers();
     two.truncate(2);
-    assert!(error_of(two).contains("is -1 in the environment (USERS__DECIMALS)"));
+    assert!(error_of(two).contains(
+        "in the environment (USERS__DECIMALS): expected an integer \
+        from 0 to 255, found -1"
+    ));
     // An invalid value has no effect if a later layer overrides it.
     let mut all = layers();
     all.push(runtime("decimals = 2"));
@@ -287,7 +291,8 @@ fn all_kinds_of_types_are_read() {
         ),
         (
             "address = 'here'",
-            "`address` is \"here\" in the file `u.toml`, line 1: invalid socket address syntax",
+            "invalid value for `address` in the file `u.toml`, line 1: invalid socket address \
+             syntax (found \"here\")",
         ),
         (
             "on = 'yes'",

@@ -238,7 +238,7 @@ mod tests {
         let table = [
             ((0, 0), None),
             ((1, 0), Some("1 running")),
-            ((3, 0), Some("3 still run")),
+            ((3, 0), Some("3 running")),
             ((0, 1), Some("1 queued")),
             ((2, 1), Some("2 running and 1 queued")),
             ((1, 7), Some("1 running and 7 queued")),

@@ -433,7 +433,7 @@ mod tests {
             .failed_address("127.0.0.1:9443 on this machine", "it has another cookie");
         let sentence = "the only known node is not eligible for `Users.find`: web@h (does not \
             serve it)";
-        let unmet = "not met: 127.0.0.1:9443 on this machine (it has another cookie)";
+        let unmet = "tried without success: 127.0.0.1:9443 on this machine (it has another cookie)";
         assert_eq!(why.to_string(), format!("{sentence}; {unmet}"));
         let long = format!("{why:#}");
         assert!(long.starts_with(sentence) && long.contains(&format!("\n  {unmet}")), "{long}");

@@ -161,9 +161,12 @@ fn too_large_error_names_arguments_or_reply_by_the_last_attempt() {
         CallError::<String>::TooLarge { limit: 9, log }.to_string()
     };
     let reply = sentence(Executed::No, Outcome::ReplyTooLarge, Executed::Unknown);
-    assert!(reply.starts_with("the reply is more than 9 bytes, and the method may"), "{reply}");
+    assert!(
+        reply.starts_with("the reply is larger than the limit of 9 bytes, and the method may"),
+        "{reply}"
+    );
     let request = sentence(Executed::Yes, Outcome::RequestTooLarge, Executed::No);
-    assert!(request.starts_with("the arguments are more than 9 bytes"), "{request}");
+    assert!(request.starts_with("the arguments are larger than the limit of 9 bytes"), "{request}");
 }
 
 #[test]

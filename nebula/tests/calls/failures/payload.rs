@@ -52,7 +52,8 @@ impl Pair {
             assert_eq!(error.executed(), Executed::No, "{length} bytes");
             assert_eq!(error.attempts()[0].outcome, Outcome::RequestTooLarge);
             let text = error.to_string();
-            let says = format!("`Desk.swap`: the arguments are more than {limit} bytes");
+            let says =
+                format!("`Desk.swap`: the arguments are larger than the limit of {limit} bytes");
             assert!(text.starts_with(&says), "{text}");
         }
         assert_eq!(self.handler.count().began, 1, "no oversized call may run");
@@ -68,7 +69,7 @@ impl Pair {
         );
         assert_eq!(error.executed(), Executed::Yes);
         assert_eq!(error.attempts()[0].outcome, Outcome::ReplyTooLarge);
-        assert!(error.to_string().starts_with("`Desk.swap`: the reply is more than"), "{error}");
+        assert!(error.to_string().starts_with("`Desk.swap`: the reply is larger than"), "{error}");
         assert_eq!(self.handler.count().began, 2, "the method must run exactly once");
         self.survives(limit).await;
     }

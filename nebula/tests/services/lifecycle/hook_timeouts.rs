@@ -118,7 +118,7 @@ async fn each_start_hook_has_its_own_time_limit() {
     let service = node.serve(service.start_limit(51 * SECOND)).await.unwrap();
     let late = Slow { start: Some(52 * SECOND), ..slow("late") };
     let refused = service.add_plugin(late).await.unwrap_err().to_string();
-    assert!(refused.contains("longer than 51s"), "{refused}");
+    assert!(refused.contains("timed out after 51s"), "{refused}");
 }
 
 #[tokio::test(start_paused = true)]

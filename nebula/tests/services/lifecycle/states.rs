@@ -186,7 +186,7 @@ async fn service_reaches_the_requested_state() {
     service.activate("go").await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     let taken = node.serve(Plain::new()).await.unwrap_err();
-    assert!(taken.to_string().contains("something called `Sums` already"), "LC-2: {taken}");
+    assert!(taken.to_string().contains("already serves a service named `Sums`"), "LC-2: {taken}");
     service.stop().await.unwrap();
     refused(&client).await;
     assert!(node.service("Sums").is_none());
