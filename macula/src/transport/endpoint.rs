@@ -433,7 +433,7 @@ mod tests {
                 ""
             );
         }
-        assert!(unreachable_reason("[::1]:5", "127.0.0.1:7").contains("address of IPv4"));
+        assert!(unreachable_reason("[::1]:5", "127.0.0.1:7").contains("the address is IPv4"));
         assert_eq!(
             unreachable_reason("[::]:5", "127.0.0.1:7") + &unreachable_reason("[::]:5", "[::1]:7"),
             ""

@@ -111,7 +111,8 @@ async fn remote_service_is_withdrawn_within_three_seconds_when_gone_or_partition
             shop.shop_bridges[0].inner().mesh().incidents().iter().any(|it| {
                 it.kind == IncidentKind::MissingImport
                     && it.subject == "Stock@hq"
-                    && (it.detail.contains(reason) || (is_cut && it.detail.contains("alone")))
+                    && (it.detail.contains(reason)
+                        || (is_cut && it.detail.contains("no other node found")))
             })
         })
         .await;

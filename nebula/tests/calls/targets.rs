@@ -155,7 +155,7 @@ async fn picked_node_is_never_replaced_by_another() {
     });
     let error = picked.await.unwrap_err();
     assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
-    assert!(format!("{error:#}").contains("a: takes no calls"), "{error:#}");
+    assert!(format!("{error:#}").contains("a: is not accepting calls"), "{error:#}");
     assert!(format!("{error:#}").contains("b: was not picked"), "{error:#}");
     assert_eq!(b.begun.load(SeqCst), 0, "{error:#}");
 }

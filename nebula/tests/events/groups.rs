@@ -125,7 +125,7 @@ async fn acknowledged_event_reports_the_error_of_a_worker() {
     let error = publisher.publish(Order { id: 1 }).acknowledged().await.unwrap_err();
     let PublishError::NotReceived(missing) = &error else { panic!("{error}") };
     assert_eq!(missing[0].group(), Some("billing"));
-    assert!(error.to_string().ends_with(r#"the group "billing" failed: "no money""#), "{error}");
+    assert!(error.to_string().ends_with(r#"group "billing" failed: "no money""#), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

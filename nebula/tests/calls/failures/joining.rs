@@ -84,7 +84,7 @@ async fn seed_file_is_read_and_errors_name_the_line() {
     std::fs::write(&path, "10.0.0.1:7000\nno where\n").unwrap();
     let other = site.node_without_seeds("other", site.addr()).seed_file(&path).start().await;
     let error = other.unwrap_err().to_string();
-    assert!(error.contains("seeds:2: `no where` is not a seed"), "{error}");
+    assert!(error.contains("seeds:2: invalid seed `no where`"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -127,7 +127,7 @@ async fn invalid_cache_configuration_is_rejected() {
     let ttl = || Cache::ttl(SECOND);
     for (cache, why) in [
         (ttl(), "has no methods to cache; list the read-only methods"),
-        (ttl().method("divide"), "`divide` is not idempotent"),
+        (ttl().method("divide"), "cannot cache `divide`: the method is not idempotent"),
         (ttl().method("ad"), "unknown method `ad`"),
         (Cache::ttl(Duration::ZERO).method("add"), "must be between 1 and"),
         (ttl().method("add").capacity(0), "must be between 1 and"),

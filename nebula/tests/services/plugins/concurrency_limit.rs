@@ -108,7 +108,7 @@ async fn concurrency_limit_can_change_while_calls_run() {
         client.add(1.0, 2.0).await.unwrap();
         both.service.reconfigure("plugins.concurrency_limit.methods.add = 1").await.unwrap();
         let refused = both.service.reconfigure("plugins.concurrency_limit.methods.ad = 1").await;
-        assert!(refused.unwrap_err().to_string().contains("no method `ad`"));
+        assert!(refused.unwrap_err().to_string().contains("unknown method `ad`"));
         client.add(1.0, 2.0).await.unwrap();
         calls.iter().for_each(|call| call.abort());
         both.service.reset_config().await.unwrap();
