@@ -256,7 +256,7 @@ async fn each_part_of_a_call_ends_when_one_of_them_does() {
     use Cause::*;
     let ends = [
         Completes,
-        Silence,
+        Stall,
         CallerDrops,
         HandlerReturns,
         HandlerPanics,
