@@ -279,10 +279,7 @@ mod tests {
         assert_eq!(replace("c", "d"), Ok(voters(&[(1, "a"), (2, "b"), (4, "d")])));
         assert_eq!(replace("b", "b"), Ok(voters(&[(1, "a"), (5, "b"), (3, "c")])));
         assert_eq!(replace("a", "a"), Ok(now.clone()));
-        assert_eq!(
-            replace("x", "d"),
-            Err("cannot remove x: it is not among the voters a, b, c".to_owned())
-        );
+        assert_eq!(replace("x", "d"), Err("x is not among the voters a, b, c".to_owned()));
         let missing = Err("no voter is running on x; start one there first".to_owned());
         assert_eq!((replace("a", "x"), set(&["a", "x"])), (missing.clone(), missing));
         assert_eq!(set(&["a", "c", "d"]), Ok(voters(&[(1, "a"), (3, "c"), (4, "d")])));

@@ -137,10 +137,12 @@ mod tests {
         };
         let shown = path.display();
         let error = fault(b"a:1\n# b\nc:1 d:1\n");
-        assert!(error.starts_with(&format!("{shown}:3: `c:1 d:1` is not a seed: ")), "{error}");
-        assert!(fault(b"a:1\n\xff").starts_with(&format!("{shown}:2: this is not UTF-8")));
+        assert!(error.starts_with(&format!("{shown}:3: invalid seed `c:1 d:1`: ")), "{error}");
+        assert!(
+            fault(b"a:1\n\xff").starts_with(&format!("{shown}:2: invalid seed list: not UTF-8"))
+        );
         let long = fault(&vec![b'#'; usize::try_from(SEED_FILE).unwrap() + 1]);
-        assert!(long.contains("more than 262144 bytes"), "{long}");
+        assert!(long.contains("exceeds the limit of 262144 bytes"), "{long}");
         let many: String = (0..=SEEDS).map(|n| format!("h{n}\n")).collect();
         assert!(fault(many.as_bytes()).starts_with("too many seeds: 1025"));
         fs::remove_file(&path).unwrap();
@@ -148,7 +150,7 @@ mod tests {
         assert!(missing.starts_with(&format!("cannot read the seed file `{shown}`: ")));
 
         let error = SeedLists::read(&[], Some("a:1 b:x".into()), Vec::new()).unwrap_err();
-        assert!(error.to_string().starts_with("MACULA_SEEDS: `b:x` is not a seed"), "{error}");
+        assert!(error.to_string().starts_with("MACULA_SEEDS: invalid seed `b:x`"), "{error}");
     }
 
     #[cfg(unix)]
@@ -156,7 +158,7 @@ mod tests {
     fn seeds_variable_that_is_not_utf8_is_rejected() {
         let value = std::os::unix::ffi::OsStringExt::from_vec(vec![b'a', 0xff]);
         let error = SeedLists::read(&[], Some(value), Vec::new()).unwrap_err().to_string();
-        assert!(error.starts_with("MACULA_SEEDS: this is not UTF-8"), "{error}");
+        assert!(error.starts_with("MACULA_SEEDS: invalid seed list: not UTF-8"), "{error}");
     }
 
     #[test]

@@ -427,7 +427,7 @@ mod tests {
             assert!(error.starts_with(&format!("invalid seed `{text}`: ")), "{error}");
         }
         let error = Seed::parse("a\u{1b}[2J", "seeds\u{202e}:3").unwrap_err().to_string();
-        assert!(error.starts_with("seeds\\u{202e}:3: `a\\u{1b}[2J` is not a seed"), "{error}");
+        assert!(error.starts_with("seeds\\u{202e}:3: invalid seed `a\\u{1b}[2J`"), "{error}");
     }
 
     #[test]

@@ -174,7 +174,7 @@ pub(crate) enum CliCommand {
     /// Stop reporting lost nodes that will not return
     ///
     /// Fails if the node responds. If an unresponsive node is still a member of the cluster, waits
-    /// up to 30 s for the failure detector to remove it.
+    /// up to 30 seconds for the failure detector to remove it.
     Forget {
         /// Names of the lost nodes
         #[arg(required = true, add = Names::new(complete::lost_nodes))]

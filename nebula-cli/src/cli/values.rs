@@ -97,7 +97,7 @@ mod tests {
     fn address_without_ip_is_rejected_with_a_remedy() {
         for (command, flag, text, remedy) in [
             ("relay", "--listen", ":7100", "`0.0.0.0:7100`"),
-            ("relay", "--advertise", "relay.example.net:7100", "names are not looked up"),
+            ("relay", "--advertise", "relay.example.net:7100", "host names are not resolved"),
             ("gateway", "--listen", "8000", "`127.0.0.1:8000`"),
             ("dashboard", "--listen", "localhost:3000", "`127.0.0.1:3000`"),
         ] {

@@ -80,7 +80,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["call", "Users.rename", "1", "42"], "null", 0),
         (&["call", "Users.rename", "id=2", "name=Bob"], "no user Bob", 1),
         (&["call", "Users.find", "--on", "&web", "1"], "db-1", 4),
-        (&["call", "Users.hang"], "deadline", 5),
+        (&["call", "Users.hang"], "timed out", 5),
         (&["describe", "users"], "`users` (did you mean `Users`?)", 4),
         (&["call", "find"], "such as `Users.find`", 2),
         (&["call", "Users.find", "ID=1"], "unknown argument `ID`", 4),

@@ -184,7 +184,7 @@ async fn check_answers(node: &Node, hangs: &Notify) {
         ("/Users/find", r#"["x"]"#, 400, "argument `id`: invalid type", Some("no")),
         ("/Users/rename", r#"{"name": [",", 2], "id": 1}"#, 400, "`name`: invalid", Some("no")),
         ("/Users/rename", r#"[true, "Eve"]"#, 400, "`id`: invalid", Some("no")),
-        ("/Users/find", "42", 400, "object with their names", Some("no")),
+        ("/Users/find", "42", 400, "object keyed by name", Some("no")),
         ("/Users/find", "{", 400, "invalid JSON", Some("no")),
         ("/Users/find", &deep, 400, "invalid JSON", Some("no")),
         ("/Users/find", &long, 413, "at most", Some("no")),
@@ -319,7 +319,7 @@ async fn liveness_probe_passes_while_a_service_restarts() {
     let node = Node::builder("server").realm(realm).start().await.unwrap();
     let users = Service::new(Store::default()).plugin(StartsOnce::default());
     let users = node.serve(users).await.unwrap();
-    users.restart_plugin("OneDisk").await.unwrap_err();
+    users.restart_plugin("StartsOnce").await.unwrap_err();
     let failed = async {
         while users.is_live() {
             tokio::time::sleep(Duration::from_millis(5)).await;

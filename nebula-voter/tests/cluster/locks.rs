@@ -143,7 +143,7 @@ fn lock_names_the_voter_that_is_missing() {
         let other = cluster.node("db-2").start().await;
         Voter::in_memory().among(["db-1", "db2"]).start_on(&node).await.unwrap();
         let error = Voter::in_memory().among(["db-1", "db2"]).start_on(&other).await.unwrap_err();
-        let said = "cannot remove this node (db-2): it is not among the voters db-1, db2";
+        let said = "this node (db-2) is not among the voters db-1, db2";
         assert_eq!(error.to_string(), said);
         let error = node.lock("invoices").await.unwrap_err().to_string();
         assert!(error.contains("is waiting for the first start of db2"), "{error}");
@@ -267,10 +267,7 @@ fn voter_is_replaced_while_locks_are_held() {
         let among = ["db-1", "db-3", "db-4"];
         let voter = Voter::in_memory().among(among).start_on(&new).await.unwrap();
         let error = voters[0].1.replace("db-9", "db-4").await.unwrap_err().to_string();
-        assert!(
-            error.contains("cannot remove db-9: it is not among the voters db-1, db-2, db-3"),
-            "{error}"
-        );
+        assert!(error.contains("db-9 is not among the voters db-1, db-2, db-3"), "{error}");
         cluster.kill(&voters[1].0);
         voters[0].1.replace("db-2", "db-4").await.unwrap();
         // The other voters learn of the change a moment later.

@@ -51,7 +51,7 @@ fn recovery_is_rejected_while_there_is_a_leader() {
         sleep(30 * SECOND).await;
         let refused = Voters::of(&web).recover().await.unwrap_err();
         assert!(
-            matches!(&refused, VoterError::NotChanged(why) if why.contains("leads")),
+            matches!(&refused, VoterError::NotChanged(why) if why.contains("is the leader")),
             "{refused}"
         );
         assert!(lock.is_held() && states(&web).await.len() == 3);

@@ -148,9 +148,9 @@ mod tests {
             );
         }
         let few = describe_missing_nodes(&view(1, 1), 3);
-        assert!(few.starts_with("only 2 of 3 nodes are known (10.0.0.1:1, n00): "), "{few}");
+        assert!(few.starts_with("only 2 of 3 nodes are known (10.0.0.1:1, n00); "), "{few}");
         let many = describe_missing_nodes(&view(50, 0), 60);
-        assert!(many.contains("n19, 30 more): "), "{many}");
+        assert!(many.contains("n19, 30 more); "), "{many}");
     }
 
     #[test]

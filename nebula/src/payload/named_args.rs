@@ -210,7 +210,7 @@ mod named_args_tests {
     fn unknown_arguments_are_rejected() {
         let error = read(r#"{"id": 1, "Name": 2}"#).unwrap_err();
         assert_eq!(error, "unknown argument `Name`: the method takes `id`, `name`");
-        assert!(read(r#"{"id": 1, "id": 2}"#).unwrap_err().contains("twice"));
+        assert!(read(r#"{"id": 1, "id": 2}"#).unwrap_err().contains("duplicate argument `id`"));
         assert!(read(r#"{"id": 1"#).unwrap_err().contains("EOF"));
         assert!(<()>::decode_json(br#"{"a": 1}"#, &[]).is_err());
         assert!(<()>::decode_json(b"{}", &[]).is_ok());

@@ -290,7 +290,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     // A majority that is counted without a topology requires that the targets agree on one.
     let refused = LedgerClient::new(&r3).write().quorum(majority()).await.unwrap_err();
     assert!(matches!(refused, QuorumError::TopologyMismatch { ours: None, .. }), "{refused}");
-    assert!(refused.to_string().contains(&format!("r1 by {new}, r2 has {old}")), "{refused}");
+    assert!(refused.to_string().contains(&format!("r1 has {new}, r2 has {old}")), "{refused}");
 
     r2.reload_topology(replicas(4)).unwrap();
     for node in all {

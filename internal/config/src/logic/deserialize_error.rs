@@ -95,7 +95,7 @@ impl DeserializeError {
             DeserializeErrorKind::Expected { mut expected, found } => {
                 let is_array = expected == "an array" || expected.starts_with("an array of length");
                 if is_array && !found.starts_with("an array") && origin.variable().is_some() {
-                    expected.push_str(r#", in brackets: `["a", "b"]` or `[1, 2]`"#);
+                    expected.push_str(r#" in brackets, such as `["a", "b"]` or `[1, 2]`"#);
                 }
                 ConfigError::Value { key, origin, value: shown, expected }
             }

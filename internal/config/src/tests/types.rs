@@ -120,11 +120,12 @@ fn errors_do_not_contain_secrets() {
     let told = read::<Secrets>("token = 'hunter2'\nurl = 1").unwrap_err();
     assert_eq!(
         told,
-        "invalid value for `token` in the file `u.toml`, line 1: expected another value, found a \
-         hidden string"
+        "invalid value for `token` in the file `u.toml`, line 1: expected a different value, \
+         found a hidden string"
     );
     let told = read::<Secrets>("token = '::1'\nurl = 'amqp://ada:hunter2@mq'").unwrap_err();
-    assert!(told.starts_with("`url` is a hidden string in"), "{told}");
+    assert!(told.starts_with("invalid value for `url` in"), "{told}");
+    assert!(told.ends_with("found a hidden string"), "{told}");
     let validate = |_: &Store| Err(Invalid::new("pool.password", "that is too short"));
     let section =
         SectionDefinition::new(&SectionId::Service, Store::default(), Some(Box::new(validate)))
@@ -267,7 +268,7 @@ fn all_kinds_of_types_are_read() {
         (
             "mode = { Off = 1 }",
             "invalid value for `mode.Off` in the file `u.toml`, line 1: expected a variant name \
-             without a value, found 1",
+             without a value (found 1)",
         ),
         (
             "mode = {}",
@@ -317,7 +318,8 @@ fn all_kinds_of_types_are_read() {
     ] {
         assert_eq!(read::<Many>(bad).unwrap_err(), expected);
     }
-    assert!(read::<Many>("large = 0").unwrap_err().contains("`large` is 0"));
+    let zero = read::<Many>("large = 0").unwrap_err();
+    assert!(zero.starts_with("invalid value for `large`") && zero.contains("found 0"), "{zero}");
 }
 
 #[test]
@@ -374,7 +376,10 @@ fn environment_variables_are_parsed_as_the_expected_type() {
     assert_eq!(mode, Some(Mode::Off));
     for bad in ["many", "99999999999999999999", "-1", "", "5 ", "[5]"] {
         let told = read_variables::<Texts>(&[("U__NUMBER", bad)]).unwrap_err();
-        assert!(told.ends_with("(U__NUMBER): expected an integer from 0 to 65535"), "{told}");
+        assert!(
+            told.contains("(U__NUMBER): expected an integer from 0 to 65535, found "),
+            "{told}"
+        );
     }
 }
 
@@ -389,9 +394,14 @@ fn list_variable_without_brackets_is_rejected_with_a_syntax_hint() {
     }
     for variable in [("U__ZONES", "eu us"), ("U__ZONES", "[eu, us]"), ("U__RANGE", "80")] {
         let told = read_variables::<Lists>(&[variable]).unwrap_err();
-        assert!(told.ends_with(r#", in brackets: `["a", "b"]` or `[1, 2]`"#), "{told}");
+        assert!(
+            told.contains(r#" in brackets, such as `["a", "b"]` or `[1, 2]`, found "#),
+            "{told}"
+        );
     }
-    assert!(read::<Lists>("zones = 'eu'").unwrap_err().ends_with("expected an array"));
+    assert!(
+        read::<Lists>("zones = 'eu'").unwrap_err().ends_with(r#"expected an array, found "eu""#)
+    );
 }
 
 #[test]

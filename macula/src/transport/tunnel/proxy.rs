@@ -150,7 +150,11 @@ mod tests {
     fn error_names_the_variable_and_not_the_password_when_the_url_is_wrong() {
         for url in ["socks5://me:secret@p:1", "http://me:secret@p:port", "http://me:secret@"] {
             let error = proxy("relay", &[("all_proxy", url)]);
-            assert!(error.starts_with("`all_proxy` is no") && !error.contains("secret"), "{error}");
+            assert!(
+                error.starts_with("invalid HTTP proxy URL in `all_proxy`")
+                    && !error.contains("secret"),
+                "{error}"
+            );
         }
     }
 

@@ -183,7 +183,7 @@ fn set_up_wrongly(all: &mut Machines) {
     all.end("twin", "TERM");
 
     all.start_node("r2", "stranger", &[("MACULA_COOKIE", "the cookie of another cluster")]);
-    let refused = "✗ cookies…rejected a node at 10.99.0.2…cookie…→ give that node";
+    let refused = "✗ cookies…rejected a node at 10.99.0.2…cluster secret…→ give that node";
     all.expect_problem("wrong cookie", "r", &[refused]);
     all.end("stranger", "TERM");
 

@@ -153,7 +153,7 @@ fn decode_rejects_trailing_bytes() {
         <(u8,)>::decode(&[1, 2], Format::Postcard, &[])
             .unwrap_err()
             .to_string()
-            .contains("1 bytes")
+            .contains("1 trailing bytes")
     );
 }
 

@@ -81,7 +81,8 @@ async fn call_by_name_with_wrong_arguments_or_an_unknown_method_is_rejected() {
             (json!(["one"]), "invalid type: string \"one\", expected u64"),
             (
                 json!([]),
-                "db rejected the arguments as invalid, and the method did not run: the arg",
+                "db rejected the arguments as invalid, and the method did not run: missing \
+                 argument `id`",
             ),
             (json!([1, 2]), ": expected 1 argument, got 2"),
             (json!([-1]), "expected u64"),

@@ -224,7 +224,7 @@ fn rejection_expires_some_minutes_after_the_foreign_node_has_gone() {
         sleep(MINUTE).await;
         cluster.kill(&stranger);
         let [refused] = &incidents(&node, IncidentKind::Refused)[..] else { panic!("one") };
-        assert!(refused.detail.contains("cookie") && refused.count > 1, "{refused:?}");
+        assert!(refused.detail.contains("cluster secret") && refused.count > 1, "{refused:?}");
         assert!(!node.mesh().refusals().is_empty());
         sleep(6 * MINUTE).await;
         assert!(node.mesh().refusals().is_empty());

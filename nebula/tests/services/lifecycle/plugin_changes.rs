@@ -154,7 +154,7 @@ async fn hook_cannot_wait_for_its_own_service() {
 
         async fn start(&self, host: &Host) -> nebula::Result<Children> {
             if let Some(service) = host.node().and_then(|node| node.service(host.service())) {
-                let removed = service.remove_plugin("Selfish").await;
+                let removed = service.remove_plugin("WaitsForOwnService").await;
                 self.0.note(removed.unwrap_err().to_string());
                 self.0.note(service.pause("now").await.unwrap_err().to_string());
                 self.0.note(service.stop().await.unwrap_err().to_string());

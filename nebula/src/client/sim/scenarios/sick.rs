@@ -102,7 +102,7 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
 #[test]
 fn frozen_server_gets_no_calls_after_its_detection() {
     const DETECTED_AT: Time = FAULT_START + 3500 * MS;
-    seeds::each("scenarios::sick::silent_server_gets_no_calls_after_its_detection", 50, |seed| {
+    seeds::each("scenarios::sick::frozen_server_gets_no_calls_after_its_detection", 50, |seed| {
         let all = run_with_fault(seed, plan(seed), Health::Silent)?;
         for call in failed(&all) {
             let may_have =
