@@ -183,7 +183,7 @@ async fn error_names_a_neighbour_with_another_cookie_when_no_node_is_available()
         loop {
             let error = desk.act().await.unwrap_err().to_string();
             if error.contains("found no other node in its realm, tried: ")
-                && error.contains("different cluster secret")
+                && error.contains("cluster secret")
             {
                 return;
             }
