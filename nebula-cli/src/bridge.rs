@@ -98,7 +98,8 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
         error => usage(error),
     })?;
     let (cluster, address) = (&command.cluster, bridge.outer().local_addr());
-    // Install the signal handlers first: a reader of this line may send a signal immediately.
+    // Install the signal handlers first: a script may send a signal as soon as this line is
+    // printed.
     let announce = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };
     let (result, ()) = tokio::join!(biased; bridge.run_until_signal(), announce);
     result.map_err(|error| CommandError::NotRun(error.to_string()))

@@ -60,7 +60,7 @@ fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
         (None, true, false) => {
             format!("{reason}; for a cluster on other machines, set `--seed HOST:PORT`")
         }
-        // The reason refers to a realm that the user did not ask for.
+        // Omit `reason`, because it names a realm that the user did not specify.
         (None, false, false) => {
             "no node runs on this machine as this user; run as root to find the nodes of \
              other users, or set `--realm` and `--seed HOST:PORT` for a remote cluster"

@@ -43,8 +43,8 @@ pub(crate) async fn drain(
     print(other.name(), "drained", output)
 }
 
-/// Waits briefly until the next command would show the new state, which propagates with the load
-/// metrics.
+/// Waits briefly until the new state is visible to later commands. The state propagates with the
+/// load metrics.
 async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
     let is_shown = |other: NodeInfo| other.runtime().is_some_and(|it| it.is_drained == is_drained);
     let shown = async {

@@ -19,7 +19,8 @@ const MAX_NOTES: usize = 10;
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum ListScope {
     Live,
-    /// The default. It omits nodes that left gracefully, because scripts wait until those are gone.
+    /// The default. Omits nodes that left gracefully, because scripts wait for them to disappear
+    /// from the list.
     LiveAndLost,
     All,
 }

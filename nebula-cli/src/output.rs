@@ -13,8 +13,8 @@ use crate::error::{CommandError, CommandResult};
 impl CommandError {
     pub(crate) fn print(&self) {
         if let Some(text) = self.text() {
-            // Part of the message may come from another node, and must not pass for a separate
-            // line.
+            // Part of the message may come from another node, so indent it to prevent line
+            // spoofing.
             eprintln!("nebula: {}", escaped(text).replace('\n', "\n  "));
         }
     }

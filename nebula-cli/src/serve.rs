@@ -45,7 +45,8 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
     })?;
     let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
     let tcp = port.map(|port| format!(", and at TCP port {port}"));
-    // Install the signal handlers first: a reader of this line may send a signal immediately.
+    // Install the signal handlers first: a script may send a signal as soon as this line is
+    // printed.
     let announce =
         async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
     let (result, ()) = tokio::join!(biased; node.run_until_signal(), announce);

@@ -210,7 +210,7 @@ fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Optio
 
 /// The busiest methods of a node, and the causes of its failed outgoing calls.
 ///
-/// Each list gets half of the lines if needed. The busiest actors share the lines of the methods.
+/// Each list gets half of the lines if needed. The busiest actors are listed in the methods' half.
 fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let reports = [("", report)];
     let (methods, failures) = (method_rows(&reports, None), failure_rows(&reports, None));

@@ -45,8 +45,8 @@ pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
     lines
 }
 
-/// Whether a definition only wraps the content of a variant in its name. Such a wrapper is inlined
-/// into its enum.
+/// Whether a definition is only the externally tagged wrapper of an enum variant. Such a wrapper is
+/// inlined into its enum.
 fn is_wrapper(all: &SchemaDefinitions, name: &str) -> bool {
     let schema = all.get(name).unwrap_or(&Value::Null);
     name.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with("Variant")

@@ -1,5 +1,5 @@
-//! The `why` command, which explains which nodes a call would be routed to, and why not to the
-//! others.
+//! The `why` command, which explains which nodes are eligible for a call, and why the others are
+//! not.
 
 use std::time::Duration;
 

@@ -19,7 +19,7 @@ use crate::offers::{self, Offer, Source};
 use crate::state::{BridgeState, Direction};
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after startup a bridge does not report missing imports and exports.
+/// Startup grace period, during which missing imports and exports are not reported.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// What a bridge offers in one realm.

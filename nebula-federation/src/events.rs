@@ -1,9 +1,9 @@
 //! Forwards events between clusters.
 //!
-//! A bridge serves one stream per exported event name. Among the bridges of an importing cluster,
-//! the one that has been able to read the import for longest reads one stream from each exporting
-//! cluster and republishes the events. That bridge counts gaps in the sequence numbers, so that
-//! subscriptions learn how many events were lost in transit.
+//! A bridge serves one stream per exported event name. In an importing cluster, one bridge acts as
+//! the reader: the one that has had access to the import the longest. The reader consumes one
+//! stream from each exporting cluster and republishes the events. It counts gaps in the sequence
+//! numbers, so that subscriptions learn how many events were lost in transit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -109,14 +109,14 @@ impl Route {
         let via = Via::read(call.headers.get(VIA_HEADER));
         let object = call.headers.get(KEY_HEADER);
         let turn = if object.is_some() { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) };
-        // A type key that matches no signature identifies the caller's types. Only a node that has
-        // the types can check it.
+        // A type key that matches no signature identifies the caller's types, and can be validated
+        // only by a node that has those types.
         let is_signature =
             ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
         let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
         let clusters = self.clusters.iter().zip(ids).enumerate();
         for (cluster, (_, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
-            // Calls to an actor try the nodes in the ranking of the actor key, regardless of load.
+            // Actor calls try the nodes in the order ranked for the actor key, regardless of load.
             let ranked = object.map(|object| keyed::ranked_providers(view, method, object));
             let providers = ranked.as_deref().unwrap_or(view.providers(method));
             let is_only_one = ids.len() == 1 && providers.len() == 1;
@@ -260,7 +260,8 @@ impl ForwardedCall {
                 error => return Err(error),
             }
         }
-        // A rejection must not hide that an earlier node may have run the method.
+        // Prefer the lost-node error to a rejection, because an earlier node may have run the
+        // method.
         Err(lost.unwrap_or(refusal))
     }
 

@@ -16,7 +16,7 @@ use crate::error::BridgeError;
 /// Length limits in bytes, chosen so that every combined name fits into a node record.
 const MAX_CLUSTER_BYTES: usize = 32;
 const MAX_NAME_BYTES: usize = 80;
-/// Hop limit: the maximum number of clusters that a call may have left.
+/// Hop limit: the maximum number of cluster boundaries that a call may cross.
 const MAX_HOPS: usize = 4;
 /// Wildcard for any cluster in an import.
 const ANY: &str = "*";
@@ -81,7 +81,7 @@ impl AllowList {
     }
 }
 
-/// The clusters that a call has left, starting with its origin.
+/// The path of a call: the clusters that it has passed through, starting with its origin.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Via<'h>(&'h str);
 
@@ -124,7 +124,7 @@ impl<'h> Via<'h> {
     }
 }
 
-/// The error message for a routing loop: a call back to a cluster that it has left.
+/// The error message for a routing loop: a call to a cluster that is already on its path.
 pub(crate) fn routing_loop_message(cluster: &str) -> String {
     format!("routing loop: the call has already left cluster `{cluster}`")
 }

@@ -31,7 +31,7 @@ pub struct Quota {
     /// MiB.
     ///
     /// Zero is treated as one. A call that has started runs to completion, and later calls are
-    /// rejected until its bytes are paid off.
+    /// rejected until the quota has refilled enough to cover its bytes.
     pub bytes_per_second: u64,
 }
 

@@ -30,7 +30,7 @@ const TIMEOUT_HEADER: &str = "nebula-timeout";
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time within which the next [`MIN_PROGRESS`] bytes of a body, or its remainder, must arrive.
 const BODY_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// In bytes.
+/// Minimum number of bytes that count as progress.
 const MIN_PROGRESS: usize = 16 << 10;
 /// The trace context header, which is propagated into the cluster.
 pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";

@@ -180,7 +180,7 @@ const END_HEADER: &str = "nebula-end";
 const FIRST_ITEM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keep-alive interval: an idle stream sends a space, because proxies time out after 60 s.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// Time for the items before a failure to reach the client, before the connection is reset.
+/// Delay before a failed stream's connection is reset, so that earlier items reach the client.
 const RESET_DELAY: Duration = Duration::from_millis(200);
 /// How long a failed response to an HTTP/1.0 client stays open if the server cannot reset the
 /// connection.

@@ -123,7 +123,7 @@ impl<'a> From<&'a tokio_postgres::Transaction<'_>> for Transaction<'a> {
     }
 }
 
-/// For a client on which the application has run `begin` itself.
+/// For a client on which the application has started a transaction manually, with `begin`.
 impl<'a> From<&'a tokio_postgres::Client> for Transaction<'a> {
     fn from(client: &'a tokio_postgres::Client) -> Self {
         Self(DriverTransaction::TokioPostgres(client))

@@ -27,8 +27,8 @@ pub(crate) struct Table {
     needs: i32,
 }
 
-/// Migrates the table. If its format is current or newer, this changes nothing and needs no
-/// privilege to do so.
+/// Migrates the table. If its format is current or newer, this is a no-op and needs no DDL
+/// privileges.
 pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError> {
     check_encoding(connection).await?;
     let table = match read(connection).await? {

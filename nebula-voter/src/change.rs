@@ -22,7 +22,7 @@ use crate::exchange::{
 
 /// Timeout for new voters to catch up on the log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
-/// A voter counts as live if it has had the whole log within this time.
+/// A voter counts as live if it was fully caught up within this time.
 const LIVENESS_WINDOW: Duration = Duration::from_secs(1);
 /// Timeout for a membership correction, which is retried later.
 const CORRECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,8 +159,8 @@ impl VoterEngine {
         let Some(voters) = membership.get_joint_config().first() else { return Ok(()) };
         let is_changing = membership.get_joint_config().len() > 1;
         if !voters.contains(&self.id) {
-            // This voter briefly remains leader without a vote, or has a vote only if the change
-            // completes.
+            // This voter is briefly still the leader, but is not a member, or is a member only if
+            // the change completes.
             return match is_changing && self.transfer_leadership(|id| voters.contains(&id)).await {
                 true => Err(ChangeRefused::NotLeading),
                 false => Ok(()),

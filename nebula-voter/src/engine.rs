@@ -246,8 +246,9 @@ impl VoterEngine {
 
     /// Whether all voters support the commands added after 0.1.0-beta.
     ///
-    /// An absent voter is assumed to support them if all voters have done so before. Until then,
-    /// running voters that are not members yet also count, because they may join.
+    /// An absent voter is assumed to support the commands if all voters supported them at some
+    /// earlier point. Until that point, running voters that are not members yet also count, because
+    /// they may join.
     pub(crate) fn all_support_new_commands(&self) -> bool {
         let have_known = self.state.borrow().table.has_new_commands();
         let listed = listed_voters(&self.node);
@@ -288,8 +289,8 @@ impl VoterEngine {
         }
     }
 
-    /// Returns the `voters` that are not voting, by name. A stopped voter has a reason; the others
-    /// are not visible.
+    /// Returns the `voters` that are not voting, by name. The value is the failure reason for a
+    /// stopped voter, and `None` for a voter that is missing from the service directory.
     pub(crate) fn absent_voters<'v>(
         &self,
         voters: &'v BTreeMap<u64, String>,

@@ -145,7 +145,7 @@ enum RaftAnswer {
     Snapshot(Vote<u64>),
 }
 
-/// Encodes the message announcing that the leader has stepped down and naming its successor: see
+/// Encodes the leader's step-down message, which names its successor: see
 /// [`leadership_transfer`](crate::leadership_transfer).
 pub(crate) fn step_down_message(successor: Vote<u64>) -> Option<Bytes> {
     let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());

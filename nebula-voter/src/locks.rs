@@ -21,8 +21,7 @@ const MAX_NODE_NAME_BYTES: usize = 255;
 /// Maximum number of free locks per response. They are sampled at random, so that nodes try
 /// different locks.
 const MAX_FREE_LOCKS: usize = 64;
-/// Delay before a call that waits for free locks checks again, after an unrelated lock was
-/// released.
+/// Delay before a long poll for free locks checks again, after an unrelated lock was released.
 const FREE_LOCKS_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// The lock service of a voter.
@@ -44,7 +43,7 @@ impl LockService {
         }
         tokio::select! {
             _ = timeout(MAX_WAIT, next) => Ok(()),
-            // Another voter now learns of changes sooner.
+            // Redirect the caller, because the new leader sees changes sooner.
             () = engine.lost_leadership(leader) => Err(engine.not_leading()),
         }
     }

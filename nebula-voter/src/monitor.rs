@@ -12,8 +12,7 @@ use crate::engine::VoterEngine;
 use crate::exchange::DiskUsage;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Startup grace period, during which it is normal for voters that start together to wait for each
-/// other.
+/// Startup grace period, during which voters are expected to be waiting for each other.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops, even after the voter has stopped voting.

@@ -1,5 +1,5 @@
-//! Raft pre-vote: a voter starts an election only if a majority hears from no leader and would
-//! elect it.
+//! Raft pre-vote: a voter starts an election only if a majority has no contact with a leader and
+//! would vote for it.
 //!
 //! By itself, `openraft` starts an election as soon as the election timeout expires. A restarted or
 //! partitioned voter would then depose a leader that all other voters follow, and a voter with a
@@ -21,8 +21,7 @@ use crate::exchange::{VoterExchangeClient, listed_voters, supports_new_commands}
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between the pre-vote rounds of a voter without a leader.
 const PRE_VOTE_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum duration of an election, unless two candidates compete. The election must then be
-/// retried.
+/// Maximum duration of an uncontested election. After a split vote, the election must be retried.
 const ELECTION_TIME: Duration = Duration::from_millis(500);
 
 /// When this voter last heard from the leader, or from a candidate that it voted for.
@@ -54,7 +53,7 @@ impl VoterEngine {
         may_vote && (own <= last_entry || cfg!(mutant = "shorter_log_stands"))
     }
 
-    /// Starts an election whenever this voter hears from no leader and wins the pre-vote.
+    /// Starts an election whenever this voter has no contact with a leader and wins the pre-vote.
     pub(crate) async fn run_elections(&self) {
         loop {
             sleep(PRE_VOTE_INTERVAL).await;

@@ -58,7 +58,7 @@ impl Plugin for ReadinessGate {
             let listed = listed_voters(&engine.node);
             let reached = voters.keys().filter(|id| listed.contains_key(id)).count();
             if reached <= voters.len() / 2 {
-                // The next voters may not be started until this node is ready.
+                // The rollout may not start the remaining voters until this node is ready.
                 return Ok(());
             }
         }

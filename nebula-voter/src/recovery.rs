@@ -31,7 +31,7 @@ impl VoterEngine {
         let Ok(_changing) = self.changing.try_lock() else {
             return refuse("another membership change is in progress");
         };
-        // After this time, no holder relies on a lock that these voters know of.
+        // By this deadline, the leases of all locks that these voters know of have expired.
         let until = Instant::now() + EXPIRES_AFTER;
         while Instant::now() < until {
             if self.hears_leader() {

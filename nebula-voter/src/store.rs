@@ -258,7 +258,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
             flushed.log_io_completed(Ok(()));
             return Ok(());
         };
-        // A membership change alters which voters count, so every voter must have it durably.
+        // A membership change alters the quorum, so it must be durable on every voter.
         let changes_voters =
             entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         // Hold the lock until the write order is fixed.

@@ -30,7 +30,7 @@ pub(crate) struct LeaderId {
 ///
 /// A command's semantics must never change, because voters of different releases must compute the
 /// same table. Add new commands at the end, and write them only if [all voters support
-/// them](crate::engine::VoterEngine::all_know_new_commands).
+/// them](crate::engine::VoterEngine::all_support_new_commands).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
     /// The first command of every leader. The group's very first `Begin` makes fencing tokens start
@@ -297,8 +297,8 @@ impl LockTable {
         })
     }
 
-    /// Whether a waiting claim now holds its lock. Returns `NoSession` if the claim is no longer
-    /// even waiting.
+    /// Whether a waiting claim now holds its lock. Returns `NoSession` if the claim is neither the
+    /// holder nor queued.
     pub(crate) fn claim_state(&self, claim: Claim, name: &str) -> Outcome {
         match self.lock(name) {
             Some(lock) if lock.holder == claim => Outcome::Held(lock.token),

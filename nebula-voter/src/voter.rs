@@ -196,7 +196,7 @@ fn config() -> Config {
         heartbeat_interval: 250,
         election_timeout_min: 500,
         election_timeout_max: 1000,
-        // `stand_for_election` triggers elections, after a pre-vote.
+        // `run_elections` triggers elections, after a pre-vote.
         enable_elect: false,
         install_snapshot_timeout: 10_000,
         // Up to 1200 entries are in memory, each with up to 256 commands.

@@ -158,7 +158,7 @@ impl Voters {
         answers.join_all().await
     }
 
-    /// Returns the leader's view after the change, if the leader reports it.
+    /// Changes the membership, and returns the leader's resulting view if the leader reports one.
     pub(crate) async fn change(
         &self,
         change: VoterChange,

@@ -54,7 +54,8 @@ impl JournalWriter {
         }
         tokio::spawn(async move {
             while let Some(first) = queue.writes.recv().await {
-                // A dedicated thread would not keep the virtual clock from advancing.
+                // Unlike a dedicated thread, `spawn_blocking` keeps the virtual clock from
+                // auto-advancing.
                 let write = spawn_blocking(move || {
                     queue.write(first);
                     queue
@@ -156,7 +157,7 @@ pub(crate) struct UnsyncedEntries(watch::Sender<UnsyncedBatches>);
 struct UnsyncedBatches {
     /// In log order.
     batches: VecDeque<UnsyncedBatch>,
-    /// The error that prevents these batches from ever reaching the disk.
+    /// The write error, if these batches can no longer become durable.
     failed: Option<String>,
 }
 

@@ -9,12 +9,12 @@ use crate::limits;
 use crate::sync::Mutex;
 use crate::wire::{Message, put_frame};
 
-/// The time that a closed lane waits for the peer to acknowledge the last bytes.
+/// How long a closed lane waits for the peer to acknowledge the last bytes.
 const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// The capacity that each of the two buffers of an unused lane keeps, in bytes.
+/// The capacity in bytes that an idle lane retains in each of its two buffers.
 const MIN_CAPACITY: usize = 512;
-/// The capacity that a used lane keeps, as a multiple of its longest batch.
+/// The capacity that an active lane retains, as a multiple of its longest batch.
 const CAPACITY_FACTOR: usize = 4;
 
 /// The sending half of a lane, the shared stream for a connection's small messages. Callers append
@@ -22,8 +22,8 @@ const CAPACITY_FACTOR: usize = 4;
 #[derive(Debug, Default)]
 pub(crate) struct LaneSender {
     buffer: Mutex<LaneBuffer>,
-    /// The lane is closed, or so full that callers must wait. Written under the buffer's lock, and
-    /// read without it.
+    /// The lane is closed, or full enough to apply backpressure. Written under the buffer's lock,
+    /// and read without it.
     crowded: AtomicBool,
     /// Notified when a full lane has capacity again or is closed.
     emptied: Notify,
@@ -48,7 +48,7 @@ struct LaneBuffer {
 pub(crate) struct LaneClosed;
 
 impl LaneSender {
-    /// Creates a lane on which these bytes are written first.
+    /// Creates a lane that writes `bytes` before any message.
     pub(crate) fn with_initial_bytes(bytes: Vec<u8>) -> Self {
         let buffer = Mutex::new(LaneBuffer { bytes, ..LaneBuffer::default() });
         Self { buffer, ..Self::default() }
@@ -171,7 +171,7 @@ impl LaneSender {
     }
 
     /// Resolves to `true` when there is data to write, and to `false` when the lane is empty and
-    /// closed. If it has to wait, it keeps the allocation of `batch` for the next batch.
+    /// closed. While pending, stores the allocation of `batch` for reuse.
     fn poll_filled(&self, batch: &mut Vec<u8>, cx: &Context<'_>) -> Poll<bool> {
         let mut buffer = self.buffer.lock();
         if !buffer.bytes.is_empty() {

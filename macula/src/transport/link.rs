@@ -53,7 +53,7 @@ const MESSAGES_PER_YIELD: u32 = 256;
 #[derive(Debug)]
 pub(crate) struct PeerLink {
     pub(crate) peer: Member,
-    /// This node dialled; otherwise the peer did.
+    /// Whether this node initiated the connection.
     pub(crate) dialled: bool,
     /// A token that is equal at both ends and unique per connection. It is the tie-breaker between
     /// duplicate connections.
@@ -64,7 +64,7 @@ pub(crate) struct PeerLink {
     lane_budget: LaneBudget,
     pub(crate) pings: PendingPings,
     pub(crate) items: ItemStreams,
-    /// The transfers that the peer has requested and that are in progress.
+    /// Permits for the in-flight transfers that the peer has requested.
     pub(crate) transfers: Arc<Semaphore>,
     /// Cancelled when the connection has closed and reading has finished.
     pub(crate) closed: CancellationToken,
@@ -75,7 +75,7 @@ pub(crate) struct PeerLink {
     is_udp: bool,
     /// The packets go through a relay.
     pub(crate) is_relayed: bool,
-    /// One of the two nodes is a relay, which the other one reaches over TCP.
+    /// One endpoint is a relay, and the other reaches it over TCP.
     pub(crate) is_tunnelled: bool,
     /// One of the two nodes is hidden.
     pub(crate) has_hidden_node: bool,
@@ -136,8 +136,8 @@ impl PeerLink {
         is_udp: bool,
     ) -> (Arc<Self>, LaneStream) {
         let mut token = [0; 8];
-        // The connection is established, so keying material exists; otherwise the token breaks no
-        // ties.
+        // The connection is established, so keying material exists. On failure, the token would
+        // just be useless as a tie-breaker.
         let _ = connection.export_keying_material(&mut token, TOKEN_LABEL, b"");
         // Small messages take priority over queued data of large ones. This cannot fail, because
         // the stream is open.
@@ -260,7 +260,7 @@ impl PeerLink {
             && NodeIdPrefix::at(&self.peer.addr).is_none()
     }
 
-    /// Pushes an answer. It is dropped without an error if this node has closed the lane itself.
+    /// Queues a response. Silently drops it if the lane was closed locally.
     pub(crate) fn answer(&self, message: &Message) -> Result<(), ProtocolViolation> {
         match self.lane.push(message) {
             Err(LaneClosed) if self.lane.overflowed() => Err(ProtocolViolation::NotReading),
@@ -345,7 +345,7 @@ impl PeerLink {
                 self.dispatch(frame, receiver, &mut now)?;
             }
             if since_yield >= MESSAGES_PER_YIELD {
-                // Replies are written first, however much there is to read.
+                // Yield, so that continuous reads cannot starve the writing of replies.
                 since_yield = 0;
                 tokio::task::yield_now().await;
             }
@@ -371,11 +371,12 @@ impl PeerLink {
                 Ok(())
             }
             Message::StreamReply { call, state, headers, items } => {
-                // The bytes are copied, so that a slow reader does not keep the receive buffer.
+                // Copy the bytes, so that a slow reader does not pin the receive buffer.
                 self.items.begin(call, state, headers, Bytes::copy_from_slice(&items));
                 Ok(())
             }
-            // The answer to a liveness ping, for which any message would do.
+            // The response to a liveness ping. Any message proves liveness, so there is nothing to
+            // do.
             Message::Pong(0) => Ok(()),
             Message::Pong(number) => {
                 self.pings.answer(number);

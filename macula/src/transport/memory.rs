@@ -78,8 +78,8 @@ struct MemoryNetworkState {
 impl MemoryNetwork {
     /// Creates a network without sockets or faults.
     ///
-    /// With the same seed, the same datagrams of a direction are lost, delayed and duplicated,
-    /// provided that the same number is sent in that direction under the same faults.
+    /// With the same seed, the same datagrams are lost, delayed and duplicated in each direction,
+    /// provided that the datagram count and the faults of that direction are the same.
     pub fn new(seed: u64) -> Self {
         let state = MemoryNetworkState {
             seed,

@@ -33,7 +33,7 @@ pub(crate) const CLOSE_VIOLATION: VarInt = VarInt::from_u32(2);
 /// The close code of a dialler that has timed out.
 pub(crate) const CLOSE_GAVE_UP: VarInt = VarInt::from_u32(3);
 
-/// The reason why a connection to a peer failed.
+/// An error connecting to a peer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum DialError {
     #[error("timed out after {0:?}")]

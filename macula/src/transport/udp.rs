@@ -3,7 +3,7 @@
 //! quinn's socket is always registered for write readiness, which the kernel reports after every
 //! sent packet, and it reads until `WouldBlock`. Each of these costs a system call per message.
 //! This socket registers for write readiness only while it is full, and treats a read that does not
-//! fill its buffers as the last.
+//! fill all buffers as having drained the socket.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};

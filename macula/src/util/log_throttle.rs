@@ -1,8 +1,8 @@
 //! Rate-limits the log lines that peers can trigger.
 //!
-//! Guarantee: at most [`LogTopic::max_per_peer`] lines a minute per peer and kind of event, and at
-//! most [`LogTopic::max_peers`] peers with lines of one kind. Each line reports how many lines were
-//! suppressed before it. Memory use is bounded in the same way.
+//! Guarantee: for each kind of event, at most [`LogTopic::max_per_peer`] lines per minute are
+//! logged per peer, for at most [`LogTopic::max_peers`] peers. Each line reports how many lines
+//! were suppressed before it. Memory use is bounded in the same way.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -25,7 +25,7 @@ pub(crate) enum LogSubject {
     Address(IpAddr),
     /// A member.
     Node(NodeId),
-    /// This node, for events that others cause.
+    /// This node, for events that peers trigger.
     ThisNode,
 }
 
@@ -49,8 +49,8 @@ pub(crate) enum LogTopic {
 }
 
 impl LogTopic {
-    /// The number of peers about which lines of this kind may be written within a minute. Hundreds
-    /// of nodes join and leave when a cluster starts; for errors, a few examples are enough.
+    /// Maximum number of peers per minute for which this topic is logged. Hundreds of nodes join
+    /// and leave when a cluster starts; for errors, a few examples are enough.
     const fn max_peers(self) -> usize {
         match self {
             Self::Up | Self::Down => 512,
@@ -59,8 +59,8 @@ impl LogTopic {
         }
     }
 
-    /// The number of lines of this kind that may be written about one peer within a minute. The log
-    /// must show a restart of a node.
+    /// Maximum number of lines per peer and minute for this topic. High enough for the log to show
+    /// a node restart.
     const fn max_per_peer(self) -> u32 {
         match self {
             Self::Up | Self::Down | Self::Silent | Self::Answers => 8,
@@ -73,7 +73,7 @@ impl LogTopic {
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle(Mutex<BTreeMap<LogTopic, TopicLogBudget>>);
 
-/// The lines of one kind.
+/// Throttle state of one topic.
 #[derive(Debug, Default)]
 struct TopicLogBudget {
     peers: BTreeMap<LogSubject, PeerLogBudget>,
@@ -81,10 +81,10 @@ struct TopicLogBudget {
     others: u64,
 }
 
-/// The lines about one peer.
+/// Throttle state of one peer.
 #[derive(Debug)]
 struct PeerLogBudget {
-    /// The time at which the count restarts.
+    /// When the count resets.
     until: Instant,
     written: u32,
     left_out: u64,

@@ -9,7 +9,7 @@ use crate::identity::NodeId;
 /// A message between two admitted peers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Message {
-    /// Requests a call of a method. The reply has the same id.
+    /// Calls a method. The reply has the same id.
     Request {
         id: u64,
         method: u64,
@@ -29,7 +29,7 @@ pub(crate) enum Message {
         headers: Headers,
         body: Bytes,
     },
-    /// The caller no longer waits for this reply.
+    /// The caller cancelled the call.
     Cancel {
         id: u64,
     },
@@ -55,7 +55,7 @@ pub(crate) enum Message {
     GetMembers,
     /// The load reports that the sender has, encoded by the directory.
     LoadReports(Bytes),
-    /// The sender leaves the cluster.
+    /// The sender is leaving the cluster.
     Goodbye,
     /// The sender has answered every request that it started on this connection, and will start no
     /// more. Any unanswered request has not run.

@@ -19,7 +19,7 @@ pub(crate) enum ReplyStatus {
     Incompatible { theirs: [u8; 8] },
     /// Rejected before running: the node is shutting down, or the service is not accepting calls.
     Draining,
-    /// Rejected before running: no time was left before the deadline.
+    /// Rejected before running: the deadline had already expired.
     Expired,
     /// Rejected before running: the caller is not authorized. The body contains the reason, in a
     /// format that the caller may understand.

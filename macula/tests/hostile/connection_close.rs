@@ -9,7 +9,7 @@ use crate::raw_client::RawPeer;
 
 const GOODBYE: u8 = 11;
 const DONE: u8 = 13;
-/// More bytes than a connection accepts without a reader.
+/// More bytes than a connection buffers if the receiver does not read.
 const LONG: usize = 4 << 20;
 
 /// Requests a long reply, optionally reads it, and leaves. Returns whether the victim then reports

@@ -99,7 +99,8 @@ impl Victim {
         victim
     }
 
-    /// Checks that the victim answers, and that the expected number of other calls has begun.
+    /// Checks that the victim responds, and that `began` calls have started, excluding those of the
+    /// honest client.
     pub(crate) async fn expect_healthy(&self, began: usize) {
         self.serves().await;
         assert_eq!(self.began(), began, "handlers started");
@@ -110,7 +111,7 @@ impl Victim {
         assert_eq!(self.honest.view().providers(ECHO).len(), 1);
     }
 
-    /// Returns the number of other calls that have begun.
+    /// Returns the number of started calls, excluding those of the honest client.
     pub(crate) fn began(&self) -> usize {
         self.handler.began.load(Ordering::SeqCst)
     }

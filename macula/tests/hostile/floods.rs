@@ -97,7 +97,7 @@ async fn early_cancellation_is_kept_when_many_others_follow() {
     let victim = Victim::new().await;
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&[3, 101]).await;
-    // Other calls are answered, and cancelled too late.
+    // Unrelated calls complete before their cancellations arrive.
     let rounds = 100;
     for _ in 0..rounds {
         for id in (2..100).step_by(2) {
@@ -219,8 +219,8 @@ async fn changed_valid_frames_do_no_harm() {
                     frame.splice(place..place, [0xff; 4]);
                 }
             }
-            // No mutated frame may run a method, as a request with only its arguments changed
-            // could.
+            // Truncate requests so that no method runs: a request with only its arguments mutated
+            // would still be valid.
             if frame.first() == Some(&REQUEST) {
                 frame.truncate(17);
             }

@@ -182,7 +182,7 @@ async fn reused_request_id_closes_the_connection_and_cancels_its_calls() {
     lane.send_frame(&long_request(7, HANG)).await;
     assert_eq!(rude.closed().await, VIOLATION);
     victim.idle().await;
-    // The victim detects the second request when it begins.
+    // The duplicate id is detected only when the second request starts.
     victim.expect_healthy(2).await;
     assert_eq!(victim.mesh.serving(), 0);
 }
@@ -311,7 +311,7 @@ async fn call_ends_at_its_latest_allowed_deadline_when_the_peer_extends_it_endle
     let victim = Victim::new().await;
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
     expect_open(&mut lane).await;
-    // (timeout, extensions) and the time by which the call must have ended.
+    // Extension budget, number of extensions, and the time by which the call must have finished.
     for (room, extensions, over) in [(600, 2, 900), (6000, 3, 1200), (600, 0, 300), (0, 9, 300)] {
         let began = Instant::now();
         let (mesh, id) = (victim.mesh.clone(), rude.key.id());
@@ -331,8 +331,8 @@ async fn call_ends_at_its_latest_allowed_deadline_when_the_peer_extends_it_endle
             mesh.call_to(id, request).await
         });
         let number = lane.frame_of(REQUEST).await[1];
-        // Extensions of 300 ms, a thousand times, and one with the longest duration, for a call
-        // that does not exist.
+        // Send a thousand extensions of 300 ms, then one of the maximum duration for a nonexistent
+        // call.
         for _ in 0..1000 {
             lane.send_frame(&[EXTEND, number, 0xe0, 0xa7, 0x12]).await;
         }

@@ -1,6 +1,6 @@
 //! A member that speaks only protocol version 1, as 0.1.0-alpha and 0.1.0-beta do. Those releases
 //! close the connection on long headers, so such a member must never receive any. The same holds
-//! for the status that reports an unknown outcome.
+//! for the unknown-outcome status.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Signed records that are sent at the wrong time or in the wrong place.
+//! Signed records that are replayed when stale or in the wrong context.
 
 use std::time::Duration;
 

@@ -123,7 +123,7 @@ async fn caller_detects_a_server_crash_immediately() {
     assert_eq!((lost.executed(), lost), (Executed::Unknown, RpcError::Disconnected));
     until(&client, PATIENCE, "the server is removed", |mesh| mesh.view().nodes().len() == 1).await;
     assert!(crashed.elapsed() < DETECTION_TIMEOUT, "{:?}", crashed.elapsed());
-    // A new call to the node does not wait for it either.
+    // A new call to the node also fails fast.
     let refused = client.call_to(id, endless()).await.result.unwrap_err();
     assert_eq!(refused.executed(), Executed::No, "{refused}");
 }

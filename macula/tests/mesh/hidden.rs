@@ -14,7 +14,7 @@ use tokio::sync::broadcast::error::TryRecvError;
 use crate::fixture::{PATIENCE, Site, request, until};
 use crate::{ECHO, HANG, LATER, failure};
 
-/// The time in which the cluster would learn of a new node.
+/// Time for gossip about a new node to reach the whole cluster.
 const GOSSIP_TIME: Duration = Duration::from_secs(5);
 
 fn sees(mesh: &Mesh, nodes: usize) -> bool {
@@ -178,8 +178,8 @@ async fn member_unknown_to_the_contact_is_removed_when_it_is_unresponsive_or_lea
     tokio::time::sleep(GOSSIP_TIME).await;
     assert_eq!(events.try_recv(), Err(TryRecvError::Empty));
 
-    // No call reveals that the member is unresponsive, and its connection stays open for much
-    // longer.
+    // The member must be detected as unresponsive without any call, and long before its connection
+    // times out.
     network.unplug(addr(2));
     members[1].abort();
     until(&hidden, Duration::from_secs(3), "the unresponsive member is removed", lists(2)).await;

@@ -348,7 +348,7 @@ async fn start_on_a_taken_port_fails_with_advice() {
     assert!(error.contains("choose another address"), "{error}");
 }
 
-/// A message between two nodes may be lost or redundant.
+/// Discovery tolerates lost and redundant messages.
 #[tokio::test(start_paused = true)]
 async fn four_nodes_discover_each_other_despite_packet_loss() {
     for seed in 0..20 {

@@ -65,7 +65,7 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
 }
 
 pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
-    /// How far the node's clock is ahead of the local clock, and how far behind.
+    /// The node's clock skew relative to the local clock, as `(ahead, behind)`.
     fn difference(response: &ReportResponse) -> Option<(Duration, Duration)> {
         let theirs = response.report.as_ref().ok()?.time;
         // The node read its clock at some point during the call.

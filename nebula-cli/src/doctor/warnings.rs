@@ -21,8 +21,8 @@ const RETENTION_SECONDS: u64 = 300;
 /// How warnings of one kind are classified.
 struct WarningRule {
     check: &'static str,
-    /// Seconds after the last occurrence for which the warning is a problem, if ever, and for which
-    /// it is shown.
+    /// How long after its last occurrence the warning counts as a problem (`None` for never), and
+    /// how long it is shown, in seconds.
     problem_for: Option<u64>,
     shown_for: u64,
     remedy: &'static str,

@@ -34,7 +34,7 @@ pub(super) struct Selection {
     yes: bool,
 }
 
-/// A change and the words that describe it.
+/// A change, with the wording used for it in output.
 #[derive(Clone, Copy)]
 pub(super) struct Operation {
     change: Change,

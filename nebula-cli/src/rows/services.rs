@@ -191,8 +191,8 @@ fn gather<'r>(
     all
 }
 
-/// The row of a service that is missing from the directory. `None` if the directory only lags, or
-/// if the service is unknown.
+/// The row of a service that is missing from the directory. `None` if the directory is merely
+/// stale, or if the service is unknown.
 fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
     if known.instances.iter().any(|(_, instance)| instance.takes_calls) {
         return None;

@@ -100,7 +100,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         assert!(text(shown).contains(expected), "{args:?}: {output:?}");
         assert!(!output.stdout.contains(&0x1b) && !output.stderr.contains(&0x1b), "{args:?}");
     }
-    // None of these commands was seen by the nodes.
+    // The CLI never appeared as a cluster member.
     assert_eq!(web.nodes().len(), 2);
     lock.release().await;
     web.shutdown().await.unwrap();

@@ -45,7 +45,7 @@ async fn call_crosses_bridge_within_deadline_when_local_nodes_are_unresponsive()
 
 #[tokio::test(start_paused = true)]
 async fn call_stays_local_when_only_the_next_node_is_unresponsive() {
-    // One of the two nodes that were not called is next in line.
+    // The failover target is one of the two nodes that were not called, so test both.
     for silent in 0..2 {
         let mut shop = Shop::start(1).await;
         let mut near = Vec::new();
@@ -86,7 +86,7 @@ async fn call_crosses_bridge_when_rejected_in_the_local_cluster() {
     let near = node.serve(Service::new(Shelf::new("near"))).await.unwrap();
     offered(&shop.till, "Stock", 1).await;
     assert_eq!(StockClient::new(&node).left(0).await.unwrap(), "near");
-    // The till has not learned of the pause yet.
+    // The calling node has not learned of the pause yet.
     near.pause("inventory").await.unwrap();
     assert_eq!(shop.stock.take(0, false).await.unwrap(), "far");
     assert_eq!(StockClient::new(&node).take(0, false).await.unwrap(), "far");

@@ -263,7 +263,8 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<StopPhase>) {
     // Disable Nagle's algorithm: events are small and should not be delayed.
     let _ = stream.set_nodelay(true);
-    // Otherwise a slow client must read megabytes before the next write shows progress.
+    // Limit unsent data, or a slow client would have to read megabytes before a write makes
+    // progress.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10);
     let (stream, connection) = ConnectionStream::new(stream);
@@ -283,7 +284,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
     let served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut served = pin!(served);
     tokio::select! {
-        // Read a request that has already arrived first.
+        // Prefer a request that has already arrived over the shutdown.
         biased;
         _ = &mut served => return,
         _ = phases.wait_for(|phase| *phase == StopPhase::Closing) => {}

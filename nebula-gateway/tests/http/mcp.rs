@@ -171,7 +171,7 @@ async fn only_listed_methods_are_tools() {
         assert_eq!(post(&app, "/mcp", &[], &body).await.1["error"]["code"], -32602, "{name}");
     }
     assert_eq!(nodes.payments(), 0);
-    // Nor is a tool exposed in any other way.
+    // A tool is not exposed through any other route either.
     assert_eq!(post(&app, "/Bank/show", &[], r#"[{"cents":1}]"#).await.0, 404);
     let document = app.oneshot(Request::get("/openapi.json").body(Body::empty()).unwrap()).await;
     let document = to_bytes(document.unwrap().into_body(), 1 << 20).await.unwrap();

@@ -24,7 +24,7 @@ use self::actor::{Act, Actor, ITEMS, METHODS, PHASES, Phase};
 /// What terminates a call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum End {
-    /// The method or its stream.
+    /// The method or its stream terminates the call.
     Method(Act),
     /// The timeout of the method.
     Timeout,
@@ -104,7 +104,7 @@ impl Case {
     }
 }
 
-/// The end of a response, as its client sees it.
+/// How a response terminated, as seen by the client.
 #[derive(Debug, PartialEq)]
 enum ResponseEnd {
     Complete,
@@ -144,7 +144,7 @@ async fn ask(app: Router, request: Request<Body>) -> (usize, ResponseEnd) {
     (text.matches("\"item\"").count(), told)
 }
 
-/// Runs a case, and reports anything wrong with how it terminated.
+/// Runs a case, and reports any deviation from the expected termination.
 async fn check(
     mut cluster: Cluster,
     case: Case,

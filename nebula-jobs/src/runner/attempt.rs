@@ -30,7 +30,7 @@ pub(super) struct Attempt {
     is_recurring: bool,
     /// How long the job had been due, in seconds.
     late: f64,
-    /// When the lease was requested, which is before it started in the database.
+    /// When the lease was requested: a lower bound for its start in the database.
     asked: Instant,
 }
 

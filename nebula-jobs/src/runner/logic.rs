@@ -87,12 +87,12 @@ pub(crate) struct History {
     /// Attempts started, including the current one.
     pub(crate) attempts: u32,
     pub(crate) max_attempts: u32,
-    /// How long all of the job's calls have been rejected.
+    /// How long the job's calls have been continuously rejected.
     pub(crate) refused_for: Duration,
 }
 
 impl History {
-    /// Whether the final attempt was lost with its runner, which the call may have crashed.
+    /// Whether the runner was lost during the final attempt, possibly because the call crashed it.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.attempts > self.max_attempts
     }

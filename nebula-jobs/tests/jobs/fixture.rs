@@ -114,8 +114,8 @@ pub(crate) struct TestQueue {
 }
 
 impl TestQueue {
-    /// Creates a site with a new database on the shared server. Its runner does not poll, so a job
-    /// runs only if the runner is notified of it.
+    /// Creates a test queue with a new database on the shared server. Its runner does not poll, so
+    /// a job runs only if the runner is notified of it.
     pub(crate) async fn new(database: &str) -> Self {
         Self::at(shared_server().database(database), |jobs| jobs.poll_interval(HOUR)).await
     }

@@ -123,7 +123,7 @@ struct JournalSummary {
     twice: u64,
 }
 
-/// Panics if a job or a key ran concurrently with itself, or if the jobs of a key ran out of order.
+/// Panics if two runs of the same job or key overlapped, or if the jobs of a key ran out of order.
 fn check_journal(journal: &[(String, u32, u64)]) -> JournalSummary {
     let mut verdict = JournalSummary::default();
     let (mut running, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());

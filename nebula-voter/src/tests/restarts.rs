@@ -93,7 +93,7 @@ fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_o
                 let all_are_new = upgraded == 2;
                 sleep(3 * SECOND + if all_are_new { NEW_COMMANDS_AFTER } else { ms(0) }).await;
                 take_lock(&job, &mut last).await;
-                // An election between voters of 0.1.0-beta may take too long for the holder.
+                // The holder's lease may expire during an election between 0.1.0-beta voters.
                 if let Some(next) = job.lock("invoices").try_now().await.unwrap() {
                     assert!(!lock.is_held() && next.token().get() > last);
                     last = next.token().get();

@@ -23,8 +23,8 @@ fn voters_of_leader(voters: &[(TestNode, RunningVoter)]) -> Vec<String> {
     voters.iter().find(|(_, voter)| voter.leads()).unwrap().1.voters()
 }
 
-/// One voter becomes three while some new voters are unavailable: crashed, or partitioned until the
-/// end.
+/// Grows the group from one voter to three while some new voters are unavailable: crashed, or
+/// partitioned until the end.
 #[test]
 #[ignore = "slow"]
 fn membership_is_unchanged_when_a_new_voter_is_unavailable() {
@@ -68,8 +68,8 @@ fn membership_is_unchanged_when_a_new_voter_is_unavailable() {
     }
 }
 
-/// Three voters become five, or two different ones. The leader or the new voters are partitioned
-/// between the two steps.
+/// Grows the group from three voters to five, or replaces two of the three. The leader or the new
+/// voters are partitioned between the two steps.
 #[test]
 #[ignore = "slow"]
 fn interrupted_membership_change_is_retried_or_rolled_back() {

@@ -90,7 +90,7 @@ fn each_job_moves_when_it_is_stopped_on_its_node() {
     run(45, async |mut cluster| {
         let _voters = start_voters(&mut cluster).await;
         let workers = Workers::start(&mut cluster, 2).await;
-        // Longer than a long poll for free locks stays open.
+        // Longer than the timeout of a long poll for free locks.
         sleep(25 * SECOND).await;
         for (job, running) in workers.first_jobs.iter().enumerate().step_by(9) {
             running.stop();

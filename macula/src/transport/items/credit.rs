@@ -133,8 +133,8 @@ impl ReceiveWindow {
         if self.read > self.granted { Err(ItemsError::Lost) } else { Ok(()) }
     }
 
-    /// Returns the credit to grant now, if half of the window is consumed, or if part of it is and
-    /// the grant interval has passed.
+    /// Returns the credit to grant now. A grant is due when half of the window is consumed, or when
+    /// any of it is consumed and the grant interval has passed.
     pub(super) fn grant(&mut self, budget: &WindowBudget, now: Instant) -> Option<u64> {
         // A sender that violates the protocol may have exceeded its credit.
         let left = self.granted.saturating_sub(self.read);

@@ -26,7 +26,7 @@ use crate::limits::STREAMING_CALLS;
 use crate::sync::Mutex;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
-/// The reason why items can no longer be sent or received.
+/// An error that terminates an item stream, in either direction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ItemsError {
@@ -89,7 +89,7 @@ struct ExpectedItems {
     has_begun: bool,
     /// The stream with the items, until it is taken.
     stream: Option<Box<ArrivedStream>>,
-    /// There is no stream, and none will come.
+    /// The stream was aborted, and will never be opened.
     is_aborted: bool,
 }
 
@@ -135,7 +135,7 @@ impl ItemStreams {
             state.calls -= usize::from(!id.is_input);
         }
         drop(state);
-        // Dropping a stream takes a lock of its own.
+        // Dropped after unlocking, because dropping a stream takes another lock.
         drop(forgotten);
     }
 

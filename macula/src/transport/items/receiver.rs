@@ -116,8 +116,8 @@ impl ItemReader {
         self.window.read(bytes as u64).inspect_err(|_| self.link.close_violated())
     }
 
-    /// Stops reading. For an input stream, notifies the caller, because its reply timeout starts
-    /// then.
+    /// Stops reading. For an input stream, notifies the caller, which then starts its reply
+    /// timeout.
     fn end(&mut self) {
         let had_ended = std::mem::replace(&mut self.has_ended, true);
         if self.id.is_input && self.window.has_begun() && !had_ended {

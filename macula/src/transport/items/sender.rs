@@ -25,7 +25,7 @@ pub struct ItemWriter {
     link: Arc<PeerLink>,
     id: ItemStreamId,
     credit: Arc<SendCredit>,
-    /// The bytes that were sent.
+    /// The number of bytes sent.
     sent: u64,
     state: ItemWriterState,
 }
@@ -206,8 +206,8 @@ impl Drop for ItemWriter {
         if let ItemWriterState::Unopened | ItemWriterState::Opening(_) = self.state
             && !self.id.is_input
         {
-            // There is no stream whose closing the caller could observe. If the link is closed, the
-            // caller observes that instead.
+            // No stream was opened, so signal the abort explicitly. If the link is closed, the
+            // caller sees the disconnect instead.
             self.reply(StreamReplyState::Aborted, Headers::new(), Bytes::new());
         }
         self.link.items.stop_sending(self.id);

@@ -1,9 +1,9 @@
 //! Decides whether a medium-sized body may use the lane.
 //!
 //! The lane costs a third less CPU time than a dedicated stream, but causes head-of-line blocking
-//! for small messages. Those cannot overtake data that QUIC has already sent either. So the lane
-//! takes as much as QUIC can send immediately, and dedicated streams take the rest, which on a slow
-//! path is every medium-sized body.
+//! for small messages. However, small messages can never overtake data that QUIC has already sent.
+//! So the lane carries as much as QUIC can send immediately, and dedicated streams carry the rest,
+//! which on a slow path is every medium-sized body.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -16,13 +16,14 @@ const IMMEDIATE_SEND_TIME: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
 pub(super) struct LaneBudget {
-    /// The connection's total of sent bytes once the last accepted body has been sent.
+    /// The value that the connection's sent-bytes counter will reach once the last accepted body is
+    /// sent.
     sent_after: AtomicU64,
 }
 
 impl LaneBudget {
-    /// Accepts a body of `length` bytes if it fits the budget. `sent` is the connection's total of
-    /// sent bytes, and `window` is the congestion window that it sends per `round_trip`.
+    /// Accepts a body of `length` bytes if it fits the budget. `sent` is the connection's
+    /// sent-bytes counter, and `window` is its congestion window, in bytes per `round_trip`.
     pub(super) fn take(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
         let budget = window as f64
             * IMMEDIATE_SEND_TIME.div_duration_f64(round_trip.max(IMMEDIATE_SEND_TIME));

@@ -52,8 +52,8 @@ impl PeerLink {
     }
 }
 
-/// Outstanding pings, by number. Several may be outstanding, and their answers may arrive together.
-/// Ping zero, which any message answers, is not tracked here.
+/// Outstanding pings, by number. Several may be outstanding, and their pongs may arrive together.
+/// Ping zero is not tracked here, because any message counts as its response.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPings {
     open: Mutex<BTreeSet<u64>>,

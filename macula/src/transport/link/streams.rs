@@ -107,7 +107,7 @@ impl PeerLink {
                 continue;
             }
             if receiver.rejects(&mut frames)? {
-                // It no longer matters whether the stream is stopped before its end.
+                // The message is rejected, so it does not matter if the stream has already ended.
                 let _ = stream.stop(CLOSE_DONE);
                 return Ok(());
             }

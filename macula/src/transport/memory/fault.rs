@@ -97,8 +97,9 @@ impl Faults {
     /// Drops everything for this fraction of the time, in outages of `length` on average.
     ///
     /// This is the Gilbert model over time instead of datagrams. Outage timing is independent of
-    /// traffic, whereas a loss burst lasts longer the less is sent, and longest when the sender
-    /// waits for it to pass. With a zero `length` nothing is lost, unless `share` is 1.
+    /// traffic, whereas a loss burst lasts longer at lower send rates, and longest if the sender
+    /// backs off until the burst is over. With a zero `length` nothing is lost, unless `share` is
+    /// 1.
     pub fn outages(self, share: f64, length: Duration) -> Self {
         let share = probability(share);
         let outages = if share >= 1.0 {
@@ -186,8 +187,8 @@ impl SimulatedPath {
 
     /// Returns the delays of the next datagram, which has `bytes` bytes and is sent `now`.
     pub(super) fn next(&mut self, faults: &Faults, bytes: usize, now: Instant) -> ArrivalDelays {
-        // All numbers are drawn for every datagram, so that no fault changes the random numbers of
-        // another.
+        // Always draw all random values, so that enabling one fault does not shift the random
+        // sequence of another.
         let [burst, loss, twice, held, first, second] =
             std::array::from_fn(|_| self.rng.random_range(0.0..1.0));
         let BurstLoss { begins, ends } = faults.burst;

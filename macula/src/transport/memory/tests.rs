@@ -56,7 +56,7 @@ async fn receive(socket: &dyn AsyncUdpSocket) -> Vec<Vec<u8>> {
 /// Receives all datagrams that are currently available.
 async fn drain(socket: &dyn AsyncUdpSocket) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
-    // The clock is paused, so this waits for nothing that is due.
+    // The clock is paused, so the timeout fires only when no datagram is due.
     while let Ok(mut some) = timeout(Duration::from_millis(1), receive(socket)).await {
         all.append(&mut some);
     }
@@ -304,7 +304,7 @@ async fn quinn_stalls_in_a_partition_and_resumes_after_it() {
     assert_eq!(timeout(Duration::from_secs(10), echoing).await.unwrap(), b"during");
 }
 
-/// A paused clock does not move while a connection waits for less than its precision.
+/// A paused clock does not advance for a wait that is shorter than its resolution.
 #[tokio::test(start_paused = true)]
 async fn long_transfers_finish_after_the_delay_is_removed() {
     let network = MemoryNetwork::new(7);

@@ -309,7 +309,7 @@ impl PendingProbes {
     /// Completes an address request with the relay's reply.
     pub(super) fn observed(&mut self, token: [u8; 8], addr: SocketAddr) {
         if let Some(request) = self.addr_requests.remove(&token) {
-            // The requester may have stopped waiting.
+            // The request may have been cancelled.
             let _ = request.send(addr);
         }
     }
@@ -327,7 +327,7 @@ impl PendingProbes {
         receiver
     }
 
-    /// Counts a probe that this node is about to send.
+    /// Consumes one probe from the search's budget, and returns whether the probe may be sent.
     pub(super) fn may_probe(&mut self, link: LinkToken) -> bool {
         let Some(search) = self.searches.get_mut(&link) else { return false };
         let left = search.probes_left.checked_sub(1);
@@ -451,7 +451,7 @@ mod tests {
         let mut quota = RelayQuota::new(RATE, start);
         for millis in 0..10_000 {
             let now = start + Duration::from_millis(millis);
-            // Twice as much as is allowed.
+            // Send at twice the rate limit.
             for _ in 0..20 {
                 passed += if quota.take(1100, RATE, now) { 1100 } else { 0 };
             }

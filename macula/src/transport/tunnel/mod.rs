@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 pub(crate) use self::accept::TunnelListener;
 pub(crate) use self::dial::TunnelTarget;
 
-/// The port that firewalls and proxies allow.
+/// The HTTPS port, which firewalls and proxies allow.
 pub(crate) const HTTPS_PORT: u16 = 443;
 
 /// The prefix of tunnel addresses. It is in the unique local range (RFC 4193), and never routed.

@@ -30,7 +30,7 @@ const LAST_PACKETS_TIME: Duration = Duration::from_millis(200);
 /// A tunnel's address, and complete length-prefixed datagrams received through it.
 type Arrival = (SocketAddr, Bytes);
 
-/// A UDP socket that also has tunnels.
+/// A UDP socket that also sends and receives through tunnels.
 #[derive(Debug)]
 pub(crate) struct TunnelSocket {
     udp: Arc<dyn AsyncUdpSocket>,
@@ -112,14 +112,15 @@ impl TunnelSocket {
         OpenTunnel { socket: Arc::clone(self), tunnel }
     }
 
-    /// Keeps the tunnel at this address until [`end`](Self::end), since a node of the realm is at its other end.
+    /// Keeps the tunnel at this address open until [`end`](Self::end), because its peer has
+    /// authenticated as a node of the realm.
     pub(crate) fn admit(&self, addr: SocketAddr) {
         if let Some(tunnel) = self.tunnels.lock().get(&addr) {
             tunnel.is_admitted.store(true, Relaxed);
         }
     }
 
-    /// Closes the tunnel at this address after its last packets.
+    /// Closes the tunnel at this address, after a grace period for its last packets.
     pub(crate) fn end(&self, addr: SocketAddr) {
         if let Some(tunnel) = self.tunnels.lock().get(&addr) {
             tunnel.ended.cancel();

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Headers that may be sent.
+/// Generates valid headers.
 pub(crate) fn headers() -> impl Strategy<Value = Headers> {
     prop::collection::btree_map("[a-z0-9._-]{1,20}", ".{0,40}", 0..8).prop_map(|pairs| {
         let mut headers = Headers::new();

@@ -1,4 +1,4 @@
-//! Packets with a spoofed source address: the replies go to a host that requested nothing.
+//! Packets with a spoofed source address, whose replies are reflected to a third party.
 
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -122,7 +122,7 @@ async fn unvalidated_address_receives_no_packet_after_three_times_what_it_sent()
     test_support::isolate!();
     // This is enough time for several retransmissions of unacknowledged packets.
     let victim = Victim::with(|limits| limits.admission_timeout = PATIENCE).await;
-    // The client sends as many packets as it does without a reply, or only one or two of them.
+    // The client sends one packet, two packets, or all its retransmissions.
     let limits = [1, 2, usize::MAX];
     let spoofers = limits.map(|most| Spoofer::new(&victim, unused_addr(most & 0xff), most));
     sleep(PATIENCE).await;

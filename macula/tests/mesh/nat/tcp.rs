@@ -107,7 +107,7 @@ async fn nodes_in_one_network_call_each_other_directly_when_they_reach_the_relay
 #[ignore = "slow"]
 async fn nodes_change_to_tcp_and_back_when_udp_fails_for_a_while() {
     for (seed, blocked) in (0..).zip([&[0][..], &[1], &[0, 1]]) {
-        // Only the record names this port.
+        // This port is advertised only in the relay's record.
         let world = world(seed, &[Some(8443)]).await;
         world.network.faults(|faults| faults.jitter(DELAY));
         let (a, b) = (world.start_home(0).await, world.start_home(1).await);

@@ -81,7 +81,7 @@ async fn medium_body_uses_the_lane_only_when_the_path_is_fast() {
         let call = || {
             client.call_now(server.id(), request(1, vec![7; length]), Instant::now(), Waker::noop())
         };
-        // The congestion window grows first.
+        // Warm up the congestion window.
         join_all((0..8).map(|_| call())).await;
         let last = call();
         // A request on the lane is sent immediately.

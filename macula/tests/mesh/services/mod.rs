@@ -25,7 +25,7 @@ use tokio::time::timeout;
 
 use crate::fixture::{KEY, PATIENCE, request, until};
 
-/// The time within which a change reaches connected nodes: a round trip and its packets.
+/// Timeout for a change to reach connected nodes: a round trip plus transmission time.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns its arguments, once a permit is available.
@@ -164,8 +164,8 @@ async fn invalid_service_is_rejected_and_changes_nothing() {
         let handler = Arc::new(Served(echo.clone()));
         Service::new(format!("large-{n}"), (0..200).map(method), handler)
     };
-    // Each service fits alone, but not all of them together, whether they are advertised yet or
-    // not.
+    // Each service fits into the node record, but together they exceed it, even if they are not
+    // advertised yet.
     for advertised in [true, false] {
         let large = |n| large(n).advertised(advertised);
         let refused = (1..9).find_map(|n| server.serve(large(n)).err()).unwrap();

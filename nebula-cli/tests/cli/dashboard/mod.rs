@@ -168,7 +168,8 @@ fn read_history(browser: &Browser) {
     browser.wait_for(r"/\d\d:\d\d:\d\d/.test(document.querySelector('figcaption').innerText)");
 }
 
-/// The stream has arrived, but the first responses have not.
+/// Checks the page while the live stream is delivering data but its first requests are still
+/// pending.
 fn wait_for_slow_answers(browser: &Browser) {
     browser.wait_for_count("#map a", 300);
     browser.wait_for_text("#services", "Stock-1");
@@ -200,7 +201,7 @@ fn read_failures(browser: &Browser) {
     check_page(browser);
 }
 
-/// A focused and selected row moves to the top.
+/// Checks that a row keeps its focus and selection when it moves to the top.
 fn keep_focus_during_updates(browser: &Browser) {
     browser.get("window.link = document.querySelector('#services tr:nth-child(50) a')");
     browser.get("link.focus(), getSelection().selectAllChildren(link)");

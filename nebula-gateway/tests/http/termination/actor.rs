@@ -23,7 +23,7 @@ pub(super) enum Phase {
 pub(super) const PHASES: [Phase; 4] = [Phase::Plain, Phase::Opening, Phase::Opened, Phase::Sending];
 pub(super) const ITEMS: u32 = 3;
 
-/// The action of the method in the phase in which its call ends.
+/// What the method does when it reaches the terminating phase.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum Act {
     Finish,
@@ -55,7 +55,7 @@ pub(super) trait Stage {
 
 pub(super) const METHODS: [&str; 3] = ["value", "items", "watched"];
 
-/// The record of what the methods have done.
+/// The recorded activity of the handlers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Record {
     pub(super) runs: u32,

@@ -130,7 +130,7 @@ fn duplicates_have_the_configured_share_and_a_jitter_of_their_own() {
 
 #[test]
 fn outages_have_the_configured_share_of_the_time_and_mean_length() {
-    // One datagram in 10 ms, and one in 100 ms: the same outages.
+    // The outages are the same whether a datagram is sent every 10 ms or every 100 ms.
     for every in [10, 100_u64] {
         let faults = Faults::none().outages(0.08, ms(400));
         let (mut path, start) = (path(3), moment());
