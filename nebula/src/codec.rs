@@ -149,7 +149,7 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
         (Ok(_), Ok(true)) => {
             ("without field names it would decode to a different value".to_owned(), true)
         }
-        // The type changes what it reads in each format.
+        // The type does not round-trip exactly in either format.
         (Ok(_), _) => return Ok(()),
         (Err(error), Ok(_)) => (unreadable(error), true),
         // This error has the name of the field.
@@ -158,8 +158,8 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
     Err(CodecError { reason, needs_names, is_too_deep: false })
 }
 
-/// Whether re-encoding the value in `bytes` yields the same bytes in any order, since the iteration
-/// order of a `HashMap` varies.
+/// Whether re-encoding the value in `bytes` yields the same bytes. Their order is ignored, since
+/// the iteration order of a `HashMap` varies.
 fn round_trips<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
     let mut again = Vec::with_capacity(bytes.len());
     encode_into(&decode::<T>(bytes, format)?, format, &mut again)?;

@@ -180,7 +180,7 @@ impl Context {
         }
     }
 
-    /// The token that is cancelled with the call, made on demand.
+    /// The call's cancellation token, created lazily.
     pub(crate) fn token(&self) -> CancellationToken {
         self.control().cancelled().clone()
     }
@@ -194,8 +194,8 @@ impl Context {
         }
     }
 
-    /// The control that the context shares with the scope of the handler. `None` on a thread that
-    /// does not run the handler, unless the control was made before.
+    /// The control that the context shares with the handler's scope. `None` on a thread that does
+    /// not run the handler, unless the control already exists.
     fn shared_control(&self) -> Option<&CallControl> {
         if self.control.get().is_none() {
             let control = with_ambient(|ambient| ambient.control().clone())?;
@@ -205,9 +205,9 @@ impl Context {
         self.control.get()
     }
 
-    /// Another context of the same call, for plugin hooks that are polled on the thread of the
-    /// handler. Unlike `clone`, it makes no control: both contexts take the one of the scope when
-    /// they need it.
+    /// Another context of the same call, for plugin hooks that are polled on the handler's thread.
+    /// Unlike `clone`, it does not allocate a control: both contexts get the scope's control
+    /// lazily.
     pub(crate) fn local_clone(&self) -> Self {
         let &Self { term, off_thread, expendable, .. } = self;
         let (caller, control) = (self.caller.clone(), self.control.clone());
@@ -237,7 +237,7 @@ impl Clone for Context {
     /// borrowed the context (as with `std::thread::scope`), it has the original deadline only, is
     /// not cancelled with the call, and cannot extend it.
     fn clone(&self) -> Self {
-        // The clone may leave this thread, where the control could no longer be made.
+        // The clone may move to another thread, where the control cannot be created.
         let off_thread = self.off_thread || self.shared_control().is_none();
         let control = OnceLock::from(self.control());
         let &Self { term, expendable, .. } = self;
@@ -259,8 +259,8 @@ impl fmt::Debug for Context {
 struct AmbientCall {
     term: DeadlineBudget,
     control: Option<CallControl>,
-    /// Whether the handler was dropped before it had a control. A control that is made later, by
-    /// destructors or hooks, is cancelled from the start.
+    /// Whether the handler was dropped before it had a control. A control that destructors or hooks
+    /// create later starts out cancelled.
     given_up: bool,
     /// The trace headers that calls inherit.
     handed: Headers,
@@ -309,7 +309,7 @@ pub(crate) fn with_current_call<R>(
 /// The state that a call inherits if it starts on this thread now.
 #[derive(Clone, Debug)]
 pub(crate) struct OuterCall {
-    /// The latest deadline of the call.
+    /// The upper bound on the call's deadline.
     pub(crate) deadline: Instant,
     /// Whether the outer call was cancelled already.
     pub(crate) cancelled: bool,
@@ -348,7 +348,7 @@ impl HandlerScope {
         }
     }
 
-    /// The control of the call, which is made if there is none. `None` while the scope is entered.
+    /// The call's control, created on first use. `None` while the scope is entered.
     pub(crate) fn control(&mut self) -> Option<CallControl> {
         Some(self.0.as_mut()?.control().clone())
     }

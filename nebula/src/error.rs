@@ -24,10 +24,11 @@ pub struct Error(Box<ErrorInner>);
 
 struct ErrorInner {
     sentence: String,
-    /// The sentence, followed by the log of attempts.
+    /// The message, followed by the attempt log.
     full: String,
     source: Option<BoxError>,
-    /// The typed error whose message this is. It is not the source, which would be printed twice.
+    /// The typed error that the message came from. It is not exposed as the source, because the
+    /// message would be printed twice.
     origin: Option<BoxError>,
 }
 
@@ -52,7 +53,7 @@ impl Error {
         self
     }
 
-    /// Keeps the typed error whose message this error has.
+    /// Stores the typed error that the message came from.
     pub(crate) fn with_origin(mut self, origin: impl Into<BoxError>) -> Self {
         self.0.origin = Some(origin.into());
         self

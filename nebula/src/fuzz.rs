@@ -40,7 +40,7 @@ fn keys(bytes: &[u8]) {
     let _ = postcard::from_bytes::<Answer<macula::identity::NodeId>>(bytes);
 }
 
-/// A claim, a notice of strays, and an answer that names a node.
+/// A key claim, a `Strays` message, and an answer that lists one peer.
 fn key_messages() -> Vec<Vec<u8>> {
     let answer = [&[0, 1, 1][..], &[7; 32], &[9]].concat();
     vec![b"\0\0\x03ada\x01\x02\x03".to_vec(), b"\x01\x01\x02\x03ada\x03bob".to_vec(), answer]
@@ -138,7 +138,7 @@ fn values() -> Vec<Vec<u8>> {
         [&b"\xc3\x50"[..], &[0xff; 16]].concat(),
         // A string that is truncated inside a character, and begins with an escape sequence.
         [&b"\x79\x04\x04\x1b[2J"[..], "é".repeat(512).as_bytes()].concat(),
-        // Lists in lists.
+        // Nested lists.
         vec![0x81; 600],
     ]
 }

@@ -111,7 +111,7 @@ impl Node {
         self.shared.calls.mesh.id()
     }
 
-    /// Whether the node serves nothing because its build omits the node's roles. See
+    /// Whether the node runs as a client only, because its build omits the node's roles. See
     /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
         self.shared.generic
@@ -200,7 +200,7 @@ impl Node {
         &self.shared.history
     }
 
-    /// Returns a function that returns this node as long as it exists.
+    /// Returns a weak reference: a function that returns this node while it still exists.
     pub(crate) fn weak(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
         let shared = Arc::downgrade(&self.shared);
         Box::new(move || shared.upgrade().map(|shared| Self { shared }))

@@ -24,7 +24,7 @@ use crate::service::instance::Service;
 use crate::service::serve::{Dispatch, Serve};
 use settings::{NodeSettings, Secret};
 
-/// The configuration and services of a node before its start:
+/// Builder for the configuration and services of a node:
 /// `Node::builder("server").tag("db").serve(store).start().await?`.
 #[must_use = "a node does nothing until it is started: `.start().await`"]
 pub struct NodeBuilder {
@@ -164,9 +164,9 @@ impl NodeBuilder {
     /// A hidden node sees the cluster and calls its services, but no other node lists it, calls it,
     /// or logs when it joins or leaves.
     ///
-    /// A hidden node serves nothing, so it cannot publish or subscribe to events, or use shared
-    /// state. Services see it as a caller without a name or tags. It does not generate a cluster
-    /// secret, so the realm must already have one. Nodes running 0.1.0-alpha reject it.
+    /// A hidden node exposes no services, so it cannot publish or subscribe to events, or use
+    /// shared state. Services see it as a caller without a name or tags. It does not generate a
+    /// cluster secret, so the realm must already have one. Nodes running 0.1.0-alpha reject it.
     ///
     /// ```no_run
     /// # use nebula::Node;

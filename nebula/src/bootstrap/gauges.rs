@@ -24,7 +24,7 @@ pub(crate) struct PeriodicNodeMetrics {
     dials: Counter,
     /// Rejected calls, by reason.
     refused: BTreeMap<&'static str, Counter>,
-    /// All calls and queued calls, by service.
+    /// Gauges of total and queued calls, by service.
     services: BTreeMap<&'static str, (Gauge, Gauge)>,
 }
 
@@ -87,7 +87,7 @@ impl PeriodicNodeMetrics {
         self.set_services(&calls.collect());
     }
 
-    /// Updates the numbers of all calls and of queued calls of each service.
+    /// Updates each service's gauges of total and queued calls.
     fn set_services(&mut self, here: &BTreeMap<&'static str, (f64, f64)>) {
         for service in here.keys() {
             let node = || self.node.clone();

@@ -1,4 +1,4 @@
-//! Checks the roles of a build against those of the node that it starts as. A pure function.
+//! Checks the roles included in a build against the roles of the starting node. A pure function.
 //!
 //! Guarantee: a build never runs silently as a node whose services it omits.
 
@@ -49,12 +49,12 @@ impl Roles {
     }
 }
 
-/// The decision about the start of a node.
+/// Whether and how a node starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum NodeStartDecision {
     /// The node serves its configured services.
     Serve,
-    /// The node serves nothing, and its calls go to other nodes.
+    /// The node runs as a client only: its calls go to other nodes.
     Generic { why: String },
     /// The node does not start.
     Refuse { why: String },
@@ -85,8 +85,8 @@ pub(crate) fn boot(
     }
 }
 
-/// Says why a build does not fit a node. `missing` are the roles that the node has and the build
-/// leaves out. If there are none, the node has none of the roles of the build.
+/// Describes the role mismatch between a build and a node. `missing` are the node's roles that the
+/// build omits. If it is empty, the node has none of the build's roles.
 fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
     let list = |roles: &[&str]| format!("`{}`", roles.join("`, `"));
     let built = if carried.is_empty() { "none of its roles".to_owned() } else { list(carried) };

@@ -123,7 +123,7 @@ impl ServiceHandle {
 }
 
 impl Host {
-    /// The node of the service, as long as it runs there.
+    /// The node that hosts the service, while the service is running on it.
     pub fn node(&self) -> Option<Node> {
         let shared = self.node_state()?;
         Arc::downcast(shared).ok().map(|shared| Node { shared })

@@ -1,4 +1,4 @@
-//! Keys of events and of shared state, as callers pass them.
+//! Key arguments of the event and shared state APIs.
 
 use std::borrow::Cow;
 

@@ -15,7 +15,8 @@ use tokio_util::task::TaskTracker;
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 
-/// A node's detached calls. Each is bounded by its own deadline, and all stop with the node.
+/// A node's detached calls. Each is bounded by its own deadline, and all are cancelled when the
+/// node stops.
 pub(crate) struct BackgroundCalls {
     /// The node's runtime, because the caller's runtime may shut down before the call finishes.
     runtime: Handle,

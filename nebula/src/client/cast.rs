@@ -135,6 +135,6 @@ async fn send(
         Some(own_node) => own_node.background.run(task),
         None => spawn(task.boxed()),
     }
-    // The node has been shut down meanwhile, and the task with it.
+    // The node has shut down in the meantime, which cancelled the task.
     has_begun.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))
 }

@@ -108,7 +108,7 @@ impl CallSpec<'_> {
     }
 }
 
-/// Returns the error if the selector of a call names something that the topology does not declare.
+/// Returns the error if the call's selector has a name or tag that the topology does not declare.
 /// Such a call always fails.
 fn unknown(plan: &CallPlan, topology: Option<&Topology>) -> Option<String> {
     let TargetFilter::Selector(selector) = &plan.targets else { return None };

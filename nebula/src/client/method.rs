@@ -117,8 +117,8 @@ impl CalledMethod {
         }
     }
 
-    /// Adjusts the outcome if a node could not decode the arguments of a call by name. The
-    /// arguments are then at fault, since their author does not know the types.
+    /// Adjusts the outcome if a node could not decode the arguments of a call by name. The error is
+    /// attributed to the arguments, since the caller is untyped.
     pub(crate) fn explain(&self, outcome: &mut Outcome) {
         if let (Self::Named(method), Outcome::Unreadable(why)) = (self, &mut *outcome)
             && method.signature.is_none()

@@ -4,7 +4,8 @@
 //! implementation here has a bound that never holds, and the compiler prints the message of that
 //! bound instead of a bare "is not a future".
 
-/// Never implemented. As a bound on the builder itself, the compiler would not print its message.
+/// Never implemented. If the bound were on the builder itself, the compiler would not print this
+/// message.
 #[diagnostic::on_unimplemented(
     message = "this request is a builder, not yet a future",
     label = "add `.into_future()`",

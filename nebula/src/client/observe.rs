@@ -126,7 +126,7 @@ pub(crate) async fn within<T>(
     poll_fn(|task| span.poll(|| made.as_mut().poll(task))).await
 }
 
-/// Records that the call that is polled now makes an attempt on a node of this name.
+/// Records an attempt on the named node for the call that is currently being polled.
 #[inline]
 pub(crate) fn record_attempt(node: &str) {
     if wanted() {

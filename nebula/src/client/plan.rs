@@ -248,9 +248,9 @@ pub(crate) struct CallStart {
 }
 
 impl CallStart {
-    /// Creates the start of a call that begins now. Also returns an error if the call must not
-    /// begin: its deadline has passed, it is cancelled, an interceptor has rejected it, or its
-    /// headers cannot be sent.
+    /// Captures the start time, deadline and headers of a call that starts now. Also returns an
+    /// error if the call must not start: its deadline has passed, it is cancelled, an interceptor
+    /// has rejected it, or its headers cannot be sent.
     ///
     /// The clock is read only here for most calls that stay in this process.
     // Inlined into the function that begins a call, whose instructions are counted in the

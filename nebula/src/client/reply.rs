@@ -69,7 +69,7 @@ impl<T> From<FullReply<T>> for Reply<T> {
     }
 }
 
-/// The reply headers of several nodes, without nodes that sent none.
+/// Reply headers by node. Nodes that sent none are omitted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplyHeadersByNode(Vec<(NodeId, Headers)>);
 
@@ -261,7 +261,7 @@ impl ReplyMetadataSlot {
         self.0.get()?.1.get(key)
     }
 
-    /// Returns the full reply with this value, which took this time.
+    /// Builds the full reply from the value and the elapsed time.
     pub(crate) fn reply<T>(&self, value: T, elapsed: Duration) -> FullReply<T> {
         let metadata = self.0.get().cloned();
         let (node, headers) = metadata.unwrap_or_else(|| (NodeRef::in_process(), Headers::new()));
@@ -276,7 +276,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::client::error::attempt_log::AttemptLog;
 
-    /// Returns a node whose name and id follow from a number.
+    /// Returns a node whose name and id are derived from `number`.
     pub(crate) fn node(number: u8) -> NodeRef {
         NodeRef { id: NodeId::from_bytes([number; 32]), name: format!("n{number}@h").into() }
     }

@@ -138,7 +138,8 @@ impl StoredCall {
             Some(within) => within.inherited_headers(),
             None => OuterCall::now().map_or_else(Headers::new, |outer| outer.handed),
         };
-        // A stored call has crossed no bridges, even if the call of its handler has.
+        // A stored call starts with an empty bridge path, even if the enclosing call has crossed
+        // bridges.
         trace.remove(VIA_HEADER);
         let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
         fault.map_or(Ok(()), Err)?;
@@ -260,7 +261,7 @@ impl StoredSignature {
     }
 }
 
-/// The encoded arguments. Of the reply, only whether it is an error is kept.
+/// The encoded arguments. The reply is discarded, except for whether it is an error.
 struct StoredPayload {
     args: Bytes,
     fallible: bool,

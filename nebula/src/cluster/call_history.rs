@@ -11,11 +11,11 @@ use tokio::time;
 use super::logic::runtime::Runtime;
 use crate::contract::is_internal_service;
 
-/// The interval in which the counts of all methods are stored.
+/// The interval between snapshots of the per-method call counts.
 const STORE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Earlier counts of all methods, oldest first. At most two are kept, so the oldest is 30 to 60 s
-/// old.
+/// Snapshots of the per-method call counts, oldest first. At most two are kept, so the oldest is 30
+/// to 60 s old.
 #[derive(Debug, Default)]
 pub(crate) struct ServedCallHistory(Mutex<VecDeque<(time::Instant, Vec<MethodCalls>)>>);
 
@@ -25,7 +25,7 @@ impl ServedCallHistory {
         let mut calls = mesh.served_calls();
         let stored = self.0.lock();
         let Some((since, before)) = stored.front() else { return (Duration::ZERO, calls) };
-        // Both lists have the order of registration, and mostly the same methods.
+        // Both lists are in registration order, and mostly contain the same methods.
         let mut before = before.iter().peekable();
         for method in &mut calls {
             let is_same =

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// The control group of a container, as mounted inside it.
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Keeps the last measurement, with which the next one is compared.
+/// Keeps the previous measurement as the baseline for the next.
 #[derive(Debug)]
 pub(super) struct CpuQuotaSampler {
     root: PathBuf,

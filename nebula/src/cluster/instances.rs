@@ -144,7 +144,7 @@ fn system_time(milliseconds: u64) -> SystemTime {
 /// It keeps a handle of the node, and reads the services once for each change of the cluster.
 #[must_use = "nothing is watched until `changed` is awaited"]
 pub struct DiscoveryWatch<T> {
-    /// Reads the current value, and whether the node had stopped before.
+    /// Returns the current value, and whether the node had stopped before the value was read.
     read: Box<dyn Fn() -> (T, bool) + Send + Sync>,
     changes: DiscoveryChanges,
     last: Option<T>,
@@ -199,7 +199,7 @@ impl DiscoveryChanges {
         self.here.mark_unchanged();
     }
 
-    /// Waits for the next change. Returns false if there can be none.
+    /// Waits for the next change. Returns false if no more changes can occur.
     pub(crate) async fn changed(&mut self) -> bool {
         tokio::select! {
             came = self.cluster.changed() => came.is_ok(),
@@ -221,7 +221,7 @@ impl<T> fmt::Debug for DiscoveryWatch<T> {
 pub struct MissingServices {
     /// The service names, sorted and deduplicated.
     pub missing: Vec<String>,
-    /// The time that the call has waited.
+    /// How long the call waited.
     pub waited: Duration,
     /// Whether the wait was cut short because this node shut down.
     pub stopped: bool,

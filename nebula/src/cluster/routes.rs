@@ -64,12 +64,12 @@ pub struct Routes {
     methods_left_out: usize,
 }
 
-/// The source of a map.
+/// The data from which a map is built.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum RoutesSource {
     /// The topology and the selectors only.
     Configured,
-    /// The cluster as one node knows it.
+    /// One node's view of the cluster.
     Live,
 }
 

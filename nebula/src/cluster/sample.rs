@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use super::cpu_quota::CpuQuotaSampler;
 use super::logic::runtime::Runtime;
 
-/// Keeps the last measurement, with which the next one is compared.
+/// Keeps the previous measurement as the baseline for the next.
 #[derive(Debug)]
 pub(crate) struct UsageSampler {
     /// `None` if the system is not supported.

@@ -114,9 +114,9 @@ impl TopologyCell {
 /// A reason why the votes of a node do not count.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum UncountedVotesWarning {
-    /// The topology contains the node, but the node serves nothing to the cluster.
+    /// The topology contains the node, but the node exposes no global services.
     ServesNothing,
-    /// The node serves the cluster, but the topology does not contain it.
+    /// The node exposes global services, but is not in the topology.
     NotNamed,
 }
 

@@ -10,8 +10,8 @@ pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");
 /// serve it. For [`BRIDGE_METHOD`], it is the bridge's local cluster.
 pub const CLUSTERS_METADATA: &str = "nebula.clusters";
 
-/// Header that lists the clusters that a call has left, in order and comma-separated. Nested calls
-/// made by a handler inherit it.
+/// Header that lists the clusters that a call has been forwarded from, in order and
+/// comma-separated. Nested calls made by a handler inherit it.
 pub const VIA_HEADER: &str = "nebula-via";
 
 /// The header with the [`CallHints`] of a call to a bridge.

@@ -14,7 +14,7 @@ pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The default number of times that a call may be extended.
 pub(crate) const EXTENSIONS_DEFAULT: u32 = 10;
 
-/// The timeout and the extensions of calls that set neither themselves.
+/// The default timeout and extension limits, for calls that override neither.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallTimeLimits {
     timeout: Duration,

@@ -115,9 +115,9 @@ impl MethodInfo {
         self
     }
 
-    /// Sets the signatures without the last argument, without the last two, and so on, as far as
-    /// these are `Option`s. Nodes whose release has one of these signatures can call this method,
-    /// and can be called by it.
+    /// Sets the signatures that result from dropping trailing `Option` arguments: the last one, the
+    /// last two, and so on. The method is compatible in both directions with releases that have one
+    /// of these signatures.
     pub const fn shorter(mut self, signatures: &'static [&'static str]) -> Self {
         self.shorter = signatures;
         self

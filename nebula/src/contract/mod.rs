@@ -20,8 +20,8 @@ pub use by_name::BadServiceName;
 use macula_selector::Selector;
 pub use method::MethodInfo;
 
-/// The setters and getters of the attributes that both a service and a method can have. A default
-/// for calls that a method sets takes precedence over that of its service.
+/// The setters and getters of the attributes that both a service and a method can have. A method's
+/// call defaults take precedence over its service's.
 macro_rules! shared_attributes {
     () => {
         /// Sets the default timeout of calls, in milliseconds.
@@ -146,7 +146,7 @@ pub enum Stragglers {
     Finish,
 }
 
-/// The time that a call waits while no provider of its method is known.
+/// How long a call waits while no provider of its method is known.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum ProviderWaitLimit {
     /// As long as a provider is likely to appear.

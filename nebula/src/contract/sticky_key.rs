@@ -62,7 +62,7 @@ pub(crate) fn mix(number: u64) -> u64 {
 }
 
 /// FNV-1a over the bytes of a key. Integers are hashed in little-endian order and with the same
-/// width on all platforms. `Hasher` writes signed ones as the unsigned ones of their width.
+/// width on all platforms. `Hasher` writes signed integers as unsigned integers of the same width.
 struct StableHasher(u64);
 
 impl Hasher for StableHasher {

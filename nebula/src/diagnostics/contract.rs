@@ -165,7 +165,7 @@ pub struct MethodReport {
     pub p99: Duration,
 }
 
-/// A node that was not admitted.
+/// A peer that the node rejected.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RefusedPeer {

@@ -28,12 +28,12 @@ const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize, Serialize)]
 struct StoredDepartures {
-    /// The time to which the ages of the departures are relative.
+    /// The reference time for the ages of the departures.
     written: SystemTime,
     departures: Vec<Departure>,
 }
 
-/// The file of a node with this key file.
+/// The path of the departures file, given the path of the node's key file.
 pub(super) fn departures_path(key: &Path) -> PathBuf {
     key.with_added_extension("departures")
 }

@@ -25,12 +25,12 @@ const FINAL_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLACEMENT_STARTUP_WINDOW: Duration = Duration::from_secs(120);
 /// Maximum number of tracked newcomers.
 const MAX_NEWCOMERS: usize = 64;
-/// How long departures may differ from those of other nodes before theirs are fetched. Doubles
+/// How long the local departures may differ from a peer's before the peer's are fetched. Doubles
 /// while they keep differing.
 const MIN_SYNC_DELAY: Duration = Duration::from_secs(1);
 const MAX_SYNC_DELAY: Duration = Duration::from_secs(600);
 
-/// Follows the node and its cluster.
+/// Records the history of the node and its cluster.
 pub(crate) struct HistoryRecorder {
     history: Arc<NodeHistory>,
     node: NodeCell,
@@ -208,7 +208,7 @@ impl HistoryRecorder {
     }
 }
 
-/// The part of a digest that fits into a sample. It is 0 only for 0.
+/// Truncates a digest to fit into a sample. Only 0 maps to 0.
 fn short(digest: u64) -> u16 {
     ((digest >> 48) as u16).max((digest != 0).into())
 }

@@ -103,7 +103,7 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 }
 
-/// The wanted events that a node publishes, until it stops.
+/// Streams the matching events that a node publishes, until the node stops.
 pub(super) fn events(node: Node, wanted: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

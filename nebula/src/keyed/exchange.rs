@@ -24,7 +24,7 @@ use super::upkeep::Site;
 use crate::contract::sticky_key::StickyKey;
 
 pub(super) const PREFIX: &str = "nebula.keys.";
-/// The version of the messages. It is sent where other calls have the hash of their signature.
+/// The protocol version, sent in place of the signature hash.
 const VERSION: [u8; 8] = *b"keys\0\0\0\x01";
 /// An unanswered message is retried after this timeout.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,7 +33,8 @@ const MAX_CONCURRENT_MESSAGES: usize = 1024;
 /// The size of the largest message, which is a full [`Message::Strays`].
 const MAX_BYTES: usize = 300 * MAX_STRAYS;
 
-/// A request is a pair in postcard: whether the service of the sender is exclusive, and one of these messages.
+/// A request is a postcard-encoded pair: whether the sender's service is exclusive, and one of
+/// these messages.
 #[derive(Deserialize, Serialize)]
 pub(crate) enum Message<'m> {
     /// Whether this key is free. The reply is an `Answer`.

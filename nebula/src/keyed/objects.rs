@@ -79,7 +79,7 @@ pub(crate) struct Actors<T: Send + 'static> {
     is_single: bool,
 }
 
-/// The turn of a call, now or later.
+/// Exclusive access to an actor: granted immediately, or pending.
 pub(crate) enum Entering<T: Send + 'static> {
     Now(Turn<T>),
     Later(BoxFuture<'static, Result<Turn<T>, Refusal>>),
@@ -139,7 +139,7 @@ impl<T: Send + 'static> Actors<T> {
             table.arrive(key, || place(key, settings), waiter)
         };
         let arrival = match self.with_table(&mut arrive) {
-            // The service may have opened just now.
+            // The service may have just started accepting calls.
             Arrival::NotServing if self.read_status() => self.with_table(arrive),
             arrival => arrival,
         };

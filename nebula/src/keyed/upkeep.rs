@@ -1,4 +1,4 @@
-//! The plugin of a keyed service, and its task, which follows the directory and deactivates actors.
+//! The plugin of a keyed service, and its task, which watches the directory and deactivates actors.
 
 use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
@@ -65,7 +65,7 @@ pub(crate) struct KeyedPlugin<T: Send + 'static> {
     pub(crate) objects: Arc<Actors<T>>,
     pub(crate) settings: Arc<Mutex<Settings>>,
     pub(crate) is_global: bool,
-    /// The zero of the table's time.
+    /// The origin of the table's clock.
     pub(crate) began: Instant,
 }
 
@@ -176,8 +176,8 @@ impl<T: Send + 'static> MaintenanceTask<T> {
         tokio::join!(self.meet_peers(), self.follow(), self.deactivate_actors());
     }
 
-    /// Announces this node and then re-reads the directory, so that of two starting nodes at least
-    /// one knows the other.
+    /// Announces this node and then re-reads the directory, so that if two nodes start
+    /// concurrently, at least one discovers the other.
     async fn meet_peers(&self) {
         let Site { mesh, hidden_name, is_global, .. } = &*self.site;
         if *is_global {

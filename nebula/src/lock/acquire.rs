@@ -142,8 +142,8 @@ async fn acquire(
     let hub = Arc::clone(&guard.hub);
     let mut warning = pin!(sleep(NAME_CONFLICT_WARNING_DELAY));
     let mut is_warned = !wait;
-    // A singleton always queues: if it fails to start on some nodes, each of the others must get
-    // its turn.
+    // A singleton always queues: if it fails to start on some nodes, every other node must get a
+    // chance to run it.
     let (ticket, is_job) = (guard.ticket, guard.purpose == LockPurpose::Job);
     // Kept until the voters have replied, since an abandoned request may have acquired the lock.
     let mut turn = None;
@@ -180,7 +180,7 @@ async fn acquire(
                 return Err(LockError::Full);
             }
             ClaimState::Waiting(_) => {}
-            // The next session queues again.
+            // The request is queued again in the next session.
             ClaimState::Held(_) | ClaimState::NoSession => session.ended.cancel(),
         }
     }
@@ -234,7 +234,7 @@ impl ClaimGuard {
         Claim { session: session.id, ticket: self.ticket }
     }
 
-    /// The claim as the voters know it.
+    /// The claim that identifies this request to the voters.
     pub(super) fn claim(&self) -> Option<Claim> {
         let session = self.session.as_ref()?;
         Some(Claim { session: session.id, ticket: self.ticket })

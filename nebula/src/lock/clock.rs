@@ -34,7 +34,7 @@ impl LeaseClock {
     }
 }
 
-/// Clocks of the system that are read without a system call.
+/// System clocks that can be read without a system call.
 struct SystemClocks {
     instant: std::time::Instant,
     time_of_day: SystemTime,
@@ -51,7 +51,7 @@ fn uptime() -> Option<Duration> {
     parse_uptime(&fs::read_to_string("/proc/uptime").ok()?)
 }
 
-/// The first of two numbers of seconds.
+/// Parses the first of the two fields in the uptime file, in seconds.
 fn parse_uptime(text: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(text.split_whitespace().next()?.parse().ok()?).ok()
 }

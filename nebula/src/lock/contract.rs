@@ -34,7 +34,7 @@ pub const EXPIRES_AFTER: Duration = Duration::from_millis(5500);
 pub fn time_of_day() -> Duration {
     let (now, real) = (Instant::now().into_std(), std::time::Instant::now());
     let time = since_epoch(SystemTime::now());
-    // Tokio's clock is the real one otherwise.
+    // Outside such tests, tokio's clock equals the real clock.
     (time + now.saturating_duration_since(real)).saturating_sub(real.saturating_duration_since(now))
 }
 
@@ -99,7 +99,8 @@ pub struct JobRun {
     pub ago: u64,
 }
 
-/// The voter is not the Raft leader. If it was until now, the change may still be committed.
+/// The voter is not the Raft leader. If it has just lost leadership, the change may still be
+/// committed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NotLeading {
     /// The name of the current leader, if there is one.

@@ -25,14 +25,14 @@ pub enum LockError {
          one node, or with `.among([\"db-1\", \"db-2\", \"db-3\"])` on those three"
     )]
     NoVoters,
-    /// The Raft voters are unavailable: no majority can reach each other, or they have never all
-    /// been present.
+    /// The Raft voters are unavailable: there is no connected majority, or they have never all been
+    /// present.
     #[error("the Raft voters are unavailable: {reason}")]
     Unavailable {
         /// What is missing.
         reason: String,
     },
-    /// Another node held the lock for the whole time.
+    /// The request timed out while another node held the lock.
     #[error("timed out after {waited:?} waiting for lock `{}`{}", Safe(.name), held_by(.holder.as_deref()))]
     Timeout {
         /// The name of the lock.

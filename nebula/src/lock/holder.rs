@@ -40,7 +40,7 @@ impl FencingToken {
         Self(token)
     }
 
-    /// The number, which is less than 2⁶³.
+    /// The token's value, which is less than 2⁶³.
     pub fn get(self) -> u64 {
         self.0
     }

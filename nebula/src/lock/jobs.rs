@@ -140,7 +140,7 @@ where
     F: Fn(FencingToken) -> R,
     R: Future<Output: Outcome>,
 {
-    // The function may panic too.
+    // The closure itself may panic too, not only its future.
     let run = AssertUnwindSafe(async { job(token).await.into_end() }).catch_unwind();
     run.await.unwrap_or_else(|panic| Err(message(&*panic)))
 }

@@ -105,7 +105,7 @@ fn latest(kept: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u64, u
     let Some(JobRun { began, ago }) = kept else {
         return shared.map(|began| (began, now.saturating_sub(began)));
     };
-    // A node of an older release may have run the job since then, of which the voters do not know.
+    // A node of an older release may have run the job since then, without notifying the voters.
     let later = shared.map_or(0, |shared| shared.saturating_sub(began));
     Some((began + later, ago.saturating_sub(later)))
 }

@@ -168,7 +168,8 @@ impl LockHub {
         ticket
     }
 
-    /// Warns if a request waits for a job or a singleton of this node, which keeps the lock for as long as it can.
+    /// Warns if a request is blocked by a local job or singleton, which holds the lock
+    /// indefinitely.
     pub(super) fn warn_of_same_name(&self, ticket: u64) {
         let claims = self.claims.borrow();
         if let Some((waiting, runs)) = same_name(&claims, ticket) {
@@ -250,7 +251,7 @@ impl LockHub {
 
     async fn open(&self) -> Result<Arc<VoterSession>, LockError> {
         let id = rand::random();
-        // The voters may know of the session from this moment on.
+        // The lease starts now, because the voters may register the session at any later time.
         let lease = Lease::new(self.clock.now());
         let opened = self.voters.ask(LEASE_DURATION, |voters, to| {
             let open = voters.open(id).to(to).no_wait();
@@ -314,7 +315,7 @@ impl LockHub {
         }
     }
 
-    /// Returns what the voters know of the session.
+    /// Renews the session, and returns its claims as recorded by the voters.
     async fn renew(&self, session: &VoterSession) -> Result<Option<Vec<(String, u64)>>, LockError> {
         let sent = Mutex::new(Duration::ZERO);
 
@@ -393,7 +394,7 @@ impl LockSession for LockSessionService {
     }
 }
 
-/// Keeps the sessions of a node until it stops.
+/// Maintains the sessions of a node until it stops.
 pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     let stop = StopHook::new("CloseSessionOnStop", &hub, close_session);
     let service = node.serve(Service::new(LockSessionService).plugin(stop)).await;
@@ -414,7 +415,7 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     tokio::select! {
         () = Arc::clone(&hub).keep_sessions() => {}
         () = hub.standby.follow(&hub.voters) => {}
-        // Without the stop hook, the node has crashed.
+        // If the service exits without running its stop hook, the node has crashed.
         _ = status.wait_for(|status| status.has_ended()) => {}
     }
     hub.set_closed(LockError::NodeStopped);

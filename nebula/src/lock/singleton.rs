@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::service::instance::{Service, ServiceHandle};
 use crate::service::plugin::{Around, Host, Plugin, Refusal};
 
-/// The reasons that the status shows.
+/// The reasons reported in the service status.
 const STANDBY: &str = "another node may run this singleton";
 const ELECTED: &str = "this node runs the singleton";
 /// Retry delay after the service failed to start here, or the voters did not respond. Other nodes
@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Election {
     lock: SingletonLock,
-    /// Whether the service starts paused, and takes part when it is activated.
+    /// Whether the service starts paused, and joins the election only when activated.
     is_paused: bool,
 }
 

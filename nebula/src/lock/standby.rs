@@ -1,8 +1,8 @@
 //! How periodic jobs wait for their locks: [`Standby`].
 //!
-//! For each job, all nodes but one wait for as long as they run. To leave queue capacity for other
-//! locks, a node queues only a few requests at the voters. For its other jobs, it asks with a
-//! single call which locks are free.
+//! For each job, all nodes but one wait for the lock indefinitely. To leave queue capacity for
+//! other locks, a node queues only a few requests at the voters. For its other jobs, it polls for
+//! free locks with a single call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl Standby {
         self.wake_jobs(claims.iter().map(|(name, _)| name), || Turn::Try);
     }
 
-    /// The names for which a job without a permit still waits.
+    /// The names of the locks that jobs without a permit are still waiting for.
     fn names(&self) -> Vec<String> {
         let mut unqueued = self.unqueued.lock();
         unqueued.retain(|_, waiting| {

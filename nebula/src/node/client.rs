@@ -28,7 +28,7 @@ impl<S: Service> Handle<S> {
         Self::from_node(node.calls())
     }
 
-    /// A client of the service with this name that makes its calls through `node`.
+    /// A client of the service `name`, which makes its calls through `node`.
     pub fn named(node: &Node, name: &str) -> Result<Self, BadServiceName> {
         Self::for_service(node.calls(), name)
     }

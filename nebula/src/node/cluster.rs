@@ -1,4 +1,4 @@
-//! What a node knows of its cluster: [`ClusterHandle`].
+//! A node's view of its cluster: [`ClusterHandle`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -179,7 +179,7 @@ impl ClusterHandle<'_> {
         let bridged = self.instances(&crate::contract::bridges::any_cluster(service));
         let instances = [self.instances(service), bridged].concat();
         let method = instances.iter().flat_map(|instance| &instance.methods).next();
-        // Without a method, the call fails and says which services there are.
+        // Without a method, the call fails with an error that lists the known services.
         let method = method.map_or("", |method| &method.name);
         RawCall::new(self.0.calls(), service, method, Value::Null).describe().await
     }

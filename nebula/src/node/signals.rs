@@ -93,7 +93,7 @@ struct TerminationSignals {
 
 #[cfg(windows)]
 impl TerminationSignals {
-    // Not the logoff: a service gets that whenever any user logs off.
+    // Ignore the logoff event: a service receives it whenever any user logs off.
     fn new() -> io::Result<Self> {
         use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
         Ok(Self {

@@ -1,4 +1,4 @@
-//! Waits until a node knows services or other nodes.
+//! Waits until a node has discovered services or other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -200,7 +200,7 @@ impl NodeSettings {
         self.config_file.is_some() || self.config_env.is_some()
     }
 
-    /// Merges the settings of the file and the environment into these. Blocks the thread.
+    /// Merges the settings from the file and the environment into `self`. Blocks the thread.
     ///
     /// # Errors
     ///
@@ -280,7 +280,7 @@ mod tests {
 
     use super::*;
 
-    /// The settings of the code, merged with this file and these variables.
+    /// Returns the settings made in code, merged with this file and these variables.
     fn configured(
         file: &str,
         variables: &[(&str, &str)],

@@ -210,8 +210,8 @@ impl NodeBuilder {
     /// Sets whether a node that [`roles`](Self::roles) would reject starts anyway, with a warning.
     /// Defaults to `false`.
     ///
-    /// Such a node serves nothing: its services are neither announced nor used by its own calls,
-    /// which go to other nodes.
+    /// Such a node runs as a client only: its services are neither announced nor used by its own
+    /// calls, which go to other nodes.
     ///
     /// It is meant for an operator who needs a shell on a machine with another role. The library
     /// reads no environment variable for it, but a program can:
@@ -228,7 +228,7 @@ impl NodeBuilder {
     }
 }
 
-/// Whether the node must serve nothing.
+/// Whether the node must run as a client only.
 pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
     let NodeSettings { name, tags, roles, generic_on_mismatch, .. } = settings;
     match boot(*roles, name, tags, *generic_on_mismatch) {

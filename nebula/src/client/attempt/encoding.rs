@@ -7,7 +7,6 @@
 //! field names, and uses field names for all later calls. A wrong guess is harmless: the node
 //! checks the types key of every positional call, so a node that was replaced by another release
 //! rejects the call.
-//! node that was replaced by another release rejects the call.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

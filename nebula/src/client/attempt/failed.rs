@@ -109,8 +109,8 @@ fn consequences(
             let retry = RetryFacts { lost: executed != Executed::No, ..any_node };
             (Outcome::LostBeyond(why.into()), Some(retry), with(Disconnected))
         }
-        // Treated like a node crash. The node no longer works on the call, so a call that waits for
-        // a provider keeps waiting.
+        // Treated like a node crash. The node is no longer processing the call, so a call that
+        // waits for a provider keeps waiting.
         Rpc(RpcError::Aborted) => {
             let retry = RetryFacts { executed: Executed::Unknown, refused: waits, ..any_node };
             (Outcome::Stopped, Some(retry), with(Disconnected))
@@ -145,7 +145,7 @@ fn consequences(
         }
 
         Rpc(RpcError::Deadline { .. }) => (Outcome::TimedOut, Some(other_node), with(Deadline)),
-        // As when the method ran, there is no retry, and a hedged attempt may still reply.
+        // Treated as executed: there is no retry, and a hedged attempt may still reply.
         Failure::Late(..) => (
             Outcome::TimedOut,
             Some(RetryFacts { executed: Executed::Yes, ..other_node }),

@@ -1,4 +1,5 @@
-//! Finds bridges that can forward a call to another cluster when no node in this cluster is left.
+//! Finds bridges that can forward a call to another cluster when this cluster has no candidate
+//! left.
 //!
 //! A bridge candidate has the bridge's id and a name such as `bridge-1 → hq`, so replies, errors
 //! and logs name the cluster.
@@ -115,8 +116,8 @@ impl ProviderQuery<'_> {
         let Self { own_node, plan } = self;
         let (name, method) = plan.method.names();
         let id = bridged_method_id(name, method);
-        // The remote cluster names an offer's methods, and could give a method the id of another
-        // service.
+        // The remote cluster chooses the method names of a bridged service, so a method id could
+        // collide with that of another service.
         let (service, clusters) =
             bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');

@@ -186,7 +186,7 @@ impl ProviderQuery<'_> {
         self.plan.version.as_ref()?.rejection_reason(self.version_of(record))
     }
 
-    /// Returns the version in which a node serves the method; empty if the node names none.
+    /// Returns the version of the node's service that has the method; empty if none is announced.
     fn version_of<'r>(&'r self, record: &'r NodeRecord) -> &'r str {
         if record.node == self.own_node.id() {
             return self.plan.local.as_deref().map_or("", ServedService::version);
@@ -213,7 +213,7 @@ pub(super) fn signature_mismatch(
     other.map(|theirs| format!("serves only signature {theirs} of the method"))
 }
 
-/// The maximum number of services that a description names.
+/// The maximum number of services listed in a description.
 const MAX_NAMED: usize = 4;
 
 /// Services that implement the caller's contract under a name other than the requested name.

@@ -21,10 +21,10 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after startup a node's calls wait for a provider while nodes are missing. Nodes that
 /// are started together are usually up by then.
 const STARTUP_WINDOW: Duration = Duration::from_secs(10);
-/// The number of missing nodes that an error names.
+/// The maximum number of missing nodes listed in an error.
 const MAX_NAMED: usize = 3;
 
-/// Returns when a call that has searched since `began` stops waiting, if all live nodes are known.
+/// Returns the deadline of a provider wait that started at `began`, if all live nodes are known.
 fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
     match plan.wait {
         ProviderWaitLimit::No => began,

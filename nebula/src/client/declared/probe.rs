@@ -100,7 +100,7 @@ macro_rules! error_codes {
     )*};
 }
 
-/// An error type that a caller can rebuild.
+/// An error type that the caller can reconstruct from a `RemoteError`.
 pub trait Rebuilt: From<RemoteError> + Send {}
 
 impl<E: From<RemoteError> + Send> Rebuilt for E {}
@@ -157,7 +157,7 @@ impl<R> ItemProbe<R> {
     pub const NEW: Self = Self(PhantomData);
 }
 
-/// Stands in for the probe of the items of a type that is not a stream.
+/// Placeholder item probe for a type that is not a stream.
 #[derive(Debug)]
 pub struct NoItems;
 

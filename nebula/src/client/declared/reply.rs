@@ -30,7 +30,8 @@ pub trait Returns<R> {
     type Shape;
 
     /// Awaits the method, and sends the items if it returns a stream. The future is boxed, because
-    /// the compiler cannot prove `Send` for a handler that holds an opaque one over a borrowed `R`.
+    /// the compiler cannot prove `Send` for a handler that holds an opaque future over a borrowed
+    /// `R`.
     fn reply<'a>(
         cx: &'a Context,
         method: impl Future<Output = R> + Send + 'a,

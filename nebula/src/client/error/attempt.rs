@@ -141,7 +141,7 @@ pub enum Outcome {
     Stopped,
     /// A stream made no progress for longer than its `idle` timeout.
     Idle,
-    /// The caller stopped waiting for the reply.
+    /// The caller cancelled the call.
     Cancelled,
     /// The reply could not be decoded. Holds the reason.
     Malformed(Box<str>),

@@ -5,8 +5,8 @@ use std::fmt;
 use super::attempt::{Attempt, Executed, Outcome};
 use crate::client::method::CalledMethod;
 
-/// The number of attempts that a log keeps: as many as a call may make, and as many hedges. Later
-/// attempts are counted, and whether they ran the method is kept.
+/// The capacity of a log: the maximum number of attempts per call, plus an equal number of hedges.
+/// For later attempts, only their count and whether they ran the method are recorded.
 pub(crate) const MAX_KEPT: usize = 64;
 
 /// The attempts behind a failed call, oldest first; empty when nothing was sent.
@@ -88,7 +88,7 @@ impl AttemptLog {
         self.0.as_ref().is_some_and(|kept| kept.lacks_budget)
     }
 
-    /// Takes the log of a call of this method. Errors name the method.
+    /// Takes the log, and labels it with the method name for error messages.
     #[cold]
     pub(crate) fn take(&mut self, method: &CalledMethod) -> Self {
         let (service, method) = method.names();

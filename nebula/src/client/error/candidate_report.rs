@@ -16,7 +16,7 @@ const NO_PEERS: &str = "this node has found no other node in its realm";
 
 /// The number of nodes or addresses that a [`CandidateReport`] lists; the rest are counted.
 const MAX_LISTED: usize = 256;
-/// How many of them the one-line message names.
+/// The maximum number of nodes or addresses in the one-line message.
 const MAX_NAMED: usize = 3;
 
 /// Explains why no node was eligible for a call: names the requested method, and why each known
@@ -103,7 +103,7 @@ impl CandidateReport {
         self.0.fault.is_some()
     }
 
-    /// Adds nodes whose attempts failed: the outcome replaces what was known of the node.
+    /// Adds nodes whose attempts failed. The outcome replaces the node's earlier reason.
     pub(crate) fn with_attempts(mut self, log: &AttemptLog) -> Self {
         for attempt in log.attempts() {
             self = self.replace_reason(&attempt.name, &attempt.outcome.to_string());
@@ -403,7 +403,7 @@ mod tests {
             .fold(CandidateReport::new("S", "m"), |why, name| why.node(name, "down"));
         assert_eq!(names(&why), ["a@h", "b@h", "c@h", "d@h"]);
         assert!(why.to_string().contains(": a@h (down), b@h (down), c@h (down) and 1 more"));
-        // The first by name are listed, whatever the order in which they are added.
+        // The list keeps the first nodes in name order, regardless of insertion order.
         let why = (0..300)
             .rev()
             .fold(CandidateReport::new("S", "m"), |why, i| why.node(&format!("n{i:03}"), "down"));

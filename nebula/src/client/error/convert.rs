@@ -76,7 +76,7 @@ impl<E: fmt::Display> From<CallError<E>> for Error {
     }
 }
 
-/// The kind is never `NotFound` or `Interrupted`, on which callers act.
+/// The kind is never `NotFound` or `Interrupted`, because callers handle those specially.
 impl From<CallError> for io::Error {
     fn from(error: CallError) -> Self {
         let kind = match error {

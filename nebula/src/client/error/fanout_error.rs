@@ -18,7 +18,7 @@ use crate::client::reply::{Entry, NodeRef, Replies};
 use crate::cluster::TopologyHash;
 use crate::error::Error;
 
-/// The number of nodes that a sentence names.
+/// The maximum number of nodes listed in the one-line message.
 const MAX_NAMED: usize = 3;
 
 /// The reason why a quorum was not reached.
@@ -250,7 +250,7 @@ fn write_lines<T, E: fmt::Display>(
     Ok(())
 }
 
-/// Shows an error in a few words, for a list.
+/// Formats an error briefly, for use in a list.
 fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
     fmt::from_fn(move |f| {
         f.write_str(match error {

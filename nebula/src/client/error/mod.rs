@@ -51,7 +51,8 @@ pub enum CallError<E = Infallible> {
     /// The connection was lost or could not be opened, or the node stopped the method because its
     /// service stopped or moved. The log shows whether the method ran.
     Disconnected(AttemptLog),
-    /// The node had no capacity for the call, or none in time. The method did not run on that node.
+    /// The node had no capacity for the call, or could not admit it in time. The method did not run
+    /// on that node.
     Overloaded {
         /// How long to wait before retrying.
         retry_after: Duration,
@@ -202,7 +203,7 @@ impl CallError {
         }
     }
 
-    /// Converts the failure into that of a method which has an error of its own.
+    /// Converts the failure into a `CallError<E>`, for a method that has its own error type.
     pub fn widen<E>(self) -> CallError<E> {
         self.map_app(|never| match never {})
     }

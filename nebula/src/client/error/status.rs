@@ -192,9 +192,9 @@ fn unanimous_of_quorum<T, E: IntoStatus>(error: &QuorumError<T, E>) -> Option<&E
     }
 }
 
-/// Returns the first of the methods' own errors if there are no other errors and no successes, and
-/// all have one code. With a success it returns `None`, since the status would hide that something
-/// changed. Nodes that were no longer waited for are ignored.
+/// Returns the first application error if there are no other errors and no successes, and all have
+/// the same code. Any success yields `None`, since the status would hide its side effects.
+/// Cancelled stragglers are ignored.
 fn unanimous<T, E: IntoStatus>(replies: &Replies<T, E>) -> Option<&E> {
     let mut first: Option<(&E, Status)> = None;
     for entry in replies {

@@ -21,8 +21,8 @@ pub(crate) struct TopologyMismatch {
 }
 
 impl TopologyMismatch {
-    /// Compares the topologies in a vote that the node `itself` holds under the topology `ours`.
-    /// `None` if that node and all targets that have a topology agree.
+    /// Compares the topologies for a quorum call made by the node `itself`, whose topology is
+    /// `ours`. `None` if that node and all targets that have a topology agree.
     pub(crate) fn among(
         ours: Option<TopologyHash>,
         targets: &[NodeRef],

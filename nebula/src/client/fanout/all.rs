@@ -82,7 +82,7 @@ fn outcome<T, E>(replies: &Result<Replies<T, E>, NoTarget>) -> &'static str {
     tally.outcome()
 }
 
-/// Whether nodes succeeded, and whether nodes failed.
+/// Whether any node succeeded, and whether any node failed.
 #[derive(Clone, Copy, Default)]
 struct OutcomeTally {
     some_ok: bool,

@@ -56,7 +56,7 @@ pub(crate) struct FanoutCall {
     targets: Vec<NodeRef>,
     /// The number of targets if every configured node were live.
     configured: usize,
-    /// Whether that number is known, and not only counted from the nodes seen so far.
+    /// Whether `configured` is exact, rather than a count of the nodes seen so far.
     is_certain: bool,
     /// The topologies of the voters, if they differ.
     disagreement: Option<TopologyMismatch>,

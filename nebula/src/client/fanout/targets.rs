@@ -27,8 +27,8 @@ use crate::contract::Stragglers;
 use crate::payload::values::{CallPayload, TypedPayload};
 
 impl FanoutCall {
-    /// Finds the call's targets; for a `vote`, only the nodes that count in the vote. Nothing is
-    /// sent until the results are polled.
+    /// Finds the call's targets; for a `vote`, only the nodes that count towards the quorum.
+    /// Nothing is sent until the results are polled.
     pub(crate) async fn begin(
         mut spec: CallSpec<'_>,
         payload: Box<dyn TypedPayload>,
@@ -50,7 +50,7 @@ impl FanoutCall {
                 plan.topology = plan.topology.or_else(|| own_node.declared());
                 let found = match &may_begin {
                     Ok(()) => Candidates::find(own_node, &mut plan, WaitUntil::AllCandidates).await,
-                    // A call that must not begin does not wait.
+                    // A call that is already rejected does not wait for candidates.
                     Err(_) => Candidates::now(own_node, &plan),
                 };
                 let found = Candidates::pick(found, own_node, &mut plan, spec.take_pick());
@@ -84,8 +84,8 @@ impl FanoutCall {
         }
     }
 
-    /// Sets the targets of the call. In a vote only nodes that the topology declares count, and
-    /// each name once.
+    /// Sets the targets of the call. A quorum counts only nodes that the topology declares,
+    /// deduplicated by name.
     fn set_targets(
         &mut self,
         own_node: &CallingNode,

@@ -12,7 +12,7 @@ const MAX_METHODS: usize = 1024;
 /// Records the client-side latency of a node's calls through the `metrics` facade, including waits,
 /// attempts on other nodes and network time. Requires the `metrics` feature.
 ///
-/// | name | kind | labels | is |
+/// | name | kind | labels | description |
 /// |---|---|---|---|
 /// | `nebula_client_call_duration_seconds` | histogram | `service`, `method`, `kind`, `outcome` | how long calls took, in seconds |
 ///
@@ -21,8 +21,8 @@ const MAX_METHODS: usize = 1024;
 /// `error`, or another client has called that method. They are also empty for methods beyond the
 /// first 1024.
 ///
-/// This interceptor does not see calls that an interceptor added before it rejects. Each histogram
-/// is registered on its first call, so install the recorder before then.
+/// This interceptor does not see calls rejected by an earlier interceptor. Each histogram is
+/// registered on its first call, so install the recorder before then.
 ///
 /// ```
 /// use nebula::intercept::ClientMetrics;
@@ -73,12 +73,12 @@ impl ClientMetrics {
         Some(all.iter().find(|series| series.is_of(call))?.seconds.clone())
     }
 
-    /// Registers the histogram of a call, under its names if they may be labels.
+    /// Registers the histogram of a call, labelled with its service and method if allowed.
     fn register(&self, call: &FinishedCall<'_>) -> Histogram {
         let is_named = self.methods.write().name(call);
         let names = if is_named { (call.service(), call.method()) } else { ("", "") };
-        // This runs the code of the recorder, so no lock may be held, even if the histogram turns
-        // out to be registered already.
+        // This calls into the recorder, so no lock may be held, even if the histogram turns out to
+        // be registered already.
         let series = DurationSeries::register(names, call);
         let seconds = series.seconds.clone();
         let mut methods = self.methods.write();
@@ -101,7 +101,7 @@ impl SeriesByMethod {
         self.named.get(service)?.get(method)
     }
 
-    /// Whether a call may create series for its method, which has none.
+    /// Whether a call may create the first series of its method.
     fn may_name(&self, call: &FinishedCall<'_>) -> bool {
         let is_known = call.kind() != "raw" || matches!(call.outcome(), "ok" | "error");
         is_known && self.count < MAX_METHODS
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn method_labels_are_limited_to_the_first_1024_methods() {
         let metrics = ClientMetrics::new();
-        // Calls without names do not count towards the limit.
+        // Unlabelled calls do not count towards the limit.
         made(&metrics, "unknown", "raw", "no_provider");
         for method in 0..MAX_METHODS + 9 {
             made(&metrics, &method.to_string(), "raw", "ok");
@@ -235,7 +235,7 @@ mod tests {
                 made(metrics, "beyond", "one", "ok");
                 sender.send(())
             });
-            // Only a failure takes that long.
+            // The timeout is reached only if the test fails.
             let done = receiver.recv_timeout(Duration::from_secs(10));
             drop(read);
             assert_eq!(done, Ok(()));

@@ -99,7 +99,7 @@ pub(crate) fn any_interceptor() -> bool {
 pub(crate) struct InterceptorChain(Arc<[Arc<dyn Interceptor>]>);
 
 impl InterceptorChain {
-    /// Returns these interceptors with one more.
+    /// Returns a copy of the chain with `interceptor` appended.
     pub(crate) fn with(&self, interceptor: impl Interceptor) -> Self {
         ANY_INTERCEPTOR.store(true, Relaxed);
         let more: Arc<dyn Interceptor> = Arc::new(interceptor);

@@ -52,7 +52,7 @@ pub struct RawCall<'a, V: Wire = Value> {
     own_node: &'a Arc<CallingNode>,
     method: CalledMethod,
     args: V,
-    /// Whether the arguments are a list or have names.
+    /// Whether the arguments are a JSON array or object.
     is_complete: bool,
     options: Options,
     to: Option<NodeId>,
@@ -210,7 +210,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         }
     }
 
-    /// The error of a call that is not made, for this reason.
+    /// Creates the error of a call that is rejected, for `reason`, before it is sent.
     fn unsent(&self, reason: &str) -> CallError {
         let outcome = Outcome::Unwritable(reason.into());
         let unsent = Attempt::unsent(Some(&self.own_node.node_ref()), Duration::ZERO, outcome);
@@ -248,7 +248,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
     }
 }
 
-/// What a call by name asks for.
+/// The request type of a call by name.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum RawRequest {
     /// The result of the method.
@@ -336,7 +336,7 @@ impl<V: Wire> CallPayload for JsonPayload<V> {
 
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
         if codec == CallCodec::Cbor {
-            // Results are JSON, as the arguments.
+            // Results are JSON like the arguments, so a CBOR reply is a description.
             self.description = Some(decode(bytes, Format::Cbor)?);
             return Ok(());
         }

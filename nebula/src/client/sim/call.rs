@@ -163,7 +163,7 @@ pub(super) struct Attempt {
     pub(super) term: DeadlineBudget,
     /// The lease at the server after the request has arrived, if the deadline can be extended.
     pub(super) lease: Option<ServerLease>,
-    /// Whether the caller still waits for it.
+    /// Whether the attempt is still pending at the caller.
     pub(super) open: bool,
     /// Whether the caller has sent a cancellation.
     pub(super) cancelled: bool,

@@ -11,10 +11,10 @@ use crate::cluster::logic::order::Candidate;
 use crate::cluster::outlier_detector::OutlierDetector;
 use crate::contract::sticky_key::StickyKey;
 
-/// The time for which a reported load is used, as in links.
+/// How long a reported load stays valid, as on real links.
 const LOAD_TTL: Time = 2 * SECOND;
 
-/// The state of a server as a caller knows it.
+/// A caller's view of a server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownServer {
     /// Open attempts of this caller on the server.

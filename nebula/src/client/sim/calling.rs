@@ -17,7 +17,7 @@ use crate::client::error::attempt::Executed;
 use crate::cluster::outlier_detector::{AttemptVerdict, EndedAttempt};
 use crate::contract::policy::Policy;
 
-/// The time without messages after which a server counts as unresponsive.
+/// A server is considered unresponsive after this long without a message.
 const UNRESPONSIVE_AFTER: Time = 500 * MS;
 
 impl Cluster {
@@ -249,7 +249,7 @@ fn verdict(response: &Response) -> AttemptVerdict {
     })
 }
 
-/// Converts a simulated time into an `Instant`, given the present in both forms.
+/// Converts a simulated time into an `Instant`, given the current time on both clocks.
 fn to_instant(instant: Instant, now: Time, time: Time) -> Instant {
     match time.checked_sub(now) {
         Some(left) => instant + Duration::from_micros(left),

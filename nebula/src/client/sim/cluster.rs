@@ -63,7 +63,7 @@ pub(super) struct Cluster {
     pub(super) ran: BTreeMap<usize, Vec<usize>>,
     /// The results of running handlers, by attempt.
     pub(super) done: BTreeMap<usize, Response>,
-    /// Events for unresponsive servers, in order.
+    /// Events deferred while their server is unresponsive, in order.
     pub(super) stuck: Vec<Event>,
     /// Attempts whose handlers finished in time, so their callers must receive the response.
     pub(super) expected_successes: Vec<usize>,

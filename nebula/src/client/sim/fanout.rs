@@ -34,7 +34,8 @@ enum FirstResponse {
 }
 
 impl FanoutStrategy {
-    /// Creates the strategy for this many servers. Each is a target twice, which must count once.
+    /// Creates the strategy for this many servers. Each is listed twice as a target, and must be
+    /// counted once.
     pub(super) fn new(mode: CallMode, servers: usize) -> Self {
         let targets = || (0..servers).chain(0..servers).map(node).collect();
         let why = || CandidateReport::new("Any", "any");

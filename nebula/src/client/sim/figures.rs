@@ -38,7 +38,7 @@ impl Cluster {
     }
 }
 
-/// The value that this many thousandths of the sorted times do not exceed.
+/// The quantile of the sorted times, given in permille.
 pub(super) fn permille(times: &[Time], permille: usize) -> Time {
     times
         .get((times.len() * permille / 1000).min(times.len().saturating_sub(1)))

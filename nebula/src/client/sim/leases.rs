@@ -13,7 +13,7 @@ use super::world::{MS, Time};
 /// The lease of an attempt at its server.
 pub(super) struct ServerLease {
     pub(super) lease: CallControl,
-    /// When the handler ends, unless it is stopped.
+    /// When the handler finishes, unless it is aborted.
     ends: Time,
     /// Whether an extension was rejected.
     refused: bool,
@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     /// Whether the server of an attempt is up and has been responsive since the attempt began.
-    /// Responses of other servers may arrive too late.
+    /// Otherwise its response may arrive too late.
     pub(super) fn stayed_responsive(&self, attempt: usize) -> bool {
         let (one, server) = (&self.attempts[attempt], self.server_of(attempt));
         let there = !matches!(server.health, Health::Silent | Health::Down);

@@ -26,7 +26,7 @@ pub(super) fn each<T>(
         .collect()
 }
 
-/// Whether many seeds run: some assertions only hold for their sum.
+/// Whether the run uses many seeds: some assertions hold only in aggregate.
 pub(super) fn are_many() -> bool {
     env_number("SEED").is_none() && env_number("SIM_SEEDS").is_none_or(|seeds| seeds >= 20)
 }

@@ -38,7 +38,7 @@ pub(super) struct Server {
     pub(super) concurrency: usize,
     pub(super) queue_size: usize,
     pub(super) health: Health,
-    /// When the server last stopped being unresponsive.
+    /// When the server last became responsive again.
     pub(super) awake_since: Time,
     /// The incarnation of the process: messages to an earlier one are lost.
     pub(super) life: u64,

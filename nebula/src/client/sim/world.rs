@@ -16,8 +16,8 @@ pub(super) const MS: Time = 1000;
 /// A second.
 pub(super) const SECOND: Time = 1000 * MS;
 
-/// The clock, the random number generator and the planned events, ordered by time and then by
-/// number. Tokio's paused clock advances with it, since some state machines read that.
+/// The clock, the random number generator and the scheduled events, ordered by time and then by
+/// number. Tokio's paused clock advances in step, since some state machines read it.
 pub(super) struct World<E> {
     now: Time,
     origin: Instant,

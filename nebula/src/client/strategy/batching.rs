@@ -13,7 +13,7 @@ use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
-/// The time after the first call of a batch in which others may join it.
+/// How long a batch stays open after its first call.
 const BATCH_WINDOW: Duration = Duration::from_millis(1);
 /// The maximum number of calls in a batch. With more callers, several nodes work concurrently.
 const MAX_CALLS: u32 = 64;
@@ -59,8 +59,8 @@ impl CallBatcher {
         calls.is_multiple_of(RUN_TIME_INTERVAL)
     }
 
-    /// Stores the time that a node took to run the method, in microseconds. `None` if the method
-    /// waited for something.
+    /// Stores the method's run time on a node, in microseconds. `None` if the handler returned
+    /// `Pending`.
     pub(crate) fn set_run_time(&self, micros: Option<u32>) {
         self.run_time.store(micros.unwrap_or(u32::MAX), Relaxed);
     }
@@ -70,8 +70,8 @@ impl CallBatcher {
         self.run_time.load(Relaxed) <= MAX_BATCHED_RUN_MICROS
     }
 
-    /// Adds a call that began at this time to the current batch. Returns the node of the batch and its
-    /// index among the candidates of the first call, or `None` if there is no batch that it can join.
+    /// Adds a call that started at `began` to the current batch. Returns the batch's node and its
+    /// index among the first call's candidates, or `None` if no batch is open to the call.
     pub(crate) fn join(&self, began: Instant) -> Option<(NodeId, usize)> {
         let mut batch = self.open.lock();
         let open = batch.as_mut()?;

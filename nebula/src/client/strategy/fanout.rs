@@ -58,7 +58,7 @@ pub(crate) struct FanoutMachine<T, E> {
 }
 
 impl<T, E> FanoutMachine<T, E> {
-    /// Keeps the first of targets with the same id, in the given order.
+    /// Deduplicates the targets by id, keeping the first occurrence and the order.
     fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
         let mut known = std::collections::BTreeSet::new();
         targets.retain(|node| known.insert(node.id) || cfg!(mutant = "node_counts_twice"));
@@ -153,7 +153,7 @@ impl<T, E> FanoutMachine<T, E> {
         self.is_late = true;
     }
 
-    /// Takes out the results of `all` so far, in the order of arrival.
+    /// Drains the results of `all` so far, in arrival order.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Entry<T, E>> {
         self.others.drain(..).map(|(_, entry)| entry)
     }
@@ -198,7 +198,7 @@ impl<T, E> FanoutMachine<T, E> {
     }
 
     /// Returns the votes of a quorum, or else [the entries](Self::into_replies): as `Deadline` if
-    /// the nodes that ran out of time could have made up the quorum.
+    /// the nodes that timed out could have completed the quorum.
     pub(crate) fn into_votes(
         self,
         elapsed: Duration,
@@ -210,7 +210,7 @@ impl<T, E> FanoutMachine<T, E> {
             let failures = self.others.into_iter().map(|(_, entry)| entry).collect();
             return Ok(Votes { successes, failures, required, reply_headers: self.reply_headers });
         }
-        // A node that noticed the deadline before this node did counts as late, not as failed.
+        // A node whose timer fired before the caller's counts as timed out, not as failed.
         let results = self.others.iter().map(|(_, entry)| &entry.result);
         let late = results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
         let could_have = self.successes.len() + self.open + late >= required;

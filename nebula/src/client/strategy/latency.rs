@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The share of calls, in percent, that take no longer than the estimate.
+/// The latency percentile that is estimated.
 const PERCENTILE: u64 = 95;
 /// The estimate before the first observation.
 const INITIAL_ESTIMATE: Duration = Duration::from_millis(50);

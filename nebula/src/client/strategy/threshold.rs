@@ -128,8 +128,8 @@ impl sealed::Required for AtLeast {
 #[derive(Clone, Copy, Debug)]
 pub struct AnyTarget;
 
-/// The targets follow from the configuration: tags, names, or a node's id. Their expected number is
-/// known whether they are live or not.
+/// The targets are determined by configuration: tags, names, or a node's id. Their expected number
+/// is known regardless of liveness.
 #[derive(Clone, Copy, Debug)]
 pub struct Configured;
 

@@ -84,12 +84,12 @@ pub(super) trait ItemFormat: 'static {
     type Value: Send;
     type Error;
 
-    /// Takes the items of a handler; `None` if they are of another method.
+    /// Takes the items of a local handler; `None` if they belong to another method.
     fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here>;
     /// The next item of a handler.
     fn poll_here(items: &mut Self::Here, task: &mut Context<'_>)
     -> Poll<Option<DecodedItem<Self>>>;
-    /// Decodes an item of another node.
+    /// Decodes an item received from a remote node.
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
     found
 }
 
-/// The conflicts that have been logged: for each node, its hash and that of this node.
+/// The logged conflicts: for each node, its topology hash and the local one.
 #[derive(Debug, Default)]
 pub(crate) struct ConflictLog(BTreeMap<NodeId, (TopologyHash, TopologyHash)>);
 

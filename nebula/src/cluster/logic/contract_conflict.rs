@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::contract::{ServiceInfo, is_internal_service};
 
-/// The key in the metadata of a service for the module of its trait.
+/// The service metadata key that holds the module path of the trait.
 pub(crate) const MODULE_METADATA: &str = "nebula.module";
 /// The maximum number of conflicts reported at a time.
 const MAX_CURRENT: usize = 64;
@@ -49,7 +49,7 @@ pub(crate) struct ContractConflicts {
     view: Arc<View>,
     contracts: Vec<OwnContract>,
     current: Vec<ContractConflict>,
-    /// The service and both modules of each conflict that was returned as new.
+    /// The service and both modules of each conflict that has already been reported.
     logged: BTreeSet<[String; 3]>,
 }
 
@@ -58,8 +58,7 @@ impl ContractConflicts {
         &self.current
     }
 
-    /// Compares the contracts of the node `itself` with the view. Returns the conflicts that it has
-    /// never returned before.
+    /// Compares the contracts of the node `itself` with the view. Returns only new conflicts.
     pub(crate) fn update(
         &mut self,
         view: Arc<View>,
@@ -83,7 +82,8 @@ impl ContractConflicts {
 }
 
 fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<ContractConflict> {
-    // For each name of this node: the modules that others serve, each with one of the nodes.
+    // For each local service name: the modules that other nodes serve, each with one of those
+    // nodes.
     let mut served: BTreeMap<&str, BTreeMap<&str, (&str, &ServiceRecord)>> =
         contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
@@ -176,7 +176,7 @@ mod tests {
     static PRINT_2: ServiceInfo =
         ServiceInfo::new("Jobs", &[&LIST_2, &STOP]).global_in("print::api");
     static HIRE: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).global_in("hire");
-    /// As a node of an older release announces it.
+    /// The contract as announced by an older release.
     static NOWHERE: ServiceInfo = ServiceInfo::new("Jobs", &[&STOP]);
 
     /// A view in which each contract is served by a node of its own.

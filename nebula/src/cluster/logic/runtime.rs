@@ -99,7 +99,7 @@ impl Runtime {
             self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
         );
         let version = if self.version.len() > MAX_VERSION { "" } else { &self.version };
-        // Older versions end before these: at most 3 and 33 bytes.
+        // Older versions omit these fields: at most 3 and 33 bytes.
         let tail = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let calls: CallMetricsWire = (
@@ -108,7 +108,7 @@ impl Runtime {
             micros(self.latency_p50),
             micros(self.latency_p99),
         );
-        // 0.1.0-beta ends before these: at most 4 bytes.
+        // 0.1.0-beta omits these fields: at most 4 bytes.
         let operator = (self.is_drained, self.departures_digest);
         let fields = (wire, tail, calls, operator);
         // Writing integers and strings into a vector cannot fail.
@@ -121,7 +121,7 @@ impl Runtime {
 
     /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
     /// skipped, up to 128 in total: newer versions may send more fields. If the fields after
-    /// `uptime` are absent or invalid, they are 0 and empty. Shares over 1000 are reduced to 1000.
+    /// `uptime` are absent or invalid, they are 0 and empty. Permille values are clamped to 1000.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.len() > MAX_BYTES {
             return None;

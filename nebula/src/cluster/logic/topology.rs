@@ -110,7 +110,7 @@ impl Topology {
 
     /// A hash of all nodes and their tags.
     pub fn hash(&self) -> TopologyHash {
-        // With each length before its content, different topologies never give the same input.
+        // Length prefixes ensure that different topologies never produce the same hash input.
         let length = |hash, length: usize| fnv1a(hash, &(length as u64).to_le_bytes());
         let text = |hash, text: &String| fnv1a(length(hash, text.len()), text.as_bytes());
         let hash = self.nodes.iter().fold(FNV_OFFSET, |hash, (name, tags)| {

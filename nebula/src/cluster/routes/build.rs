@@ -17,7 +17,7 @@ const MAX_NODES: usize = 1024;
 /// The maximum number of rows. Methods that this process knows have priority.
 const MAX_METHODS: usize = 4096;
 
-/// The state of a cluster as known on one node.
+/// One node's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct LiveRoutesInput<'a> {
     /// The name of this node.
@@ -136,7 +136,7 @@ pub(crate) fn live(input: &LiveRoutesInput<'_>) -> Routes {
     }
 }
 
-/// Removes the column of a node that is not in its own view, since it is hidden.
+/// Removes the column of a hidden node, which does not appear in its own view.
 pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
     let is_listed = |column: &RouteNode| column.name != node || !column.ids.is_empty();
     if let Some(at) = routes.nodes.iter().position(|column| !is_listed(column)) {

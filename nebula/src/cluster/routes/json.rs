@@ -9,7 +9,7 @@ use macula::text::is_hidden;
 
 use super::{Route, RouteNode, Routes};
 
-/// One object in one line.
+/// Writes the map as a single-line JSON object.
 pub(super) fn write(map: &Routes) -> String {
     object(&[
         ("view", text(map.view.name())),

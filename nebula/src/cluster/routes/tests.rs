@@ -163,7 +163,7 @@ fn map_warns_first_if_the_node_is_not_in_the_topology() {
     let (before, _) =
         map.to_string().split_once('┌').map(|(b, g)| (b.to_owned(), g.len())).unwrap();
     assert!(before.contains("\nthis node is not in the topology"), "{before}");
-    // Without a topology, no node is missing in it.
+    // Without a topology, no node is reported as undeclared.
     let map = build::live(&LiveRoutesInput { topology: None, ..cluster(&topology) });
     assert!(!map.is_off_topology() && map.nodes().iter().all(|node| node.declared.is_none()));
 }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Characters of a header of version 00.
+/// The length of a version 00 header, in characters.
 const LENGTH: usize = 55;
 const SAMPLED: u8 = 1;
 /// The trace id is random.
@@ -16,8 +16,8 @@ const FLAGS: u8 = SAMPLED | RANDOM;
 
 /// The position of a span in a trace: the trace id, the span id, and whether it is sampled.
 ///
-/// It is read from and written to the header `traceparent` of W3C Trace Context, in version 00. Of
-/// later versions, the known part is read.
+/// It is read from and written to the header `traceparent` of W3C Trace Context, in version 00. For
+/// later versions, only the known fields are parsed.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct TraceContext {
     trace: [u8; 16],

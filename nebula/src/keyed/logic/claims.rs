@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::peers::{Listing, Member, PeerLiveness, Source};
 use super::table::{LeaveReason, Table, Waiter};
 
-/// Maximum number of keys in one notice of [strays](Table::strays).
+/// Maximum number of keys in one report of [misplaced actors](Table::strays).
 pub(crate) const MAX_STRAYS: usize = 256;
 
-/// How long a claim waits for its lock before it restarts: a skipped node may be back and keep
-/// holding the lock.
+/// How long a claim waits for its lock before it restarts: a skipped node may have recovered and
+/// still hold the lock.
 pub(crate) const CLAIM_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The next step of a call that has exclusive access (the turn) to a key that has no actor yet.
@@ -80,7 +80,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.knows_peers = true;
     }
 
-    /// The next step for the turn of this entry.
+    /// Returns the next step for the call that holds this entry's turn.
     pub(crate) fn claim(&mut self, id: u32, has_lock: bool) -> Claim<N> {
         let ((me, life), epoch) = (self.me, self.epoch);
         let entry = self.slots.get(id as usize).and_then(Option::as_ref);
@@ -141,7 +141,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Answer { verdict, cedes, peers }
     }
 
-    /// Handles the answer to a question of the claim of this entry.
+    /// Handles a peer's answer to this entry's claim.
     pub(crate) fn answered(&mut self, id: u32, by: N, question: Question, answer: &Answer<N>) {
         answer.peers.iter().for_each(|peer| self.meet(*peer, Source::ThirdNode));
         if answer.cedes
@@ -157,8 +157,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Handles a peer that has not answered for this long. Returns whether the claim proceeds
-    /// without it.
+    /// Handles a peer that has not answered for this long. Returns whether the claim skips that
+    /// peer.
     pub(crate) fn unanswered(
         &mut self,
         id: u32,
@@ -180,12 +180,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// The serving peers that outrank this node for some of its keys. They are new, or were lost.
+    /// The serving peers that outrank this node for some of its keys. They have just joined, or
+    /// were presumed lost.
     pub(crate) fn heirs(&self) -> impl Iterator<Item = N> {
         self.peers.0.iter().filter(|peer| peer.serves && peer.keys_ahead > 0).map(|peer| peer.id)
     }
 
-    /// Some of the keys whose actors are here although `heir` ranks higher. The heir is
+    /// Some of the keys whose actors are on this node although `heir` ranks higher. That peer is
     /// [notified](Self::had), and the keys are [released](Self::give_up) if it replies that it is
     /// serving.
     pub(crate) fn strays(&self, heir: N) -> Vec<Arc<str>> {

@@ -7,9 +7,10 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// How long a peer is still queried after it was last listed or heard of.
+/// How long a peer is still queried after it was last listed, seen or reported.
 const PEER_RETENTION: Duration = Duration::from_secs(10);
-/// How long a claim waits for a node that others have named, and that is not yet a known member of the cluster.
+/// How long a claim waits for a node that peers have reported, but that is not yet a known cluster
+/// member.
 const UNKNOWN_PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that are remembered from third-party reports.
 const MAX_PEERS: usize = 4096;
@@ -41,7 +42,7 @@ pub(crate) struct Listing<N> {
     pub(crate) serves: bool,
 }
 
-/// What the connections show of a node that has not answered yet.
+/// The connection state of a peer that has not answered yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum PeerLiveness {
     /// The peer answers pings, or a connection is being established.
@@ -71,7 +72,7 @@ pub(super) struct Peer<N> {
     pub(super) serves: bool,
     /// When the peer was last listed or last sent a question.
     seen: Option<Duration>,
-    /// When the peer was last seen, or named by another node.
+    /// When the peer was last seen, or reported by another node.
     mentioned: Duration,
     /// The peer holds none of the keys for which this node outranks it, and asks before taking one.
     pub(super) has_ceded: bool,
@@ -123,8 +124,8 @@ impl<N: Member> Peers<N> {
         }
     }
 
-    /// Applies a directory listing, all of whose nodes have been met. A delisted peer is not
-    /// forgotten immediately: it may have restarted and already activated actors.
+    /// Applies a directory listing, all of whose nodes must already be recorded. A delisted peer is
+    /// not removed immediately: it may have restarted and already activated actors.
     pub(super) fn set_listed(&mut self, listed: &[Listing<N>]) {
         self.0.iter_mut().for_each(|peer| (peer.is_listed, peer.serves) = (false, false));
         for listing in listed {

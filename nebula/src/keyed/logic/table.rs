@@ -139,7 +139,7 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) settings: Settings,
     pub(super) now: Duration,
     pub(super) serves: bool,
-    /// Whether the other nodes that were there at the start are known.
+    /// Whether the peers that existed at startup have been discovered.
     pub(super) knows_peers: bool,
     /// Incremented when other nodes may have taken keys from this node. Answers to questions of an
     /// earlier epoch cede nothing.

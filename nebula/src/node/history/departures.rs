@@ -22,13 +22,14 @@ const MAX_BYTES: usize = 1 << 20;
 const MAX_DEPARTURE_BYTES: usize = 65 << 10;
 /// Maximum time between two nodes' observations of the same departure.
 const DEDUP_WINDOW: Duration = Duration::from_secs(60);
-/// A crash is noticed within this time.
+/// Upper bound on the time to detect a crash.
 const FAILURE_DETECTION_TIME: Duration = Duration::from_secs(10);
-/// A node that served nothing and ran for less than this may be a script that exits without a
-/// shutdown.
+/// A node that exposed no services and ran for less than this may be a script that exits without a
+/// graceful shutdown.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
-/// A node that has left or was lost, as it was last seen. It is kept for a day, or until a node of its name joins.
+/// The last known state of a node that has left or was lost. It is kept for a day, or until a node
+/// with the same name joins.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Departure {
@@ -86,7 +87,8 @@ impl Departure {
     }
 
     /// Whether the departure needs attention: the node was lost, and neither replaced nor
-    /// forgotten. A node that served nothing and ran for less than a minute is not missed.
+    /// forgotten. Returns `false` for a node that exposed no services and ran for less than a
+    /// minute.
     pub fn is_missed(&self) -> bool {
         let had_job = !self.services.is_empty() || self.was_relay || self.was_voter;
         let is_settled = self.has_left || self.is_forgotten || self.replaced_by.is_some();

@@ -39,7 +39,8 @@ impl PastFigures {
 #[derive(Debug, Default)]
 pub(crate) struct MetricsLog {
     steps: VecDeque<PastFigures>,
-    /// The number of the last step since the start of the node, and of the samples in it.
+    /// The index of the last step since the node started; `samples` counts the samples in that
+    /// step.
     step: u64,
     samples: f32,
 }

@@ -12,7 +12,7 @@ use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
 
 const OVERLOAD_DURATION: Time = SECOND;
-/// All calls that are queued when the overload ends have finished or expired by then.
+/// Time for all calls that are queued at the end of the overload to finish or expire.
 const RECOVERY_TIME: Time = TIMEOUT + 100 * MS;
 const TIMEOUT: Time = 250 * MS;
 
@@ -52,7 +52,7 @@ fn overload_ends_when_the_load_drops() {
         let healed = all.world.now();
         all.run(SECOND)?;
         all.finish()?;
-        // Without the time in which the queues fill.
+        // Skip the ramp-up, during which the queues fill.
         let (done, _) = all.succeeded(OVERLOAD_DURATION / 4, OVERLOAD_DURATION);
         let (ok, calls) = all.succeeded(healed, Time::MAX);
         let (attempts, made) =

@@ -42,7 +42,7 @@ fn any(seed: u64, traced: bool) -> Result<Cluster, String> {
         random_faults(&mut all, 6)?;
         all.plan.call_interval = all.world.rng.random_range(2..20) * MS;
     }
-    // So few calls that no queue is full by chance, and no vote loses two servers.
+    // Use a call rate so low that no queue fills by chance, and no quorum call loses two servers.
     all.plan.call_interval = 40 * MS;
     all.run(SECOND)?;
     let healed = all.world.now();

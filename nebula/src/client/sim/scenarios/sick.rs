@@ -18,8 +18,8 @@ const FAULT_END: Time = FAULT_START + FAULT_DURATION;
 /// The longest ejection after the fault. Each ejection lasts twice as long as the one before, ± 10
 /// %, so it is not longer than the time since the fault began plus the first ejection.
 const MAX_EJECTION_AFTER_FAULT: Time = FAULT_DURATION * 11 / 9 + 2200 * MS;
-/// The time in which each caller tries one of four servers again: of 80 calls, none does with a
-/// probability of 1 in 10^10.
+/// Time for each caller to retry a given server out of four: the probability that 80 calls all miss
+/// it is 1 in 10^10.
 const REVISIT_TIME: Time = 4 * SECOND;
 
 /// A low load, so that only the fault has an effect.
@@ -126,8 +126,8 @@ fn frozen_server_gets_no_calls_after_its_detection() {
     });
 }
 
-/// A server that accepts calls and never responds. After two lost calls, a caller only sends one
-/// probe after two seconds, and the next one four seconds after its end.
+/// A server that accepts calls and never responds. After two lost calls, a caller sends only
+/// probes: one after two seconds, and the next four seconds after the first has finished.
 #[test]
 fn unresponsive_server_gets_one_probe_per_caller_after_two_lost_calls() {
     let name =
@@ -166,8 +166,8 @@ fn unresponsive_server_gets_one_probe_per_caller_after_two_lost_calls() {
 }
 
 /// A server that fails immediately with application errors has a low load, and is not ejected. With
-/// a load-based policy it is one of the two compared candidates in two of n calls, and gets no more
-/// than those; with a random policy it gets one of n. With two servers this is no limit.
+/// a load-based policy it is one of the two compared candidates in 2/n of the calls, which bounds
+/// its share; with a random policy it gets 1/n. With two servers the bound is trivial.
 #[test]
 fn failing_server_gets_two_of_n_calls_at_most() {
     let name = "scenarios::sick::failing_server_gets_two_of_n_calls_at_most";

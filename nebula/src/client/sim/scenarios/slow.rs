@@ -8,7 +8,7 @@ use crate::client::sim::server::Health;
 use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
 
-/// Ten times slower than the three others, at half of the total capacity.
+/// One server is ten times slower than the other three, and the load is half of the total capacity.
 #[test]
 fn least_loaded_prefers_faster_servers() {
     let shares = seeds::each("scenarios::slow::least_loaded_prefers_faster_servers", 50, |seed| {

@@ -1,4 +1,4 @@
-//! Equal servers under a constant load: the distribution of calls by each policy.
+//! How each policy distributes a constant load over identical servers.
 
 use crate::client::sim::call::{CallMode, Plan};
 use crate::client::sim::cluster::Cluster;
@@ -82,7 +82,7 @@ struct LoadSpread {
     longest: usize,
 }
 
-/// Policies by load and by distance are not slower than the random policy.
+/// Load-based and latency-based policies are no slower than the random policy.
 #[test]
 fn policies_by_load_and_distance_are_not_slower_than_random() {
     let name = "scenarios::spread::policies_by_load_and_distance_are_not_slower_than_random";
@@ -121,8 +121,8 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
     }
 }
 
-/// Even with outdated loads, the server with the lowest load is one of the two compared candidates
-/// in two of n calls, and gets no more than those.
+/// Even with stale load reports, the least loaded server is one of the two compared candidates in
+/// 2/n of the calls, which bounds its share.
 #[test]
 fn least_loaded_spreads_calls_when_loads_are_outdated() {
     let name = "scenarios::spread::least_loaded_spreads_calls_when_loads_are_outdated";

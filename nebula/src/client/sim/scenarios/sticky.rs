@@ -1,4 +1,4 @@
-//! Each key belongs to a server, one of which goes down and comes back.
+//! Sticky routing while one server goes down and recovers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use crate::client::sim::world::{MS, SECOND, Time};
 
 const KEYS: u64 = 60;
 const SERVERS: usize = 5;
-/// The server is ejected for 2.2 seconds at most after its end; then each caller must make one call
-/// with one of its keys.
+/// The server stays ejected for at most 2.2 seconds after the outage; then each caller must make
+/// one call with one of that server's keys.
 const RECOVERY_TIME: Time = 4 * SECOND;
 
 /// The servers that responded to calls for each key that began in `[from, to)`.

@@ -56,8 +56,8 @@ fn fan_out_decisions_match_the_received_responses_under_random_faults() {
         |seed| {
             let mut all = Cluster::new(seed, plan(seed, seed.is_multiple_of(2)));
             random_faults(&mut all, 25)?;
-            // Slow handlers that began before run until their deadlines, and then the gates measure
-            // the normal durations again.
+            // Slow handlers that are already running continue until their deadlines, after which
+            // the admission gates measure normal durations again.
             all.run(all.plan.timeout + 100 * MS)?;
             let healed = all.world.now();
             all.run(SECOND / 4)?;

@@ -14,7 +14,7 @@ fn failed(executed: Executed) -> RetryFacts {
     RetryFacts { executed, again: true, busy: None, refused: false, waits: false, lost: false }
 }
 
-/// An attempt on an overloaded node that requested this time before the next one.
+/// An attempt on an overloaded node that returned this retry-after delay.
 fn busy(time: Duration) -> RetryFacts {
     RetryFacts {
         executed: Executed::No,
@@ -102,7 +102,7 @@ fn new_round_starts_only_when_a_node_neither_rejected_the_call_nor_was_overloade
         "the caller must get the error immediately"
     );
     assert_waits(after(failed(Executed::No), rejected()), Duration::ZERO, 10);
-    // The requested time also applies if another node is the one that is worth a second attempt.
+    // The retry-after delay also applies if the retry goes to a different node.
     assert_waits(after(failed(Executed::No), busy(retry_after)), retry_after, 10);
     assert_waits(after(busy(retry_after), failed(Executed::No)), retry_after, 10);
 }
@@ -119,7 +119,7 @@ fn call_waits_for_the_shortest_retry_after_of_the_round() {
         call.on_failure(failed(Executed::No), LONG, &budget, &mut rng)
     };
     assert_waits(round(3, 5), seconds(3), 10);
-    // The times that were requested in the round before are forgotten.
+    // Retry-after delays from the previous round are discarded.
     assert_waits(round(9, 7), seconds(7), 20);
 }
 
@@ -227,7 +227,7 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
 fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     let budget = RetryBudget::new(0, 1);
     let refused = RetryFacts { refused: true, waits: true, ..failed(Executed::No) };
-    // A node that aborts the call no longer works on it.
+    // A node that aborts the call is no longer processing it.
     let stopped = RetryFacts { executed: Executed::Unknown, ..refused };
     for (failure, candidates) in [(refused, 1), (stopped, 1), (stopped, 3)] {
         let (mut call, mut rng) = (FailoverMachine::new(candidates, true), rng());

@@ -31,7 +31,7 @@ type Arrivals = [(usize, ReplyKind)];
 /// The expected behaviour of a strategy, recomputed from scratch each time.
 trait Model: Copy + Debug {
     fn decides(self, nodes: usize, arrived: &Arrivals) -> Option<FanoutDecision>;
-    /// The expected end after these results. The last one decided, if any did.
+    /// The expected outcome after these results. Only the last result may have decided the call.
     fn end(self, nodes: usize, arrived: &Arrivals) -> End;
 }
 
@@ -71,7 +71,7 @@ impl Model for QuorumModel {
             Some(FanoutDecision::CannotReach) => FinalResult::Cancelled,
             None => FinalResult::Silent,
         };
-        // A node that ran out of time, by either clock, could have been a success.
+        // A node that timed out, on either side's timer, could have succeeded.
         let kind = match nodes - (failures - late) >= self.0 {
             true => Kind::Deadline,
             false => Kind::NotReached,
@@ -183,7 +183,7 @@ impl<M: Model> Walk<M> {
         }
     }
 
-    /// Checks that later results are ignored, and that the end is the expected one.
+    /// Checks that later results are ignored, and that the outcome is as expected.
     fn ends(&self, mut over: Strategy) {
         for index in 0..self.nodes {
             assert_eq!(over.on_result(index, ReplyKind::Success, 50), None, "{self:?}");

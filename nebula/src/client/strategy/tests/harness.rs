@@ -23,17 +23,17 @@ pub(super) enum ReplyKind {
     Transport,
     /// A value that the predicate rejects, or on which it panics.
     TurnedDown,
-    /// The node reports that the deadline has passed, before the caller's own clock does.
+    /// The node reports a timeout before the caller's own timer fires.
     Late,
 }
 
-/// A rejected value is larger than a counted one by this number.
+/// The offset that distinguishes a rejected value from an accepted one.
 const REJECTED_OFFSET: usize = 100;
-/// The end of the whole call, in steps: after all results.
+/// The step at which the whole call finishes, after all results.
 const END: u32 = 99;
 
 impl ReplyKind {
-    /// The result of node `index`, and the result of the predicate, which is wrong about failures.
+    /// The result of node `index`, and the result of the predicate, which wrongly accepts failures.
     fn result(self, index: usize) -> (Result<usize, CallError<usize>>, bool) {
         match self {
             Self::Success => (Ok(index), true),
@@ -56,7 +56,7 @@ pub(super) enum FinalResult {
     Cancelled,
 }
 
-/// The end of a call to several nodes. Nodes are indices.
+/// The outcome of a multicast call. Nodes are identified by index.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum End {
     /// The successes of the quorum, and the failures before it, each with the step: in the order of
@@ -79,7 +79,7 @@ pub(super) enum Kind {
 
 type Machine = FanoutMachine<usize, usize>;
 
-/// A machine, and the function that reads its end.
+/// A state machine, and the function that extracts its outcome.
 #[derive(Clone, Debug)]
 pub(super) struct Strategy(Machine, fn(Machine) -> End);
 
@@ -158,7 +158,7 @@ fn end_of_first(first: Machine) -> End {
     }
 }
 
-/// Returns this number of nodes, the id of each of which is its index.
+/// Returns `count` nodes, each with its index as its id.
 fn nodes(count: usize) -> Vec<NodeRef> {
     (0..count).map(|index| node(u8::try_from(index).expect("too many nodes"))).collect()
 }
@@ -167,7 +167,7 @@ fn after(step: u32) -> Duration {
     Duration::from_millis(step.into())
 }
 
-/// Returns a log that only that node can have.
+/// Returns a log that is unique to this node.
 fn unanswered_log(index: usize, node: &NodeRef) -> AttemptLog {
     assert_eq!(usize::from(node.id.as_bytes()[0]), index);
     AttemptLog::from(attempt(&node.name, Executed::Unknown))

@@ -60,7 +60,7 @@ fn sign(word: ReplyKind) -> char {
     }
 }
 
-/// Runs the events, and returns the end in the notation of the tables.
+/// Runs the events, and returns the outcome in table notation.
 fn run(mut machine: Strategy, events: &str) -> String {
     let mut end: Option<String> = None;
     for (event, step) in events.split_whitespace().zip(1..) {
@@ -124,7 +124,7 @@ fn describe(end: End, when: &str) -> String {
     }
 }
 
-/// Returns the end of one line of a strategy.
+/// Returns the outcome for one line of a strategy table.
 fn end(given: &str) -> String {
     let (strategy, events) =
         given.split_once(':').unwrap_or_else(|| panic!("missing `:`: {given}"));
@@ -156,7 +156,7 @@ fn end(given: &str) -> String {
     }
 }
 
-/// Returns the result of a line about a threshold.
+/// Returns the result for one line of a threshold table.
 fn needed(given: &str) -> String {
     let [name, configured, live] = given.split_whitespace().collect::<Vec<_>>()[..] else {
         panic!("invalid threshold: {given}");
@@ -219,7 +219,7 @@ fn all_matches_the_table_of_expected_results() {
     check(include_str!("tables/all.txt"), 11, &["MUL-02", "MUL-03", "MUL-04"], end);
 }
 
-/// The check detects each typing error.
+/// The check detects each kind of typo.
 #[test]
 fn table_check_fails_when_a_line_is_malformed_or_wrong() {
     let table =

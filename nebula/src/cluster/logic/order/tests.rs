@@ -181,7 +181,7 @@ fn closest_sometimes_tries_unmeasured_nodes_first() {
     assert_eq!(counts[1], 0);
     let explored = counts[2] + counts[3];
     assert!(explored.abs_diff(1000) < 150 && counts[2].abs_diff(counts[3]) < 150, "{counts:?}");
-    // No time is known, so no node is preferred.
+    // No round-trip time is known, so no node is preferred.
     assert!(firsts(Policy::Closest, &all[2..], 1000).iter().all(|count| *count > 400));
     // This node comes before all others.
     all[3].itself = true;

@@ -96,7 +96,7 @@ fn ejected_node_is_probed_by_one_call_at_a_time() {
     assert!(outliers.begins(&id(1), due));
     assert!(!outliers.begins(&id(1), due));
     assert_eq!(ejected_nodes(&outliers, &all, due), [1]);
-    // The probe was cancelled, which is no result.
+    // A cancelled probe counts as neither success nor failure.
     outliers.probe_ended(&id(1), due);
     assert_eq!(ejected_nodes(&outliers, &all, due), [0_u8; 0]);
     assert!(outliers.begins(&id(1), due));
@@ -121,7 +121,7 @@ fn probe_blocks_other_probes_for_a_minute_at_most() {
     assert_eq!(ejected_nodes(&outliers, &all, second - MS), [1]);
     assert_eq!(ejected_nodes(&outliers, &all, second), [0_u8; 0]);
     assert!(outliers.begins(&id(1), second));
-    // The end of the first probe does not end the second.
+    // Finishing the first probe does not finish the second.
     outliers.probe_ended(&id(1), first);
     assert_eq!(ejected_nodes(&outliers, &all, second), [1]);
     outliers.probe_ended(&id(1), second);

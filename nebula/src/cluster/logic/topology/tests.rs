@@ -45,7 +45,8 @@ fn selectors_choose_configured_nodes_as_in_the_conformance_list() {
         ("CFG-12", "!&db !&storage", ""),
         ("CFG-15", r#"@"search@host3""#, "search3"),
         ("CFG-16", "@search", "search3"),
-        // The list joins names by `or`. Here all clauses side by side must hold, and `|` is or.
+        // The conformance list joins names with `or`. Here adjacent clauses are ANDed, and `|` is
+        // OR.
         ("CFG-17", "@search | @full", "full4 search3"),
         ("CFG-17", "@search @full", ""),
         ("CFG-18", r#"@search | @"full@host4""#, "full4 search3"),
@@ -237,7 +238,7 @@ fn from_file_names_the_file_in_errors() {
 
 #[test]
 fn topology_hash_never_changes_between_releases() {
-    // FNV-1a itself: the offset basis is the hash of nothing.
+    // Plain FNV-1a: the hash of empty input is the offset basis.
     assert_eq!(Topology::new().hash().to_string(), "cbf29ce484222325");
     let one = Topology::new().node("a@h", ["x", "y"]).unwrap();
     assert_eq!(one.hash().to_string(), "54668b11122d5576");

@@ -116,7 +116,7 @@ fn quorum_is_reached_when_all_live_nodes_are_needed_and_succeed() {
     assert_eq!(votes.successes().iter().map(|reply| reply.value).collect::<Vec<_>>(), [2, 0, 1]);
 }
 
-/// The kind of the error must not depend on which of the two clocks ran out first.
+/// The error kind must not depend on whether the caller's or the server's timer fired first.
 #[test]
 fn quorum_error_is_deadline_when_nodes_report_it_before_the_caller_does() {
     let late = || Err(CallError::Deadline(AttemptLog::default()));
