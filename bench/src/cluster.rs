@@ -206,8 +206,8 @@ fn sum(nodes: &[Node]) -> Traffic {
     sum
 }
 
-/// The CPU milliseconds per second of each of several single-node processes, and the number of
-/// cores that other processes kept busy.
+/// The CPU usage of each of several single-node processes in ms per second, and the background CPU
+/// load in cores.
 fn idle(processes: usize, lasts: Duration) -> Result<(f64, f64), Failure> {
     let first = Server::start(&["nebula", "1"], None)?;
     let seed = first.addr.clone();

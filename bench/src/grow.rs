@@ -12,14 +12,14 @@ use harness::meter::Meter;
 use crate::process::{Client, Server};
 use crate::sample::{Sample, Series};
 
-/// Bytes of each request and each reply, by [`FEW_CALLERS`] callers.
+/// Request and reply sizes in bytes, measured with [`FEW_CALLERS`] callers.
 const PAYLOADS: [usize; 8] =
     [64, 1 << 10, 4 << 10, 16 << 10, 32 << 10, 64 << 10, 256 << 10, 1 << 20];
 /// Concurrent callers, with 64 B each.
 const CALLERS: [usize; 6] = [1, 4, 16, 64, 256, 1024];
 /// Nodes that serve the method, all in one process.
 const NODES: [usize; 4] = [2, 8, 32, 64];
-/// The number of services of a node, and of methods of each service.
+/// Services per node, and methods per service.
 const SERVED: [(usize, usize); 6] = [(1, 1), (16, 1), (256, 1), (1, 16), (1, 256), (8, 256)];
 /// Concurrent callers while another parameter varies.
 const FEW_CALLERS: usize = 16;
@@ -27,7 +27,7 @@ const FEW_CALLERS: usize = 16;
 const SMALL_BODY: usize = 64;
 /// The idle time after the start of a node, in which all nodes receive each other's records.
 const IDLE_TIME: Duration = Duration::from_secs(2);
-/// The warm-up time of a turn, in milliseconds.
+/// The warm-up time per measurement, in milliseconds.
 const WARM_UP: u64 = 100;
 
 /// The number and the duration of the measurements of each point.

@@ -66,7 +66,7 @@ const TOLERANCE_SYSCALLS: f64 = 0.15;
 /// `instructions [--accept]`.
 ///
 /// # Errors
-/// Valgrind or strace is missing, or an operation takes more instructions than the file allows.
+/// Valgrind or strace is missing, or an operation exceeds its baseline by more than the tolerance.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let accept = args.flag("--accept");
     args.end()?;
@@ -299,8 +299,8 @@ async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure>
     Ok(())
 }
 
-/// Direct calls between nodes that could use relays and TCP, like every node that listens for other
-/// machines.
+/// Direct calls between nodes that have relay and TCP support enabled, like every node that accepts
+/// remote connections.
 async fn with_relay_sockets(times: u32) -> Result<(), Failure> {
     let network = MemoryNetwork::new(1);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));

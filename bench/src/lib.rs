@@ -1,9 +1,9 @@
 //! Benchmarks: the cost of a call, compared with a raw QUIC echo and other RPC libraries, in the
 //! same run.
 //!
-//! The program runs in three [`roles`](role): the main process starts servers and clients, has the
-//! clients take turns measuring their workloads, and writes the results. `bench/README.md` explains
-//! how to read the results.
+//! The program runs in three [`roles`](role): the main process starts servers and clients,
+//! interleaves the clients' measurements, and writes the results. `bench/README.md` explains how to
+//! read the results.
 
 pub mod all;
 pub mod bridges;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::peers::Peer;
 
-/// The parameters of a load.
+/// Load generator parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// Concurrent callers.

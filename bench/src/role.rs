@@ -70,7 +70,7 @@ pub fn serve(mut args: Args) -> Result<(), Failure> {
     })
 }
 
-/// `start ADDRESS`: measures the time from here to the first response to a newly started node.
+/// `start ADDRESS`: starts a node and measures the time until it receives its first response.
 ///
 /// # Errors
 /// The node does not start, or the call fails.

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use harness::Failure;
 
-/// The results of one turn of a workload.
+/// The results of one round of a workload.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Sample {
     /// Calls per second.
@@ -22,7 +22,7 @@ pub struct Sample {
     /// Throughput of the concurrent bulk transfer in MB/s, in each direction; zero without a
     /// transfer.
     pub beside: f64,
-    /// The number of cores that other processes kept busy; results are only reliable near 0.
+    /// Background CPU load from other processes, in cores. Results are only reliable near 0.
     pub others: f64,
 }
 

@@ -18,7 +18,7 @@ const METHODS: u64 = 10;
 pub fn count(name: &str, times: u32) -> Result<(), Failure> {
     let unknown = || format!("unknown operation `{name}`");
     let (what, nodes) = name.split_once('-').ok_or_else(unknown)?;
-    // The distance between two nodes that serve the same methods.
+    // The number of distinct method sets: nodes `n` and `n + kinds` serve the same methods.
     let kinds = if what == "methods" { u64::MAX } else { 10 };
     let node = |n| node(n, kinds);
     let nodes: Vec<_> = (0..nodes.parse()?).map(node).collect();

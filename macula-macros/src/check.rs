@@ -172,7 +172,7 @@ fn is_generic(sig: &Signature, errors: &mut CompileErrors) -> bool {
     generic.is_some()
 }
 
-/// Whether the method has `where Self: Sized`, so that a trait object lacks it.
+/// Whether the method has `where Self: Sized`, which excludes it from trait objects.
 pub(crate) fn needs_sized_self(sig: &Signature) -> bool {
     let mut predicates = sig.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
     predicates.any(|predicate| {

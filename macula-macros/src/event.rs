@@ -111,7 +111,7 @@ fn implement(
         );
         return None;
     }
-    // With the span of the name, a missing `Serialize` or `Deserialize` is reported there.
+    // Uses the type name's span, so that a missing `Serialize` or `Deserialize` is reported there.
     let header = quote_spanned!(at(ident.span())=> impl #krate::pubsub::Event for #ident);
     Some(quote! {
         #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]

@@ -1,4 +1,4 @@
-//! The rules of `#[service(keyed)]`, and what it adds to the trait and to the client.
+//! Validates `#[service(keyed)]`, and generates its additions to the trait and the client.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
@@ -96,7 +96,7 @@ pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
     let future = quote!(::core::future::Future<Output = ()> + ::core::marker::Send);
     let (reason, ready) =
         (quote!(reason: #krate::keyed::LeaveReason), quote!(::core::future::ready(())));
-    // An implementation with `#[async_trait]` needs exactly the signature which that generates.
+    // An `#[async_trait]` impl needs exactly the signature that `async_trait` generates.
     let (signature, body) = if uses_async_trait(service) {
         let signature = quote! {
             <'life0, 'async_trait>(&'life0 mut self, #reason)

@@ -14,9 +14,9 @@ use crate::{report, turn};
 /// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The number of turns of each candidate in each workload.
+    /// Rounds per system under test and workload.
     pub rounds: usize,
-    /// The warm-up and measurement durations of a turn.
+    /// The warm-up and measurement durations of a round.
     pub times: Times,
     /// The selected candidates.
     pub candidates: Vec<&'static Candidate>,
@@ -27,7 +27,7 @@ pub struct Plan {
 pub struct Results {
     /// The workload.
     pub workload: &'static Workload,
-    /// The candidates, each with one sample for each turn that succeeded.
+    /// The candidates, each with one sample per successful round.
     pub rows: Vec<(&'static Candidate, Vec<Sample>)>,
 }
 
@@ -57,7 +57,7 @@ fn candidate(id: &str) -> Result<&'static Candidate, Failure> {
 /// Runs the comparison and prints the results.
 ///
 /// # Errors
-/// An argument is invalid. Failed turns are reported and omitted from the results.
+/// An argument is invalid. Failed rounds are reported and omitted from the results.
 pub fn run(args: Args) -> Result<(), Failure> {
     let mut plan = Plan::read(args)?;
     if plan.candidates.iter().any(|candidate| candidate.id == "nats")

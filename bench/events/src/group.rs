@@ -1,4 +1,4 @@
-//! The processes of one turn: a publisher and its subscribers.
+//! The processes of one round: a publisher and its subscribers.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! Pub/sub benchmark: nebula, NATS and zenoh in the same run.
 //!
-//! A turn is one measurement of one candidate. For each turn, the main process starts one publisher
-//! process and one or four subscriber processes, and sends them commands
-//! ([`orders`](harness::orders)). It prints the medians over all turns. All connections use the
-//! loopback interface.
+//! A round (`turn` in the code) is one measurement of one system under test (a candidate). For each
+//! round, the main process starts one publisher process and one or four subscriber processes, and
+//! sends them commands ([`orders`](harness::orders)). It prints the medians over all rounds. All
+//! connections use the loopback interface.
 
 pub mod candidates;
 pub mod compare;

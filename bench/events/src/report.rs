@@ -139,7 +139,7 @@ fn column(head: &'static str, cell: impl Fn(&[Sample]) -> String + 'static) -> C
     (head, Box::new(cell))
 }
 
-/// The event count summed over all turns, with its share of the expected events if nonzero.
+/// The event count summed over all rounds, with its share of the expected events if nonzero.
 fn share(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> String {
     let count: f64 = samples.iter().map(value).sum();
     let expected: f64 = samples.iter().map(|sample| sample.expected).sum();

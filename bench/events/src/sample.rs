@@ -1,6 +1,6 @@
-//! The results of turns.
+//! Per-round results.
 
-/// The results of one turn. Fields that the workload does not measure are zero.
+/// The results of one round. Fields that the workload does not measure are zero.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
     /// Published events per second.
@@ -15,13 +15,13 @@ pub struct Sample {
     pub p99_beside: f64,
     /// CPU time of all processes per delivered event, in microseconds.
     pub cpu: f64,
-    /// The number of events that should have been delivered in the whole turn.
+    /// The number of deliveries expected over the whole round.
     pub expected: f64,
     /// Expected events that were not delivered.
     pub lost: f64,
     /// Events that arrived after an event with a higher sequence number.
     pub out_of_order: f64,
-    /// The number of cores that other programs kept busy.
+    /// Background CPU load from other programs, in cores.
     pub others: f64,
 }
 

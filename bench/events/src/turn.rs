@@ -1,4 +1,4 @@
-//! A turn: one measurement of one candidate.
+//! A round: one measurement of one system under test.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::group::{Count, Group};
 use crate::sample::Sample;
 use crate::workload::{Measure, Workload};
 
-/// The durations of a turn's phases.
+/// The durations of a round's phases.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// The warm-up time before the measurement.

@@ -33,10 +33,10 @@ impl FromStr for Traffic {
     }
 }
 
-/// The quantity that one turn of a workload measures.
+/// The metric that a workload measures in each round.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Measure {
-    /// Events that are published as fast as possible.
+    /// Throughput, with events published as fast as possible.
     Throughput,
     /// The latency of one delivery.
     Latency,

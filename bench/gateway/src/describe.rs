@@ -86,7 +86,7 @@ orders! {
     m90 90 m91 91 m92 92 m93 93 m94 94 m95 95 m96 96 m97 97 m98 98 m99 99
 }
 
-/// Measures the first description of the service, on a new node each time.
+/// Measures the first `describe` call for the service, on a new node each time.
 #[tokio::main]
 pub async fn targets() -> Result<Vec<TargetRow>, Failure> {
     let mut times = Vec::new();
@@ -118,8 +118,7 @@ pub async fn targets() -> Result<Vec<TargetRow>, Failure> {
     Ok(vec![described, size])
 }
 
-/// Size of this program's executable code in bytes, without the symbols and line numbers in its
-/// file.
+/// Size of this program's text segment in bytes, which excludes symbols and line tables.
 fn code_size() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix("VmExe:"))?;

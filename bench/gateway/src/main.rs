@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 
 use crate::load::Load;
 
-/// The number of turns. The table shows the median of each metric.
+/// The number of rounds. The table shows the median of each metric.
 const TURNS: usize = 5;
 const TURN: Duration = Duration::from_secs(2);
 
@@ -34,7 +34,7 @@ const MAX_CPU: f64 = 60.0;
 /// Minimum requests per second with many connections.
 const MIN_RATE: f64 = 20_000.0;
 
-/// One turn of one handler.
+/// One round's results for one handler.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     per_second: f64,
@@ -94,7 +94,7 @@ fn main() -> Result<(), Failure> {
     let mut targets = Vec::new();
     for connections in [1, 64] {
         let mut samples = [const { Vec::new() }; HANDLERS.len()];
-        // Turns are interleaved, so that changing machine conditions affect all handlers.
+        // Rounds are interleaved, so that changing machine conditions affect all handlers.
         for _ in 0..TURNS {
             for ((_, path), samples) in HANDLERS.iter().zip(&mut samples) {
                 samples.push(measure(&gateway, path, connections)?);

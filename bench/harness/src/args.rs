@@ -51,10 +51,10 @@ impl Args {
         }
     }
 
-    /// Checks that no argument is left.
+    /// Checks that all arguments have been consumed.
     ///
     /// # Errors
-    /// An argument is left.
+    /// There is an unexpected argument.
     pub fn end(&mut self) -> Result<(), Failure> {
         match self.next() {
             Some(word) => Err(format!("unexpected argument `{word}`").into()),

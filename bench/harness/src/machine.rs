@@ -1,12 +1,11 @@
-//! Measures the load that other programs put on the machine.
+//! Measures background load from other programs.
 
 use nix::sys::resource::{UsageWho, getrusage};
 
 use crate::Failure;
 use crate::meter::{Mark, Meter};
 
-/// Measures the load of other programs during a step. All processes of the step have exited when it
-/// is read.
+/// Measures background load during a step. Read it after all of the step's processes have exited.
 #[derive(Debug)]
 pub struct Load {
     meter: Meter,
@@ -25,7 +24,7 @@ impl Load {
         Ok(Self { meter, mark, children: children()? })
     }
 
-    /// The number of cores that other programs kept busy.
+    /// Background CPU load from other programs, in cores.
     ///
     /// # Errors
     /// The kernel counters cannot be read.

@@ -33,12 +33,12 @@ pub struct Used {
     pub lasted: Duration,
     /// CPU time of the processes.
     pub cpu: Duration,
-    /// The number of cores that all other processes kept busy.
+    /// Background CPU load from all other processes, in cores.
     pub others: f64,
 }
 
 impl Meter {
-    /// Measures this process and some others.
+    /// Creates a meter for this process and the PIDs in `others`.
     pub fn with(others: &[u32]) -> Self {
         let mut processes = others.to_vec();
         processes.push(std::process::id());

@@ -43,7 +43,7 @@ async fn open(url: &str, setting: Setting) -> Result<(PgPool, PostgresStorage<St
     Ok((pool, storage))
 }
 
-/// Runs a worker for as long as `measure` takes.
+/// Runs a worker until `measure` completes.
 async fn with_worker<T>(
     (pool, storage): (PgPool, PostgresStorage<String>),
     setting: Setting,

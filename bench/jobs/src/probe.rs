@@ -1,4 +1,4 @@
-//! The job handler that all candidates share, and the means to wait for its runs.
+//! The job handler that all candidates share, and helpers that wait for it to run.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

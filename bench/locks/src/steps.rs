@@ -9,7 +9,7 @@ use harness::table::{self, Row};
 use crate::figures::{alone, callers, free, holder_killed, idle, leader_killed, next_holder};
 use crate::{disk, servers};
 
-/// A part of the run, which returns its rows of the table.
+/// A benchmark step, which returns its table rows.
 type Step = fn() -> Result<Vec<Row>, Failure>;
 
 const STEPS: &[(&str, Step)] = &[

@@ -1,4 +1,4 @@
-//! Calls through a relay. The candidates are interleaved, with new processes for each turn.
+//! Calls through a relay. The candidates are interleaved, with new processes for each round.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const MAX_FIRST_REPLY_SECONDS: f64 = 1.5;
 const MAX_SMALL_RATIO: f64 = 1.3;
 const MAX_LARGE_RATIO: f64 = 2.0;
 
-/// A product behind two firewalls.
+/// A system under test, with the firewalls of its caller and its server.
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     name: &'static str,
@@ -44,7 +44,7 @@ const CANDIDATES: [Candidate; 4] = [
     Candidate { name: "iroh, TCP on both sides", product: "iroh", caller: Tcp443, server: Tcp443 },
 ];
 
-/// The metrics of one turn.
+/// The metrics of one round.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Turn {
     first_reply_seconds: f64,
@@ -54,10 +54,10 @@ pub struct Turn {
     calls_per_second: f64,
 }
 
-/// The successful turns of each candidate.
+/// The successful rounds of each candidate.
 pub type Turns = [Vec<Turn>; 4];
 
-/// A metric of a turn, and its formatting.
+/// A per-round metric, and its formatting.
 #[derive(Clone, Copy, Debug)]
 struct Metric {
     name: &'static str,
@@ -92,7 +92,7 @@ impl Metric {
     }
 }
 
-/// Measures `count` turns of each candidate, running each workload for `time`.
+/// Measures `count` rounds per candidate, running each workload for `time`.
 ///
 /// # Errors
 /// A firewall cannot be configured.

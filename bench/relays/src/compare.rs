@@ -11,9 +11,9 @@ use crate::{calls, idle};
 /// The length of a run.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
-    /// The number of turns of each candidate.
+    /// Rounds per system under test.
     turns: usize,
-    /// The duration of each workload in a turn.
+    /// The duration of each workload in a round.
     workload: Duration,
     /// The number of idle nodes at each stage.
     stages: &'static str,
@@ -41,8 +41,8 @@ const FULL: Plan = Plan {
 /// Measures the parts, and prints the targets and a table for each part.
 ///
 /// # Errors
-/// An argument is invalid, or a firewall cannot be configured. Failed turns and stages are reported
-/// in the tables.
+/// An argument is invalid, or a firewall cannot be configured. Failed rounds and stages are
+/// reported in the tables.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let plan = if args.flag("--quick") { QUICK } else { FULL };
     let parts = args.option("--part").unwrap_or_else(|| "calls,idle".to_owned());
@@ -64,7 +64,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         rows.extend(calls::targets(&turns));
         tables += &calls::table(&turns, plan.turns, plan.workload);
     }
-    // This part runs last, because it leaves the caller's machine without UDP.
+    // This part runs last, because it leaves UDP blocked on the client host.
     if parts.contains(&"idle") {
         let load = Load::begin()?;
         let [nebula, iroh] = idle::measure(&stages, plan.rest, slow)?;

@@ -30,7 +30,7 @@ pub struct Growth {
 struct Stage {
     nodes: usize,
     resident_mib: f64,
-    /// The cores that the nodes kept busy while they were idle.
+    /// CPU usage of the idle nodes, in cores.
     busy_cores: f64,
 }
 

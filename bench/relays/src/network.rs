@@ -15,11 +15,11 @@ const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 
 /// The address of [`RELAY`].
 pub const RELAY_IP: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
-/// The machine of the relay.
+/// The relay host.
 pub const RELAY: &str = "r";
-/// The machine of the caller, and of the idle nodes.
+/// The client host, which also runs the idle nodes.
 pub const CALLER: &str = "a";
-/// The machine of the server.
+/// The server host.
 pub const SERVER: &str = "b";
 
 /// The outbound traffic that a firewall allows. Each variant leaves only one path, so the measured

@@ -132,8 +132,8 @@ fn idle_nodes<P: Product>(runtime: &Runtime, relay: &str) -> Result<(), Failure>
     })
 }
 
-/// Starts an idle node and waits until it is connected. On a busy machine, startup finishes before
-/// that.
+/// Starts an idle node and waits until it is connected. On a busy machine, startup returns before
+/// the node has connected.
 async fn connected_node<P: Product>(relay: &str, number: usize) -> Result<P::IdleNode, Failure> {
     let node = P::idle_node(relay, number).await?;
     while !P::is_connected(&node) {

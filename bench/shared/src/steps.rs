@@ -9,7 +9,7 @@ use harness::table::{self, Row};
 use crate::figures::{changes, idle, memory, newcomer, operations};
 use crate::redis;
 
-/// A part of the run, which returns its rows of the table.
+/// A benchmark step, which returns its table rows.
 type Step = fn() -> Result<Vec<Row>, Failure>;
 
 const STEPS: &[(&str, Step)] = &[

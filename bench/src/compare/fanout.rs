@@ -65,7 +65,7 @@ pub fn run(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The command of the client: `fanout WAY MILLIS`.
+/// Handles the client command `fanout WAY MILLIS`.
 ///
 /// # Errors
 /// A call fails.

@@ -28,9 +28,9 @@ const PARTS: [&str; 8] = ["calls", "pinned", "connect", "idle", "fanout", "start
 /// The settings of a comparison.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The number of turns of each candidate.
+    /// Rounds per system under test.
     pub rounds: usize,
-    /// The duration of a turn.
+    /// The duration of one candidate's measurement in a round.
     pub slice: Duration,
     /// The candidates to measure.
     pub candidates: Vec<&'static Candidate>,
@@ -56,7 +56,7 @@ pub struct Results {
     pub idle: BTreeMap<&'static str, (f64, usize)>,
     /// Calls to one node, to all, and with a quorum.
     pub fanout: Option<Fanout>,
-    /// The time from the start of a process to the first response to its node, in microseconds.
+    /// The time from process start until its node receives the first response, in microseconds.
     pub start: Option<f64>,
     /// Calls over a lossy link.
     pub lossy: Option<Lossy>,
@@ -101,7 +101,7 @@ impl Plan {
         }
     }
 
-    /// Whether the parts and candidates include what the targets need.
+    /// Whether the selected parts and candidates suffice to evaluate the targets.
     pub fn has_targets(&self) -> bool {
         let has = |id| self.candidates.iter().any(|one| one.id == id);
         self.parts.len() == PARTS.len() && has("quinn") && has("nebula")

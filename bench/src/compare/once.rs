@@ -63,7 +63,7 @@ fn memory_per_peer(id: &str, peers: usize) -> Result<f64, Failure> {
     Ok(client.order(&format!("idle {peers}"))?.parse()?)
 }
 
-/// Measures the time from the start of a process to the first response to its node.
+/// Measures the time from process start until its node receives the first response.
 ///
 /// # Errors
 /// A process fails.

@@ -19,7 +19,7 @@ impl Results {
         self.calls.keys().any(|(_, id)| *id == candidate)
     }
 
-    /// The value of nebula divided by that of another candidate.
+    /// The ratio of nebula's value to another candidate's.
     fn ratio(&self, workload: &str, other: &str, figure: fn(Sample) -> f64) -> Option<f64> {
         let (ours, theirs) = (self.sample(workload, "nebula")?, self.sample(workload, other)?);
         Some(figure(ours) / figure(theirs))
@@ -142,7 +142,7 @@ fn least(what: &'static str, limit: &'static str, least: f64, ratio: Option<f64>
     target(what, limit, ratio.map(|ratio| (ratio >= least, format!("{ratio:.2} ×"))))
 }
 
-/// Met if the ratio to each measured candidate is sufficient.
+/// Met if nebula reaches the target throughput ratio against each measured candidate.
 fn peers(results: &Results) -> TargetRow {
     let limits = [("tarpc", 2.5), ("tonic", 5.0), ("irpc", 4.0), ("nats", 3.0)];
     let measured: Vec<_> = limits

@@ -17,7 +17,7 @@ use super::connects::PAYLOAD;
 use super::{Peer, Served, ServerOptions};
 use crate::load::Times;
 
-/// The number of nodes that a server runs for measurements of connections.
+/// The number of nodes in the server process when measuring connection setup.
 pub const CONNECT_NODES: usize = 16;
 
 const COOKIE: &str = "for measurements on loopback only";
@@ -55,7 +55,7 @@ fn mesh(name: String) -> Result<MeshBuilder, Failure> {
 
 /// The services of a node. All methods behave identically; the last method is `METHOD`.
 fn services(place: &ServerOptions) -> impl Iterator<Item = Service> {
-    // The same limits as for a service of nebula.
+    // The same limits as for a nebula service.
     let gate = Gate::new(1024, 1024);
     let (services, methods) = (place.services, place.methods);
     (0..services).map(move |service| {
@@ -86,7 +86,7 @@ impl Macula {
         reply.result.map_err(|failure| format!("{failure:?}").into())
     }
 
-    /// Waits until this many servers are known.
+    /// Waits until `count` servers have been discovered.
     async fn servers(mesh: &Mesh, count: usize) -> Result<Vec<NodeId>, Failure> {
         let began = Instant::now();
         loop {

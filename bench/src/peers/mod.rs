@@ -80,7 +80,7 @@ impl Served {
     }
 }
 
-/// The properties of a candidate.
+/// Describes a system under test.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     /// The name on the command line.

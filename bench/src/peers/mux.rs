@@ -50,7 +50,7 @@ impl Batch {
         self.whole.is_empty() && self.tail.is_empty()
     }
 
-    /// All frames as parts, if there are large ones.
+    /// Returns all frames as a list of buffers, or `None` if the batch has no large frames.
     pub fn parts(&mut self) -> Option<&mut Vec<Bytes>> {
         if self.whole.is_empty() {
             return None;
@@ -65,7 +65,7 @@ impl Batch {
 /// Received bytes, from which frames are split off.
 #[derive(Debug, Default)]
 struct ReadBuffer {
-    /// The latest bytes, which contain most frames completely.
+    /// The most recently read bytes. Most frames lie entirely within them.
     latest: Bytes,
     /// The beginning of a frame that continues in `latest`.
     partial: BytesMut,

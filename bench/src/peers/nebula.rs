@@ -80,7 +80,7 @@ impl Nebula {
         Ok(node.serve(Parrot).start().await?)
     }
 
-    /// Waits until this many servers are known.
+    /// Waits until this many servers have been discovered.
     ///
     /// # Errors
     /// Discovery of the servers times out.

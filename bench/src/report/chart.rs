@@ -8,7 +8,7 @@ use crate::sample::Sample;
 
 const WIDTH: f64 = 860.0;
 const MARGIN: f64 = 16.0;
-/// The position of the bars, and the length of the longest one.
+/// The x offset of the bars, and the length of the longest bar.
 const BARS: f64 = 220.0;
 const LONGEST: f64 = 500.0;
 const ROW: f64 = 22.0;

@@ -4,10 +4,10 @@ use crate::compare::{Plan, Results};
 use crate::peers::CANDIDATES;
 use crate::sample::median;
 
-/// The number of busy cores at which a warning is added.
+/// The background CPU load, in cores, that triggers a warning.
 const BUSY: f64 = 0.15;
 
-/// The number of cores and the model of the processor.
+/// The core count and CPU model.
 pub fn processor() -> String {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -16,7 +16,7 @@ pub fn processor() -> String {
     format!("{cores} cores of {model}")
 }
 
-/// The processor and the kernel.
+/// The CPU and the kernel.
 pub fn name() -> String {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let kernel = kernel.split('-').next().unwrap_or_default();

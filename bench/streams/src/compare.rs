@@ -12,13 +12,13 @@ use crate::{candidates, report};
 
 /// A short run, as a smoke test.
 const QUICK: Plan = Plan { turns: 3, scale: Scale { items: 2 << 10, time: 400 } };
-/// A run of 1 GiB or 3 s in each turn.
+/// A full run: 1 GiB or 3 s per round.
 const FULL: Plan = Plan { turns: 5, scale: Scale { items: 16 << 10, time: 3000 } };
 
 /// The length of a run.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
-    /// The number of turns of each candidate.
+    /// Rounds per system under test.
     turns: usize,
     scale: Scale,
 }
@@ -26,7 +26,7 @@ struct Plan {
 /// Runs the comparison, and prints a table for each workload.
 ///
 /// # Errors
-/// An argument is invalid. Failed turns are reported and omitted from the results.
+/// An argument is invalid. Failed rounds are reported and omitted from the results.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let plan = if args.flag("--quick") { QUICK } else { FULL };
     let workloads = select(args.option("--only"), args.option("--part"))?;
@@ -72,13 +72,13 @@ fn select(only: Option<String>, parts: Option<String>) -> Result<Vec<Workload>, 
     }
 }
 
-/// Measures all turns of a workload: for each column, the values of each turn that succeeded.
+/// Runs all rounds of a workload. Returns the values of each successful round, by column.
 fn measure(plan: Plan, workload: &Workload) -> Vec<Vec<Vec<f64>>> {
     let mut turns = vec![Vec::new(); workload.columns.len()];
     for _ in 0..plan.turns {
         for (column, turns) in workload.columns.iter().zip(&mut turns) {
-            // Use new processes for each turn, because the cores and addresses that a process gets
-            // can matter.
+            // Use new processes for each round, because core placement and addresses can affect the
+            // results.
             let pair = Pair::start(column.candidate);
             match pair.and_then(|mut pair| (column.measure)(&mut pair, plan.scale)) {
                 Ok(values) => turns.push(values),

@@ -1,4 +1,4 @@
-//! The processes of one turn: a server and its client.
+//! The processes of one round: a server and its client.
 
 use harness::Failure;
 use harness::meter::cpu_time;

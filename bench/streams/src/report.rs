@@ -11,7 +11,7 @@ pub fn versions() -> String {
     ["quinn", "tonic", "irpc"].map(harness::versions::locked).join(", ")
 }
 
-/// The table of a workload. `turns` has the values of each turn for each column.
+/// The table of a workload. `turns` holds the values of each round, by column.
 pub fn table(workload: &Workload, turns: &[Vec<Vec<f64>>]) -> String {
     let heads: Vec<_> = workload.columns.iter().map(|column| column.name).collect();
     let encrypted = workload.columns.iter().map(|column| match column.candidate.is_encrypted {

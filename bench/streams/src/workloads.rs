@@ -11,7 +11,7 @@ const SMALL: u64 = 64;
 const GIB: f64 = (1 << 30) as f64;
 const MB: f64 = 1e6;
 
-/// The length of a turn.
+/// The length of a round.
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
     /// The number of large items.
@@ -47,7 +47,7 @@ pub struct Workload {
     pub compared: [&'static str; 2],
 }
 
-/// Measures one turn, and returns a value for each metric.
+/// Measures one round, and returns a value for each metric.
 type Measure = fn(&mut Pair, Scale) -> Result<Vec<f64>, Failure>;
 
 /// A column of a table.
@@ -57,7 +57,7 @@ pub struct Column {
     pub name: &'static str,
     /// The candidate whose processes are measured.
     pub candidate: &'static Candidate,
-    /// The function that measures a turn.
+    /// The function that measures a round.
     pub measure: Measure,
 }
 

@@ -82,7 +82,7 @@ impl Market {
         visit.instrument(tracing::info_span!("visit", article)).await
     }
 
-    /// The node through which other nodes can join.
+    /// The seed node for other nodes.
     pub fn front(&self) -> &Node {
         &self.front
     }

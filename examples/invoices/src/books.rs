@@ -60,8 +60,8 @@ impl Books {
     }
 
     /// Sums the due charges of one customer. Stores the fencing token even though it only reads:
-    /// otherwise the previous holder could still bill charges that this holder has just seen as
-    /// open.
+    /// otherwise the previous lock holder could still bill charges that this holder has just read
+    /// as unbilled.
     pub fn next_draft(&mut self) -> Result<Option<Draft>, BooksError> {
         let tx = begin(&mut self.db, self.token)?;
         let draft = tx.query_row(

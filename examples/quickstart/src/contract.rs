@@ -1,4 +1,4 @@
-//! The contract of the quickstart's servers.
+//! The service contract that the quickstart's servers implement.
 
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};

@@ -16,8 +16,8 @@
 //! (`Lifeline`), which also happens if the parent is killed. A server prints `ready <address>`
 //! when it accepts calls (`ServerProcess`).
 //!
-//! Limits: a server is ready within `process::READY_WITHIN`, a step finishes within
-//! `story::STEP_LIMIT`, and a child exits within `lifeline::GRACE` of being asked to.
+//! Limits: a server is ready within `process::READY_TIMEOUT`, a step finishes within
+//! `story::STEP_TIMEOUT`, and a child exits within `lifeline::GRACE` of a shutdown request.
 
 mod args;
 mod contract;

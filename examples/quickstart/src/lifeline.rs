@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// The time a process has to exit after its parent exits or asks it to.
+/// Grace period for a process to exit after its parent exits or requests a shutdown.
 pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Standard input, a pipe from the parent. The OS closes it when the parent exits.

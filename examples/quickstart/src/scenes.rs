@@ -30,8 +30,8 @@ const CALLERS: usize = 4;
 /// The number of calls that must succeed both before and after the kill.
 const MIN_SUCCESSES: u64 = 200;
 
-/// The maximum time to reject a call without sending a request: far less than a request to a failed
-/// node takes.
+/// Maximum latency of a call that is rejected locally, without sending a request. Far below the
+/// latency of a request to a failed node.
 const MAX_REJECTION_TIME: Duration = Duration::from_millis(100);
 
 #[cfg(unix)]

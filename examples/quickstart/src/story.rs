@@ -43,7 +43,7 @@ pub struct Broken {
 }
 
 impl<W: Write> StepRunner<W> {
-    /// Starts the clock, without any step.
+    /// Creates a runner with no steps yet, and starts its clock.
     pub fn new(out: W) -> Self {
         Self { out, begun: Instant::now(), steps: 0 }
     }
@@ -135,7 +135,7 @@ impl Display for DemoError {
 /// `DemoError` does not implement `Error` itself, so that `?` can convert all errors into it.
 impl<E: Error> From<E> for DemoError {
     fn from(error: E) -> Self {
-        // The alternate form of a failed call lists its attempts.
+        // The alternate format (`{:#}`) of a call error lists its attempts.
         Self(format!("{error:#}"))
     }
 }

@@ -26,7 +26,7 @@ fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
 
-/// Waits until `met` returns true, with a timeout that only a failure reaches.
+/// Waits until `met` returns true. The timeout expires only if the test is failing.
 fn wait_until(what: &str, mut met: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !met() {

@@ -71,7 +71,7 @@ impl CartFile {
         std::env::temp_dir().join("nebula-example").join("carts")
     }
 
-    /// A key is an arbitrary string from a caller, so it is not used as a path.
+    /// The actor key is untrusted caller input, so it is not used as a path.
     fn for_user(user: &Key) -> Self {
         Self(Self::folder().join(blake3::hash(user.as_str().as_bytes()).to_hex()))
     }

@@ -1,5 +1,5 @@
-//! Three replicas of a stock, one of which restarts during writes: `cargo run -p examples --bin
-//! replicas`.
+//! Three replicas of an inventory, one of which restarts during writes:
+//! `cargo run -p examples --bin replicas`.
 //!
 //! A restarted replica has missed writes. It first accepts new writes, then copies the entries of
 //! the other replicas, and only then serves reads. docs/guide/shared-state.md explains why no write
@@ -23,7 +23,7 @@ struct Entry {
     version: Version,
 }
 
-/// The service between replicas.
+/// The internal replication service.
 #[service(global)]
 trait Replica {
     /// Stores the entries that are newer than the existing entries. Merging is commutative and
@@ -34,7 +34,7 @@ trait Replica {
     async fn entries(&self) -> Vec<Entry>;
 }
 
-/// The service for clients.
+/// The client-facing service.
 #[service(global)]
 trait Stock {
     #[api(idempotent)]

@@ -5,8 +5,8 @@
 //! cargo run -p examples --bin roles --no-default-features --features web
 //! ```
 //!
-//! The roles are Cargo features of this package, all enabled by default. The second build contains
-//! no code for books, and refuses to start as the node that should serve them.
+//! The roles are Cargo features of this package, all enabled by default. The second build omits the
+//! `Books` service, and refuses to start as the node that should serve it.
 
 use nebula::nodes::NodeName;
 use nebula::prelude::*;
@@ -40,7 +40,7 @@ async fn start(name: NodeName) -> nebula::Result<Node> {
     let cluster = cluster::topology();
     let tags = cluster.tags_of(name.as_str()).cloned().unwrap_or_default();
     let node = Node::builder(name).tags(tags).topology(cluster).realm("roles").roles(ROLES);
-    // With `ALLOW_GENERIC=1` the node starts anyway: it serves nothing, but can make calls.
+    // With `ALLOW_GENERIC=1` the node starts anyway: it hosts no services, but can make calls.
     let allowed = std::env::var("ALLOW_GENERIC").as_deref() == Ok("1");
     let node = node.generic_on_mismatch(allowed);
     let node = on_nodes!(if &db {

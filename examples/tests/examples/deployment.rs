@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// A timeout that only a failure reaches.
+/// A timeout that expires only if the test is failing.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const COOKIE: &str = "test cluster secret";
 
@@ -104,8 +104,7 @@ async fn restart_under_load(name: &str, path: &str, home: &Path, (target, body):
     }
     let restarts = async {
         for (server, at) in servers.iter_mut().zip(addresses) {
-            // By the second restart, the 10 s for which nginx excludes the first server have
-            // passed.
+            // Lets nginx's 10 s exclusion of the first server expire before the second restart.
             sleep(Duration::from_secs(if at == addresses[0] { 1 } else { 12 })).await;
             signal(server.id().unwrap(), Signal::TERM);
             assert_eq!(server.wait().await.unwrap().code(), Some(0));

@@ -26,9 +26,9 @@ pub(crate) const TRUE: u8 = 0xf5;
 pub const NULL: u8 = 0xf6;
 pub(crate) const FLOAT_32: u8 = 0xfa;
 pub(crate) const FLOAT_64: u8 = 0xfb;
-/// The end of a list or a map of indefinite length.
+/// The stop code that terminates an indefinite-length list or map.
 pub const BREAK: u8 = 0xff;
-/// The start of a list and of a map of indefinite length.
+/// The initial bytes of an indefinite-length list and map.
 pub(crate) const ARRAY_INDEFINITE: u8 = 0x9f;
 pub(crate) const MAP_INDEFINITE: u8 = 0xbf;
 /// The bignum tags, for integers wider than 64 bits.

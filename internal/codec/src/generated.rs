@@ -49,7 +49,7 @@ enum RandomValue {
     Variant(usize, Option<Box<RandomValue>>),
 }
 
-/// The randomness for generating types and values, and the count of generated types.
+/// Random bytes for generating types and values, and the count of generated types.
 struct TypeGenerator(std::vec::IntoIter<u8>, usize);
 
 impl TypeGenerator {
@@ -92,7 +92,7 @@ impl TypeGenerator {
         &NAMES[from..from + count]
     }
 
-    /// Returns the type as another release may have changed it.
+    /// Returns a mutated type, simulating a schema change in another release.
     fn change(&mut self, RandomType(number, kind): &RandomType) -> RandomType {
         RandomType(
             *number,

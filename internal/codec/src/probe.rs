@@ -246,9 +246,9 @@ impl TypeProbe {
         })
     }
 
-    /// Returns the offset from the default sample to the sample for a random value. Zero selects
-    /// the default, so that some values are equal. A type that `is_checked` has rejected samples
-    /// and may reject others, so it gets the default more often.
+    /// Returns a random offset from the default sample, for generating random values. Zero selects
+    /// the default, so that some values are equal. `is_checked` means that the type has rejected
+    /// samples and may reject others, so it gets the default more often.
     fn draw_other_sample(&mut self, is_checked: bool, samples: usize) -> usize {
         match self.draw(if is_checked { 8 } else { 2 }) {
             Some(1) => self.draw(samples).unwrap_or(0),

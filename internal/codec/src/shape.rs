@@ -60,7 +60,7 @@ pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
 enum RoundTripResult {
     Same,
     Changed,
-    /// The value omits something, so it cannot be encoded without names.
+    /// The value omits data when serialized, so it needs the self-describing format.
     NeedsNames,
 }
 
@@ -90,7 +90,7 @@ fn run_pass(
 ) -> Option<(Box<TypeProbe>, Option<RoundTripResult>)> {
     probe.begin_pass();
     let mut reader = ValueReader::probing(probe);
-    // The application's code may panic because of a sample.
+    // A sample may make application code panic.
     let result = catch_unwind(AssertUnwindSafe(|| read(&mut reader))).unwrap_or(None);
     Some((reader.into_probe()?, result))
 }

@@ -112,7 +112,7 @@ fn list_is_rejected_when_its_declared_length_far_exceeds_its_bytes() {
 
 #[test]
 fn nested_lists_of_zero_size_elements_share_one_limit() {
-    // Each list alone is no longer than the bytes that follow it.
+    // Taken alone, each list's declared length fits in the remaining input.
     let list = length_prefix(4000);
     let lists = 20_000;
     let bytes = [length_prefix(lists), list.repeat(lists as usize)].concat();
@@ -130,7 +130,7 @@ fn list_of_zero_size_elements_is_read_only_up_to_its_limit() {
     assert!(read::<Vec<()>>(&length_prefix(4099)).is_err());
 }
 
-/// Encodes a value with names, and decodes it as another type.
+/// Encodes a value in the self-describing format, and decodes it as another type.
 fn changed<Old: Wire, New: Wire>(old: &Old) -> Result<New, String> {
     let bytes = written(old, Format::Cbor);
     let (new, rest) = take::<New>(&bytes, Format::Cbor).map_err(|error| error.to_string())?;
@@ -293,8 +293,8 @@ fn bignum_tag_is_rejected_when_no_byte_string_follows() {
     }
 }
 
-/// Other releases depend on these bytes and keys. Changed bytes need a new value of the header
-/// `nebula-codec`. Changed keys make equal types look different.
+/// Other releases depend on these bytes and keys. Changing the bytes requires a new `nebula-codec`
+/// header value. Changing the keys makes identical types look different.
 #[test]
 fn cbor_bytes_and_shape_hashes_match_other_releases() {
     let order = Order { lines: vec![Line { net: 1, gross: 200 }] };

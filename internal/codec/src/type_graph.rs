@@ -103,7 +103,7 @@ impl TypeGraph {
         &mut self.types[position.parent].alternatives[position.alternative]
     }
 
-    /// Resets the numbers of values that are being read.
+    /// Resets the `open` count of every form.
     pub(super) fn close_all(&mut self) {
         let alternatives = self.types.iter_mut().flat_map(|node| &mut node.alternatives);
         alternatives.for_each(|alternative| alternative.open = 0);
@@ -142,8 +142,8 @@ impl TypeGraph {
         distances.min().unwrap_or(usize::MAX)
     }
 
-    /// Chooses the variant to read next: an unread one, else the one nearest to something unread,
-    /// else the one that was completed first.
+    /// Chooses the variant to read next: an unread variant, else the variant closest to an unread
+    /// alternative, else the variant that was completed first.
     pub(super) fn next_variant(&self, number: usize) -> Option<usize> {
         let node = &self.types[number];
         let all = &node.alternatives;

@@ -35,8 +35,8 @@ pub trait Wire: Serialize + DeserializeOwned + Send + 'static {}
 #[diagnostic::do_not_recommend]
 impl<T: Serialize + DeserializeOwned + Send + 'static> Wire for T {}
 
-/// Does nothing. Generated code calls it so that the compiler reports a type which is not [`Wire`]
-/// at the place where it is written.
+/// Does nothing. Generated code calls it so that the compiler reports a missing [`Wire`] impl at
+/// the offending type's span.
 pub const fn assert_wire<T: Wire>() {}
 
 /// The bytes are not a value of the expected type.
@@ -83,7 +83,7 @@ impl Unencodable {
         Self::new("the value is a stream, which a plugin cannot store or replace")
     }
 
-    /// Whether the value can be encoded with names.
+    /// Whether the value can be encoded in the self-describing format instead.
     pub fn needs_names(&self) -> bool {
         self.needs_names
     }
@@ -224,7 +224,7 @@ pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
     }
 }
 
-/// The maximum length of an encoded length, in bytes.
+/// The maximum size of a length prefix, in bytes.
 const MAX_LENGTH_BYTES: usize = 10;
 
 /// Returns the encoding of the variant of a `Result`, without its content.

@@ -169,7 +169,7 @@ impl<C: Send + Sync + 'static> Watched<C> {
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Option<Arc<C>> {
         loop {
-            // Read before the configuration, so that a later change is not missed.
+            // Read the version before the configuration, so that a later change is not missed.
             let ended = *self.version.borrow_and_update() == ENDED;
             let now = self.current();
             if !Arc::ptr_eq(&now, &self.seen) {

@@ -38,7 +38,7 @@ fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
         // One more byte than allowed, to detect files that are too long.
         File::open(path)?.take(MAX_TEXT as u64 + 1).read_to_end(&mut bytes)?;
         if bytes.len() > MAX_TEXT {
-            // `LayerValues::file` reports the length as the error.
+            // `LayerValues::file` rejects the text as too long.
             return Ok(String::from_utf8_lossy(&bytes).into_owned());
         }
         decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))

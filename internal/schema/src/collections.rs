@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 4;
 /// The maximum total number of fields or elements across the samples of one struct or tuple.
 const MAX_PARTS: usize = 2048;
 
-/// Rows with one sample per part, which together cover every sample as far as the limits allow. A
+/// Returns rows of one sample per part. Together the rows cover every sample, within the limits. A
 /// part without samples is `None`.
 pub(super) fn combinations<'f>(
     parts: &'f [&'f Inferred],

@@ -79,7 +79,7 @@ pub(super) struct Explorer<'e, 'r> {
     pub(super) learned: &'e mut Learned,
     /// Keyed like `Order#3`, because two types may share a name.
     pub(super) definitions: BTreeMap<String, Value>,
-    /// The recursive types that were re-entered before any value of theirs was known.
+    /// The recursive types that were re-entered before a valid value was known for them.
     pub(super) lacking: BTreeSet<String>,
     /// Whether some object did not list its fields.
     pub(super) has_unlisted: bool,
@@ -167,7 +167,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     fn wanted(&mut self, place: &Place, wanted: &ExpectedType) -> Inferred {
         let mut wanted = wanted.clone();
-        // Inside an `untagged` enum, the fields of its other variants would answer too.
+        // Inside an `untagged` enum, the fields of the other variants would also respond to the
+        // probe.
         if wanted.identity.starts_with("struct ") && place.untagged.is_empty() {
             wanted.identity += &self.field_types(place).join(", ");
         }
@@ -251,7 +252,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             distinct.retain(|wanted| !is_object(wanted));
         }
         let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
-        // Errors do not reveal which of the list-reading types an item belongs to.
+        // Errors do not reveal which of the types that deserialize from a list an item belongs to.
         let reads_list =
             |it: &&ExpectedType| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
         if all.iter().filter(reads_list).count() > 1 {

@@ -118,7 +118,7 @@ pub fn read_stated<T, E: de::Error>(
 ) -> Result<T, E> {
     let begin = |watch: &mut Observations| (watch.notes.len(), watch.is_open && watch.is_probe);
     let Some((before, is_probe)) = with_watch(begin) else { return read() };
-    // Without a buffer in between, the type need not see the probe at all.
+    // If the input is not buffered, there is no need to pass the probe to the type.
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
     let replace = |watch: &mut Observations| {
         // Serde also calls the `Deserialize` impl of a missing field.

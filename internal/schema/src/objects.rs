@@ -270,7 +270,8 @@ impl Explorer<'_, '_> {
         if !kinds.contains(&Kind::Enum(None)) {
             return false;
         }
-        // With `flatten` or `untagged`, a tag may look like any enum. Then the next field differs.
+        // With `flatten` or `untagged`, a tag may look like an ordinary enum. It is a tag if the
+        // next field depends on its variant.
         let mut next = BTreeSet::new();
         for variant in self.variants(field).into_iter().map(Sample::text) {
             if !self.accepts(field, &variant) {
@@ -300,7 +301,8 @@ impl Explorer<'_, '_> {
             if !is_union {
                 names.extend(self.names_by_index(place, form));
             }
-            // Flattened structs ignore indices. Their fields are seen when they are written.
+            // Flattened structs ignore indices, so their fields are discovered from serialized
+            // output.
             let required = form.names();
             let written = self.learned.written.iter().filter(|keys| keys.is_superset(&required));
             names.extend(written.flatten().cloned());

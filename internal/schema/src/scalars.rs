@@ -91,14 +91,14 @@ impl Explorer<'_, '_> {
         }
     }
 
-    /// Offers each kind of JSON that is not among the `known` ones, and adds what is accepted to `found`.
+    /// Offers each JSON type that is not in `known`, and adds the accepted types to `found`.
     pub(super) fn by_trial(
         &mut self,
         place: &Place,
         known: &[ExpectedType],
         mut found: Vec<Inferred>,
     ) -> Inferred {
-        // In a buffer, a `char` takes the probe.
+        // In serde's buffer, a `char` accepts the probe.
         if self.accepts(place, &Sample::Char(PROBE)) && !self.accepts(place, &Sample::text("AA")) {
             found.push(self.scalar(place, Kind::Char));
             if known.is_empty() && place.untagged.is_empty() {

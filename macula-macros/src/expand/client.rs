@@ -99,8 +99,8 @@ pub(super) fn methods(service: &ServiceTrait) -> TokenStream {
     }
 }
 
-/// Generates the constructors for a service with another name and for a range of versions, unless
-/// the service has methods with these names.
+/// Generates the client methods `named` and `version`, unless the service has methods with these
+/// names.
 fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>) {
     let (krate, vis) = (&service.krate, service.visibility());
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
@@ -137,9 +137,9 @@ fn named_and_version_methods(service: &ServiceTrait) -> (Option<TokenStream>, Op
     (named, version)
 }
 
-/// The visibility of the markers, which are one module deeper than the trait. It must be the same
-/// as the trait's: with more, a private argument type would leak; with less, the client could not
-/// name them.
+/// The visibility of the markers, which are one module deeper than the trait. It must match the
+/// trait's: a wider visibility would leak a private argument type, and a narrower one would hide
+/// the markers from the client.
 fn marker_visibility(vis: &Visibility) -> TokenStream {
     let Visibility::Restricted(restricted) = vis else {
         return match vis {
@@ -165,7 +165,7 @@ pub(super) fn sent_arguments(service: &ServiceTrait, method: &ApiMethod) -> Vec<
     [quote!((#(#values,)*))].into_iter().chain(input).collect()
 }
 
-/// The function of `Handle` that takes these arguments.
+/// The `Handle` function to call, depending on whether the method has an input stream.
 pub(super) fn call_function(method: &ApiMethod) -> TokenStream {
     match method.input() {
         None => quote!(__nebula::Handle::call),
@@ -181,7 +181,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         if !argument.is_stream {
             return quote!(#name: #declared);
         }
-        // The bounds point to the argument, where a stream of other items is reported.
+        // The bounds carry the argument's span, so that an item type mismatch is reported there.
         quote_spanned! {at(item.span())=>
             #name: impl #krate::stream::InputStream<Item = impl #krate::stream::InputItem<#item>>
         }

@@ -46,7 +46,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
 
 /// The diagnostic note for a client that is used where the trait is expected.
 fn transparent_hint(service: &ServiceTrait) -> Option<TokenStream> {
-    // mockall would copy it to an `impl`, where it causes a warning.
+    // mockall would copy the attribute to an `impl`, where it causes a warning.
     let is_mocked = !attributes::select(&service.item.attrs, "automock").is_empty();
     let has_choice = !service.args.transparent && service.args.keyed.is_none();
     let note = format!(
@@ -103,7 +103,7 @@ fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemF
     }
     let name = sig.ident.span();
     let reply = reply_type(&sig.output, name);
-    // With the span of the name, "required by this bound" is shown at the method.
+    // Uses the method name's span, so that "required by this bound" points at the method.
     let output = quote_spanned! {name=>
         -> impl ::core::future::Future<Output = #reply> + ::core::marker::Send
     };

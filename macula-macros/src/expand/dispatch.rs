@@ -30,7 +30,7 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
             }
         }
     };
-    // These spans make rustc show the names of the traits where it lists the services of a type.
+    // These spans make rustc show the trait names when it lists the services of a type.
     let provides = quote_spanned! {at(service.item.ident.span())=>
         impl<__T: #bound #maybe_unsized> __nebula::Provides<#client>
             for __nebula::Provider<__T>
@@ -84,7 +84,7 @@ fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
 fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let (module, ApiMethod { cfgs, index, marker, .. }) = (&service.module, method);
     let (index, marker) = (Literal::u16_unsuffixed(*index), quote!(#module::#marker));
-    // Hygienic, since an argument of the user may be called `cx` too.
+    // Hygienic, since a user's argument may also be named `cx`.
     let cx = Ident::new("cx", Span::mixed_site());
     let values = method.values().map(|argument| &argument.name);
     let params = quote!(#cx, (#(#values,)*));

@@ -64,9 +64,9 @@ fn allowed_lints(service: &ServiceTrait) -> TokenStream {
     attributes::allowed_lints(methods.chain([&service.item.attrs[..]]))
 }
 
-/// Uses the user's import of `api`, which would otherwise count as unused, since the compiler never
-/// sees the attribute. `use` takes a name from every namespace, so with the module it also
-/// compiles if there is no import.
+/// Marks the user's import of `api` as used. It would otherwise be reported as unused, since the
+/// compiler never sees the attribute. `use` imports from every namespace, so a fallback `mod api`
+/// lets the code compile without the import.
 fn use_imports(paths: &[Path]) -> TokenStream {
     // `$crate` resolves by its span, which is replaced below.
     let paths = paths.iter().filter(|path| path.segments.iter().all(|part| part.ident != "$crate"));
@@ -76,7 +76,7 @@ fn use_imports(paths: &[Path]) -> TokenStream {
                 mod api {}
             )
         });
-        // With the span of generated code, this import is not reported as unused itself.
+        // A macro-generated span keeps this import itself from being reported as unused.
         let path = moved_to(path.span(), path);
         quote!(const _: () = { #fallback use #path as _; };)
     });

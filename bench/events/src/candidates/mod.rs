@@ -12,7 +12,7 @@ use harness::Failure;
 use crate::round_trips::RoundTrip;
 use crate::workload::Traffic;
 
-/// The connection of one process to the others.
+/// A process's connection to the other benchmark processes.
 pub trait Connection: Sized + Send + Sync + 'static {
     /// Publishes events of one topic.
     type Publisher: Publisher;
@@ -89,7 +89,7 @@ impl RoundTrip for NoCalls {
     }
 }
 
-/// The properties of a candidate.
+/// Describes a system under test.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     /// The name on the command line.

@@ -19,7 +19,7 @@ use crate::workload::Traffic;
 
 /// The prefix of the address in the broker's log.
 const LISTENING: &str = "Listening for client connections on ";
-/// Subscription capacity in events, enough for a subscriber that lags for a whole turn.
+/// Subscription capacity in events, enough for a subscriber that lags for a whole round.
 const SUBSCRIPTION_CAPACITY: usize = 1 << 24;
 
 /// A client. In the host process, it also owns the broker.

@@ -11,7 +11,7 @@ use super::{ROUNDS, median_and_worst, rows};
 use crate::servers;
 use crate::servers::{LockServers, kill_process};
 
-/// The time after which the other client is waiting for the lock.
+/// Time for the second client to queue on the lock.
 const QUEUE_DELAY: Duration = Duration::from_secs(1);
 /// Staggers the rounds, so that they end at different times after the last session renewal.
 const STEP: Duration = Duration::from_millis(200);

@@ -11,7 +11,7 @@ use super::{ROUNDS, median_and_worst, rows};
 use crate::servers;
 use crate::servers::{LockServers, kill_process, wait_for_leader};
 
-/// The time after which a lock would be free if its holder had lost it.
+/// Time for the held lock to expire if its holder has lost it.
 const EXPIRY_WAIT: Duration = Duration::from_secs(7);
 /// The interval between failures, in which sessions are renewed. Sessions last 4.5 s, and an
 /// election takes up to 2 s.

@@ -1,4 +1,4 @@
-//! The products that are compared.
+//! The systems under test.
 
 pub mod iroh;
 pub mod nebula;

@@ -95,7 +95,7 @@ impl Product for Nebula {
     }
 }
 
-/// Simulates the machine samples that a full node shares every second.
+/// Simulates the host metrics that a full node shares every second.
 async fn share_samples(mesh: Mesh) {
     while mesh.share_fact(Bytes::from_static(&[0; 80])).is_ok() {
         tokio::time::sleep(Duration::from_secs(1)).await;

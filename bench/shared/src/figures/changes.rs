@@ -15,7 +15,7 @@ const WATCHERS: usize = 4;
 const P50: f64 = 25.0;
 const P99: f64 = 60.0;
 
-/// A node that tracks entries, and others that watch.
+/// A node that tracks entries, and the nodes that watch them.
 struct Watched {
     tracker: FirstNode,
     watchers: Vec<Process>,
@@ -31,7 +31,7 @@ impl Watched {
         });
         let watchers = watchers.collect::<Result<_, Failure>>()?;
         let mut watched = Self { tracker, watchers };
-        // After this round, all nodes know each other.
+        // After this round, all nodes have discovered each other.
         watched.round()?;
         Ok(watched)
     }

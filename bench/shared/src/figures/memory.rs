@@ -11,7 +11,7 @@ use crate::cluster::FirstNode;
 const ENTRIES: usize = 100_000;
 /// Timeout for the entries to arrive.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time after which the transfer buffers have been freed.
+/// Time for the transfer buffers to be freed.
 const SETTLE: Duration = Duration::from_secs(5);
 /// The target in MiB.
 const TARGET: f64 = 25.0;

@@ -85,7 +85,7 @@ impl Server {
     }
 }
 
-/// The properties of a candidate.
+/// Describes a system under test.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
     /// The name on the command line.

@@ -110,7 +110,7 @@ fn assert_spans_form_one_trace(all: &[Exported]) {
     ids.sort_unstable();
     ids.dedup();
     assert_eq!(ids.len(), all.len(), "span ids must be unique");
-    // The plugin adds the trace of its call as fields, for logs.
+    // The plugin records its call's trace context as fields, for logs.
     let plain = all.iter().filter(|span| span.name != "call");
     assert!(plain.clone().all(|span| span.get("trace_id").is_none()));
     assert!(all.iter().all(|span| span.links == 0));

@@ -1,4 +1,4 @@
-//! Exposes the users over HTTP. This node is only a client, and serves no services.
+//! Exposes the users over HTTP. This node is only a client, and hosts no services.
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file} line {line}: expected {expected} in column {column}, found {found}")]
 pub struct ParseError {
-    /// The file as the caller named it; `table` for other text.
+    /// The file name as given by the caller, or `table` if the text is not from a file.
     pub file: String,
     /// The line of the error, from 1. For a table without rows: the line after the last one.
     pub line: usize,
@@ -26,7 +26,7 @@ pub enum LoadError {
     /// The file could not be read.
     #[error("cannot read {}: {error}", path.display())]
     Read {
-        /// The file as the caller named it.
+        /// The path as given by the caller.
         path: PathBuf,
         /// The OS error.
         #[source]
@@ -35,7 +35,7 @@ pub enum LoadError {
     /// The file exceeds the size limit.
     #[error("cannot load {}: the file exceeds the limit of {limit} bytes", path.display())]
     TooLong {
-        /// The file as the caller named it.
+        /// The path as given by the caller.
         path: PathBuf,
         /// The limit in bytes.
         limit: u64,

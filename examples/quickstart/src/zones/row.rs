@@ -5,7 +5,7 @@ use super::Zone;
 /// A column with an invalid format.
 #[derive(Debug)]
 pub(super) struct ColumnError {
-    /// From 1.
+    /// The 1-based column number.
     pub(super) column: usize,
     pub(super) expected: &'static str,
     pub(super) found: String,

@@ -83,8 +83,8 @@ impl Table {
         self.zones.iter().find(|zone| zone.name == name).cloned()
     }
 
-    /// The zones that overlap `country`, a code of two letters in either case, in the order of the
-    /// file. Empty for an unknown code.
+    /// The zones that overlap `country`, a case-insensitive two-letter code, in file order. Empty
+    /// for an unknown code.
     pub fn zones_of(&self, country: &str) -> Vec<Zone> {
         let overlaps =
             |zone: &&Zone| zone.countries.iter().any(|code| code.eq_ignore_ascii_case(country));

@@ -14,7 +14,7 @@ use super::program;
 
 const NODES: usize = 4;
 const USERS: usize = 40;
-/// A timeout that only a failure reaches.
+/// A timeout that expires only if the test is failing.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[service(global, keyed)]

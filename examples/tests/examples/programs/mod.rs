@@ -186,7 +186,7 @@ fn client_without_a_server_fails_with_advice_to_start_one() {
     assert!(advice.contains("cargo run -p examples --bin hello_server"), "{advice}");
 }
 
-/// The tutorials of Malla: the cases CB-23, RT-17 and CFG-14.
+/// Covers Malla's tutorials: cases CB-23, RT-17 and CFG-14.
 #[test]
 fn calculator_example_changes_plugins_and_configuration_at_run_time() {
     assert_has_lines(
@@ -222,7 +222,7 @@ fn storage_example_serves_reads_while_one_node_is_paused() {
     );
 }
 
-/// A timeout that only a failure reaches.
+/// A timeout that expires only if the test is failing.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running program with input and output; killed when dropped.

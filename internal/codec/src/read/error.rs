@@ -13,7 +13,7 @@ const MAX_PATH: usize = 256;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadError {
     reason: String,
-    /// The fields that contain the invalid value, the outermost first.
+    /// The path to the invalid value, outermost field first.
     path: String,
     /// Whether this is a type mismatch: every value with these fields would be rejected, not just
     /// this one.

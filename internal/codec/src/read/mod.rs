@@ -134,7 +134,7 @@ impl<'de> ValueReader<'de> {
         }
     }
 
-    /// Enters a nested value. A call of [`ascend`](Self::ascend) must follow.
+    /// Enters a nested value. Must be paired with [`ascend`](Self::ascend).
     fn descend(&mut self) -> Result<&mut Self> {
         // One level more than the writer allows, for an empty list in the innermost value.
         if self.depth > MAX_DEPTH {

@@ -37,7 +37,7 @@ pub(crate) struct ValueWriter<'o> {
 }
 
 impl ValueWriter<'_> {
-    /// Enters a nested value. A call of [`ascend`](Self::ascend) must follow.
+    /// Enters a nested value. Must be paired with [`ascend`](Self::ascend).
     fn descend(&mut self) -> Result<&mut Self> {
         if self.depth == MAX_DEPTH {
             return Err(WriteError::TooDeep);
@@ -134,7 +134,7 @@ impl<'w, 'o> ValueWriter<'o> {
     }
 }
 
-/// Numbers that both formats encode by their value only.
+/// Numeric types whose encoding in both formats depends only on the value.
 macro_rules! numbers {
     ($($method:ident($type:ty) $way:ident)*) => {$(
         fn $method(self, number: $type) -> Result {

@@ -195,7 +195,7 @@ impl LayerValues {
         Ok(Self { written, ..Self::split(layer, patch.into_node(layer)?)? })
     }
 
-    /// Returns the plugins that the program itself sets values for, with the origins. Files and the
+    /// Returns the plugins that have programmatically set values, with their origins. Files and the
     /// environment are excluded, because other services may share them.
     pub(crate) fn for_plugins(&self) -> Vec<(Arc<str>, Origin)> {
         if !matches!(self.layer, Layer::Start | Layer::Runtime) {

@@ -147,7 +147,7 @@ impl OverrideLayers {
         given.chain(self.added.keys()).chain(self.updates.keys())
     }
 
-    /// Returns the values of a section, from the first layer to the last.
+    /// Returns the values of a section, from the lowest-precedence layer to the highest.
     pub(crate) fn values_of(&self, part: &SectionId) -> impl Iterator<Item = &ConfigValue> {
         let lower = part.lower_case();
         let given = self.given.iter().filter_map(move |(layer, values)| {

@@ -99,7 +99,7 @@ impl<'a> LossCheck<'a> {
         let alone = (self.round_trip)(code).written;
         let mut complete = self.merged.clone();
         for (path, is_none) in self.filled_in() {
-            // Otherwise the field is there because another layer has chosen another variant.
+            // Skip fields that exist only because another layer selected a different variant.
             if alone.as_ref().is_some_and(|alone| alone.at(&path).is_none()) {
                 continue;
             }
@@ -163,7 +163,7 @@ impl<'a> LossCheck<'a> {
         self.remaining.insert(path, (written, node));
     }
 
-    /// The remaining values that were written and read as structs.
+    /// The remaining values that were serialized and deserialized as structs.
     fn structs(
         &self,
     ) -> impl Iterator<Item = (&OwnedKeyPath, &TracedStruct, &WrittenValue, &ConfigValue)> {
@@ -206,7 +206,7 @@ impl<'a> LossCheck<'a> {
         (self.round_trip)(&probe).trace.field_ids.remove(&field)
     }
 
-    /// Finds a tuple struct or variant that reads more fields than it has written.
+    /// Finds a tuple struct or variant that deserializes more fields than it serialized.
     fn short_tuple(&self) -> Option<OwnedKeyPath> {
         self.again.trace.tuples.iter().find_map(|(path, length)| {
             match self.remaining.get(path)? {

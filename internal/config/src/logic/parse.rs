@@ -2,8 +2,8 @@
 //!
 //! Under the prefix `USERS` the variable `USERS__RATE_LIMIT__PER_SECOND` sets the key
 //! `rate_limit.per_second`: the rest of the name is split at each `__` and converted to lower case.
-//! Keys with capital letters, with `__`, or with characters that a variable cannot have cannot be
-//! set by a variable.
+//! A variable cannot set a key that contains uppercase letters, `__`, or characters that are
+//! invalid in variable names.
 //!
 //! A variable's value is parsed as TOML if possible (`500`, `true`, `[80, 443]`, `{ burst = 5 }`,
 //! `"5"`), and is a string otherwise. An empty value is the empty string. Where the configuration
@@ -58,7 +58,7 @@ pub(crate) fn parse_value(text: &str, origin: &Origin) -> Result<Option<ConfigVa
     }
 }
 
-/// Converts what the TOML parser returns to values with origins.
+/// Converts the TOML parser's output to values with origins.
 struct DocumentConverter<'a> {
     /// Returns the origin of a byte offset, and its 1-based column in characters.
     locate: &'a dyn Fn(usize) -> (Origin, usize),

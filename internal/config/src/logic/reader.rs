@@ -49,7 +49,7 @@ pub(crate) fn read_traced<C: DeserializeOwned>(
     (value, trace.into_inner())
 }
 
-/// What a type requested during deserialization, by path.
+/// A trace of a type's deserializer calls, by path.
 #[derive(Default)]
 pub(crate) struct DeserializeTrace {
     unused: Vec<UnusedKey>,
@@ -151,7 +151,7 @@ impl<'de> Deserializer<'de> for ConfigReader<'_> {
             ValueKind::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
             ValueKind::Scalar(Value::Boolean(yes)) => visitor.visit_bool(*yes),
             ValueKind::Scalar(Value::Datetime(time)) => visitor.visit_string(time.to_string()),
-            // `ValueKind` has variants of its own for these two.
+            // Unreachable in practice: `ValueKind` has dedicated variants for arrays and tables.
             ValueKind::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
             ValueKind::Array(nodes) => {
                 let mut elements = ArrayReader { array: self, rest: nodes.iter().enumerate() };

@@ -88,7 +88,7 @@ impl WrittenValue {
 
 /// The maximum nesting depth of values. The limit of a configuration is lower.
 const MAX_NESTING: usize = 128;
-/// The serde name of the date type of the crate `toml`. Its only field is the text.
+/// The serde name of the `toml` crate's date type, whose only field is the date string.
 const DATE: &str = "$__toml_private_Datetime";
 
 const TOO_LARGE_HINT: &str = ", the largest TOML integer; use a string";
@@ -98,7 +98,7 @@ const UNSUPPORTED_NONE: &str =
 
 type Result<T = WrittenValue> = std::result::Result<T, Error>;
 
-/// Serializes `value` to a table. An error has the path of the value and the reason.
+/// Serializes `value` to a table. Errors include the value's path and the reason.
 pub(crate) fn serialize<T: Serialize>(value: &T) -> Result {
     match value.serialize(TomlWriter::new(value, &KeyPath::Top))? {
         table @ WrittenValue::Table { .. } => Ok(table),
@@ -161,12 +161,13 @@ impl<'a> TomlWriter<'a> {
         Self { variant: Some(variant), ..self }
     }
 
-    /// Returns the path of the content: for a variant, it ends with its name.
+    /// Returns the path of the content. For an enum variant, the path ends with the variant name.
     fn content_path(&self) -> KeyPath<'a> {
         self.variant.map_or(*self.path, |variant| self.path.field(variant))
     }
 
-    /// Returns the value with this content: for a variant, a table with its name.
+    /// Returns the finished value. An enum variant's content is wrapped in a table keyed by the
+    /// variant name.
     fn finish(self, content: WrittenValue) -> WrittenValue {
         let Some(name) = self.variant else { return content };
         WrittenValue::Table { entries: [(name.to_owned(), content)].into(), struct_type: None }
@@ -319,7 +320,7 @@ impl ArrayWriter<'_> {
 struct TableWriter<'a> {
     to: TomlWriter<'a>,
     entries: BTreeMap<String, WrittenValue>,
-    /// The key of a map whose value comes next.
+    /// The pending map key, whose value comes next.
     key: Option<String>,
     struct_type: Option<&'static str>,
     is_date: bool,

@@ -123,7 +123,7 @@ impl ConfigValue {
         }
     }
 
-    /// Returns whether both values are equal for readers. Origins are ignored.
+    /// Returns whether both values look equal to the deserializer. Origins are ignored.
     pub(crate) fn same(&self, other: &Self) -> bool {
         self.raw == other.raw && self.same_kind(other)
     }
@@ -170,12 +170,12 @@ impl ConfigValue {
         }
     }
 
-    /// Restores the origins of the result of a custom merge of `current` and `update`. Values that
-    /// are equal to those in `update` or in `current` receive their origins, in this order. Other
+    /// Restores the origins in the result of a custom merge of `current` and `update`. A value that
+    /// equals its counterpart in `update` inherits that origin, falling back to `current`. Other
     /// values keep their own origin.
     pub(crate) fn attribute<'a>(&mut self, current: Option<&'a Self>, update: Option<&'a Self>) {
         for known in [update, current].into_iter().flatten() {
-            // A table is attributed by its values.
+            // For a table, origins are restored per entry.
             if !matches!(self.kind, ValueKind::Table(_)) && self.same_kind(known) {
                 *self = known.clone();
                 return;
@@ -196,7 +196,7 @@ impl ConfigValue {
     }
 }
 
-/// The remaining number of values that a layer may have.
+/// A layer's remaining budget of values.
 pub(crate) struct ValueBudget(usize);
 
 impl ValueBudget {

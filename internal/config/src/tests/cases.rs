@@ -117,7 +117,7 @@ fn custom_merge_runs_once_for_each_layer_and_runtime_update() {
     change(&cell, vec![runtime("plugins.sum.plus = 1000")]).unwrap();
     change(&cell, vec![runtime("plugins.sum.plus = 1000")]).unwrap();
     assert_eq!(sum(&cell), 2111);
-    // A change below the updates at run time.
+    // Change a layer below the runtime updates.
     change(&cell, vec![file("plugins.sum.plus = 20")]).unwrap();
     assert_eq!(sum(&cell), 2121);
     change(&cell, vec![runtime("plugins.sum.sum = 5")]).unwrap();
@@ -238,7 +238,7 @@ fn plan_lists_only_changed_sections() {
         affected("decimals = 1\nplugins.limit.per_second = 1"),
         [SectionId::Service, plugin("limit")]
     );
-    // Equal values are no change.
+    // Setting equal values is a no-op.
     assert_eq!(affected("decimals = 0\nplugins.limit.per_second = 100"), []);
     assert_eq!(affected(""), []);
 
@@ -294,8 +294,8 @@ async fn watched_config_returns_the_latest_change() {
             std::future::poll_fn(|task| std::task::Poll::Ready(waiting.as_mut().poll(task)));
         assert!(polled.await.is_pending());
     }
-    // After several changes the watcher receives the latest one. The dropped future has lost
-    // nothing.
+    // After several changes the watcher receives the latest one. Dropping the future lost no change
+    // (cancel safety).
     change(&cell, vec![runtime("decimals = 5")]).unwrap();
     change(&cell, vec![runtime("decimals = 6")]).unwrap();
     let mut other = watched.clone();
@@ -339,7 +339,7 @@ fn plugin_sections_are_added_and_removed_with_the_plugin() {
     change(&cell, vec![runtime("plugins.limit.per_second = 6")]).unwrap();
     let mut with_sum = cell.sections();
     with_sum.extend(adding());
-    // Values in the file from before the plugin was added apply.
+    // File values that predate the plugin apply once it is added.
     assert_eq!(change(&cell, vec![ConfigChange::Sections(with_sum.clone())]).unwrap(), []);
     assert_eq!((sum(&cell), limit(&cell)), (2, 6));
 
@@ -347,7 +347,7 @@ fn plugin_sections_are_added_and_removed_with_the_plugin() {
     without_limit.remove(&plugin("limit"));
     change(&cell, vec![ConfigChange::Sections(without_limit)]).unwrap();
     assert_eq!(cell.get::<Limit>(&plugin("limit")), None);
-    // After it is added again, the values of the file apply, but not the updates at run time.
+    // After the plugin is re-added, the file's values apply, but earlier runtime updates do not.
     change(&cell, vec![ConfigChange::Sections(with_sum)]).unwrap();
     assert_eq!(limit(&cell), 5);
 
@@ -360,7 +360,7 @@ fn plugin_sections_are_added_and_removed_with_the_plugin() {
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 2);
 }
 
-/// Names in variables are in lower case, so they also match plugin names with capital letters.
+/// Names from environment variables are lowercased, so they also match mixed-case plugin names.
 #[test]
 fn environment_variables_match_plugin_names_in_any_case() {
     let name = plugin("Limit");

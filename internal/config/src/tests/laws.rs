@@ -137,7 +137,7 @@ proptest! {
         }
     }
 
-    /// Updates at run time are merged in their order, independently of changes of lower layers.
+    /// Runtime updates are merged in order, regardless of changes to lower layers.
     #[test]
     fn runtime_updates_survive_changes_of_lower_layers(
         code in table(),

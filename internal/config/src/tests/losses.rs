@@ -6,7 +6,7 @@ use serde::Serializer;
 
 use super::*;
 
-/// Starts a service with this value in the code, and these layers.
+/// Starts a service with `code` as its defaults, and these layers.
 fn started<C>(code: C, mut layers: Vec<ConfigChange>) -> Result<ConfigCell, ConfigError>
 where
     C: DeserializeOwned + Serialize + Send + Sync + 'static,
@@ -16,7 +16,7 @@ where
     ConfigCell::new(layers)
 }
 
-/// The configuration with this file, or the key whose value would be lost.
+/// Returns the configuration merged with this file, or the key whose value would be lost.
 fn merged<C>(code: C, text: &str) -> Result<C, String>
 where
     C: Clone + DeserializeOwned + Serialize + Send + Sync + 'static,
@@ -35,7 +35,7 @@ fn patch(cell: &ConfigCell, value: &impl Serialize) -> Result<(), String> {
     change(cell, vec![ConfigChange::Layer(layer)]).map(drop).map_err(lost_key)
 }
 
-/// A configuration whose `port` a file changes.
+/// A configuration whose `port` is overridden by a file.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct With<T> {
     port: u16,
@@ -241,7 +241,7 @@ fn masked_string_is_rejected_by_name_when_no_layer_replaces_it() {
     assert_eq!((each, lost(masked::<3>())), (["it"; 3].map(String::from), "it".into()));
     assert_eq!(lost(Some(vec![masked::<4>()])), "it[0]");
     assert_eq!(lost(Flat { inner: with(masked::<0>()) }), "it.it");
-    // Among strings that cannot be altered.
+    // A mask is still detected among strings that cannot be altered.
     let ids: Vec<_> = (0..40).map(uuid::Uuid::from_u128).collect();
     let days: Vec<chrono::NaiveDate> = (1..=28).map(day_of_may).collect();
     assert_eq!(lost((ids, days, masked::<0>())), "it[2]");

@@ -31,7 +31,7 @@ pub(crate) struct Supervisor {
     strategy: Strategy,
     intensity: RestartLimiter,
     gave_up: bool,
-    /// The time of the next start of each child that waits for a restart.
+    /// The scheduled start time of each child with a pending restart.
     waiting: BTreeMap<usize, Instant>,
 }
 

@@ -27,7 +27,7 @@ const MAX_WAITERS: usize = 64;
 
 /// A request from a handle to the driver.
 pub(super) enum LifecycleCommand {
-    /// Reach the requested state: for a new service, its initial one.
+    /// Transition to the requested state, which for a new service is its initial state.
     Start,
     /// Transition to this state, with a reason.
     SetAdmin(DesiredState, Arc<str>),
@@ -215,7 +215,7 @@ impl LifecycleDriver {
         }
     }
 
-    /// Replies to the callers whose goal is reached or cannot be reached.
+    /// Replies to the callers whose requested state has been reached or is unreachable.
     fn answer(&mut self) {
         let status = self.machine.status();
         // A start is complete only when the readiness hooks have returned once.

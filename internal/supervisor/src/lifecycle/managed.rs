@@ -137,7 +137,7 @@ impl FailureReporter {
 }
 
 tokio::task_local! {
-    /// The service whose hook the current task runs.
+    /// The service whose hook is running on the current task.
     static CURRENT: HookScope;
 }
 
@@ -190,7 +190,7 @@ impl<F> Drop for CatchPanicOnDrop<F> {
     }
 }
 
-/// Calls a function, and logs its panic.
+/// Calls `work`, and catches and logs any panic.
 pub fn log_panic(what: &str, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
         tracing::error!(
@@ -322,7 +322,7 @@ mod tests {
         let service = HookScope(1);
         let hung = service.call(SECOND, bad()).await.unwrap_err();
         assert_eq!(hung, "timed out after 1s");
-        // Also when the caller drops the future before the timeout.
+        // The same applies if the caller drops the future before the timeout.
         assert!(timeout(SECOND, service.call(2 * SECOND, bad())).await.is_err());
         assert!(timeout(SECOND, service.contain(bad())).await.is_err());
     }

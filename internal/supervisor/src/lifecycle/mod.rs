@@ -28,7 +28,7 @@ pub use driver::{HookRunner, LifecycleError};
 pub use managed::NotReady;
 pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
 
-/// The capacity of the command channel. Further callers wait for capacity.
+/// The capacity of the command channel. Callers wait while it is full.
 const COMMAND_QUEUE_CAPACITY: usize = 16;
 
 /// A handle for requesting state changes of one service.

@@ -24,9 +24,9 @@
 //!
 //! Decisions:
 //! - A request does not interrupt a start or a stop; it becomes the target once that work
-//!   completes. The future of a start hook is never dropped, because it would be unknown which of
-//!   its effects must be undone. The last request wins.
-//! - A pause does not wait for in-flight calls: they continue, like everything that was started.
+//!   completes. The future of a start hook is never dropped, because the driver could not tell
+//!   which of its effects to undo. The last request wins.
+//! - A pause does not wait for in-flight calls. They keep running, as do all started parts.
 //! - A service drains before it is stopped, for up to the driver's grace period. Another request
 //!   cancels the drain.
 //! - A failed service is stopped completely, and restarted from scratch while its desired state is
@@ -66,7 +66,7 @@ pub(crate) struct LifecycleMachine {
     retry_at: Option<Instant>,
     /// The operator has requested a drain.
     draining: bool,
-    /// No calls are left, or the grace period has expired.
+    /// All calls have finished, or the grace period has expired.
     drained: bool,
     ready: bool,
     advertised: bool,
@@ -348,7 +348,7 @@ pub(crate) enum LifecycleEvent {
     /// The start has completed. A failed start has already been cleaned up.
     Started(Result<(), FailureCause>),
     Stopped,
-    /// No calls are left, or the grace period has expired.
+    /// All calls have finished, or the grace period has expired.
     Drained,
     /// A started part of the service has failed.
     ChildFailed(FailureCause),

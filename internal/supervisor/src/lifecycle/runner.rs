@@ -176,8 +176,8 @@ fn check_readiness_at(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec
 const INITIAL_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits for in-flight calls and then polls the drain hooks, because a call may leave work behind.
-/// After `within`, returns the parts that still have work.
+/// Waits for in-flight calls and then polls the drain hooks, because a call may leave background
+/// work running. After `within`, returns the parts that still have work.
 pub(crate) async fn drained(
     managed: &dyn ManagedService,
     scope: HookScope,

@@ -26,7 +26,7 @@ impl Journal {
     }
 }
 
-/// Records its drop.
+/// Logs to the journal when dropped.
 struct NoteOnDrop(Journal, &'static str);
 
 impl Drop for NoteOnDrop {
@@ -38,7 +38,7 @@ impl Drop for NoteOnDrop {
 /// The names of the children that must fail next.
 type PendingFailures = Arc<Mutex<Vec<&'static str>>>;
 
-/// Adds children that run until they are stopped or must fail, which they check every 10 ms.
+/// Adds children that run until they are stopped or told to fail, which they poll for every 10 ms.
 fn with(
     mut children: Children,
     journal: &Journal,
@@ -260,7 +260,7 @@ async fn children_share_one_grace_period_when_stopped_during_a_one_for_all_resta
     sleep(SECOND).await;
     let began = Instant::now();
     running.stop(SECOND).await;
-    // The rest of the grace period of the child that is being stopped, and the shared one.
+    // At most the current child's remaining grace period, plus the shared grace period.
     assert!(began.elapsed() <= 20 * SECOND, "{:?}", began.elapsed());
 }
 

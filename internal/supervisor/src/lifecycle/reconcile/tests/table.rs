@@ -17,7 +17,7 @@ const TABLE: &[Row] = &[
         &[
             // LC-29: a first start announces both transitions.
             ("active", "stopped>starting start"),
-            // LC-18: started paused, nothing is started.
+            // LC-18: if the initial state is paused, nothing is started.
             ("paused", "stopped>pausing pausing>paused"),
             ("drain", "[inactive draining]"),
             ("shutdown", "[inactive] finish"),
@@ -222,7 +222,7 @@ const TABLE: &[Row] = &[
             ("shutdown", "failed>stopping stopping>stopped finish"),
         ],
     ),
-    // Gotcha 8: failing while paused is not a dead end.
+    // Gotcha 8: a service that fails while paused can recover.
     (
         "paused failed",
         &["active", "err", "paused"],
