@@ -32,15 +32,15 @@ use crate::contract::MethodInfo;
 pub trait Args: Sized + Send + 'static {
     /// Appends the arguments to `out`. `names` are the argument names of the method.
     fn encode(&self, format: Format, names: &[&str], out: &mut Vec<u8>) -> Result<(), Unencodable>;
-    /// Decodes arguments. They must take up all of `bytes`.
+    /// Decodes the arguments, which must consume all of `bytes`.
     fn decode(bytes: &[u8], format: Format, names: &[&str]) -> Result<Self, Malformed>;
-    /// Returns one hash of the shapes of all arguments, or the reason why there is none.
+    /// Returns a combined hash of the argument shapes, or the reason why it cannot be computed.
     fn shape() -> Result<u64, ShapeError>;
-    /// Returns samples of each argument, encoded with names, as far as they can be found.
+    /// Returns the samples that can be generated for each argument, in the named encoding.
     #[cfg(feature = "testing")]
     fn samples() -> Vec<Vec<Vec<u8>>>;
-    /// Decodes arguments from a JSON array or object that takes up all of `bytes`. The error
-    /// describes the problem.
+    /// Decodes the arguments from a JSON array or object, which must consume all of `bytes`. The
+    /// error describes the problem.
     #[cfg(feature = "json")]
     fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String>;
     /// Returns the functions used to infer the schemas of the arguments.
@@ -127,12 +127,12 @@ fn begin_args(format: Format, arguments: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes arguments one after the other.
+/// Decodes arguments sequentially.
 struct ArgDecoder<'b> {
     format: Format,
-    /// The bytes of each argument, in the order of the method, if they are encoded with names.
+    /// The bytes of each argument in declaration order, for the named encoding.
     named: Option<std::vec::IntoIter<&'b [u8]>>,
-    /// The remaining bytes, if the arguments are encoded without names.
+    /// The remaining bytes, for the positional encoding.
     rest: &'b [u8],
 }
 
@@ -164,8 +164,8 @@ impl<'b> ArgDecoder<'b> {
     }
 }
 
-/// Returns the bytes of each argument, in the order of the method. The method has `takes` arguments
-/// with these names.
+/// Returns the bytes of each argument in declaration order. The method has `takes` arguments with
+/// these names.
 fn named_args<'b>(
     bytes: &'b [u8],
     takes: usize,
@@ -198,7 +198,7 @@ pub(crate) fn too_many_args(own: &[&str], given: &[String]) -> Malformed {
 /// The maximum length, in bytes, of an unknown name in an error.
 const MAX_NAME: usize = 64;
 
-/// Splits arguments that are encoded with names into their names and their bytes.
+/// Splits arguments in the named encoding into their names and their bytes.
 pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malformed> {
     let (given, mut rest) = read::take_map_head(bytes)?;
     if given > MAX_ARGS {
@@ -216,7 +216,7 @@ pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malf
     Ok((names, values))
 }
 
-/// The argument `None`, encoded with names.
+/// `None` in the named encoding.
 pub(crate) const NULL: &[u8] = &[cbor::NULL];
 
 pub(crate) fn wrong_count(takes: usize, given: usize) -> String {
@@ -231,14 +231,14 @@ fn match_names(own: &[&str], given: &[String]) -> Option<Vec<usize>> {
     let is_own = |name: &String| !name.is_empty() && own.contains(&name.as_str());
     let place = |at: usize| match own.get(at).and_then(|name| by_name(name)) {
         Some(named) => Some(named),
-        // The caller uses another name for it.
+        // The caller uses a different name for this argument.
         None => given.get(at).is_some_and(|name| !is_own(name)).then_some(at),
     };
     (0..given.len()).map(place).collect()
 }
 
-/// Combines the samples of each argument into samples of all arguments. There are as many as the
-/// argument with the most samples has, and none if an argument has none.
+/// Combines per-argument samples into samples of the whole argument list. The count is that of the
+/// longest sample list, or zero if any list is empty.
 #[cfg(feature = "testing")]
 pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Vec<u8>> {
     let most = arguments.iter().map(Vec::len).max().unwrap_or(1);
@@ -254,7 +254,7 @@ pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
     (0..most).filter_map(join).collect()
 }
 
-/// `None`, encoded by position.
+/// `None` in the positional encoding.
 const NONE: u8 = 0;
 
 /// Fills in the arguments that a call with this signature key lacks.

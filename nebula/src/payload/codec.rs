@@ -16,7 +16,7 @@
 //! `nebula-errors: public`, a method error that has a [status](crate::Status) is replaced by its
 //! public part: `{"Err": {"nebula.status": status}}`.
 //!
-//! A reply has the encoding of its call, unless its own header names another one.
+//! A reply uses the same encoding as its request, unless its own header specifies a different one.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -35,12 +35,12 @@ use crate::payload::values::{CallPayload, TypedPayload};
 
 /// The header that names the encoding.
 pub(crate) const HEADER: &str = "nebula-codec";
-/// The header of a call in JSON whose caller reads a stream.
+/// The header that marks a JSON call whose caller expects a stream.
 pub(crate) const STREAM_HEADER: &str = "nebula-stream";
 /// In a request, asks for the run time of the method. In the reply, carries that time in
 /// microseconds.
 pub(crate) const RUN_TIME_HEADER: &str = "nebula-run-time";
-/// The header of a call in JSON whose result leaves the cluster, and its value.
+/// The name and value of the header that marks a JSON call whose result leaves the cluster.
 pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
 #[cfg(feature = "json")]
 pub(crate) const PUBLIC: &str = "public";

@@ -38,7 +38,7 @@ pub trait ErrorCodec<E>: 'static {
     }
 }
 
-/// The error arrives as it was sent.
+/// Passes the error through unchanged.
 #[derive(Debug)]
 pub struct PlainError;
 
@@ -50,7 +50,7 @@ impl<E: Send + 'static> ErrorCodec<E> for PlainError {
     }
 }
 
-/// The error arrives as it was sent, and the gateway sends its status.
+/// Passes the error through unchanged. The gateway sends its status.
 #[derive(Debug)]
 pub struct StatusError;
 

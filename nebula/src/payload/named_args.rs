@@ -19,7 +19,7 @@ use super::whole_numbers::as_integers;
 /// Decodes arguments in sequence. A missing argument is decoded from `null`, so that it may be
 /// optional.
 pub(crate) struct JsonArgs<'j> {
-    /// In the order of the method.
+    /// The supplied arguments, in declaration order.
     given: Vec<Option<&'j RawValue>>,
     names: &'j [&'j str],
     /// The position of the next argument.
@@ -71,7 +71,7 @@ impl<'j> JsonArgs<'j> {
     }
 }
 
-/// Puts the entries of an object into the order of the method.
+/// Sorts the entries of an object into the declaration order of the method's arguments.
 fn in_order<'j>(json: &'j [u8], names: &[&str]) -> Result<Vec<Option<&'j RawValue>>, String> {
     let mut reader = serde_json::Deserializer::from_slice(json);
     let given = reader.deserialize_map(NamedArgsVisitor).and_then(|it| reader.end().map(|()| it));
@@ -110,11 +110,11 @@ impl<'j> Visitor<'j> for NamedArgsVisitor {
 /// Maximum length of a path in bytes, which leaves space for the reason after it.
 const MAX_PATH: usize = 200;
 
-/// A list or an object that is open at some position.
+/// A JSON array or object that is not yet closed at the current position.
 enum OpenContainer<'j> {
-    /// With the index of its current item.
+    /// An array, with the index of its current item.
     List(usize),
-    /// With its current key, as it is written.
+    /// An object, with its current key verbatim.
     Object(Option<&'j str>),
 }
 

@@ -1,4 +1,4 @@
-//! Samples of the replies of a method, for callers that have other types.
+//! Sample replies of a method, for callers whose types differ.
 //!
 //! Protocol: a call with the header `nebula-codec: samples` does not run the method. Its reply is a
 //! CBOR list of byte strings. Each of them is a reply of the method, encoded with names.
@@ -34,8 +34,8 @@ pub(crate) fn write(samples: Vec<Vec<u8>>) -> Bytes {
     out.into()
 }
 
-/// Decodes a list of samples, up to the first invalid entry. A list that is longer than any that a
-/// node writes is treated as empty.
+/// Decodes a list of samples, up to the first invalid entry. A list longer than any node would
+/// produce is treated as empty.
 pub(crate) fn read(mut bytes: &[u8]) -> Vec<&[u8]> {
     // Each sample has at least one byte, and at least one byte of length before it.
     if bytes.len() > 3 * MAX_BYTES {

@@ -16,7 +16,7 @@ use crate::payload::shape::ShapeOf as _;
 use crate::status::Status;
 use crate::status::withheld::unlogged;
 
-/// Reads an error like a [`ReadFn`], and returns its public status if it is also written.
+/// Deserializes an error like a [`ReadFn`]. Returns its public status if an output buffer is given.
 pub(crate) type ReadErrorFn =
     fn(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<Option<Status>, Refusal>;
 
@@ -82,7 +82,7 @@ impl MethodSchemas {
         let (errors, statuses): (Vec<_>, Vec<_>) = errors.into_iter().unzip();
         let statuses = statuses.into_iter().flatten().reduce(|all, more| &all | &more);
         let error = (!errors.is_empty()).then(|| any_of("anyOf", errors.into_iter()));
-        // Clients of a gateway see nothing of an error that has a status, not even the names of its types.
+        // An error that has a status is hidden from gateway clients, including its type names.
         let shown = error.iter().filter(|_| statuses.is_none());
         gaps.extend(shown.flat_map(|error| definitions.gaps("the error", error)));
         let mut seen = BTreeSet::new();
@@ -100,7 +100,7 @@ fn find_error(
     let mut statuses = None::<BTreeSet<_>>;
     let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
         if let Some(status) = unlogged(|| read(from, written))? {
-            // An error that wraps a status has only echoed the sample.
+            // Skip the status of an error that wraps one, because it only echoes the sample.
             let own = (status.code() != TEXT).then(|| (status.http(), status.code().to_owned()));
             statuses.get_or_insert_default().extend(own);
         }

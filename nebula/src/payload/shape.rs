@@ -43,11 +43,11 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     /// Appends the reply as JSON: `{"Ok": value}` or `{"Err": error}`.
     #[cfg(feature = "json")]
     fn encode_json(reply: &R, out: &mut Vec<u8>) -> Result<(), Unencodable>;
-    /// Reads a reply that takes up all of `bytes`.
+    /// Decodes a reply, which must consume all of `bytes`.
     fn decode(bytes: &[u8], format: Format) -> Result<R, Malformed>;
-    /// Returns a hash of the shape of the reply, or the reason why there is none.
+    /// Returns a hash of the shape of the reply, or the reason why it cannot be computed.
     fn shape() -> Result<u64, ShapeError>;
-    /// Returns samples of the reply, encoded with names, as many as can be found.
+    /// Returns all reply samples that can be generated, in the named encoding.
     fn samples() -> Vec<Vec<u8>>;
     /// Returns the functions used to infer the schemas of the reply, which is the reply of `M` or
     /// an item of its stream.
@@ -59,8 +59,8 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     fn whole(value: Self::Value) -> R;
     /// Returns the value in the reply, if the call was successful.
     fn value(reply: &mut R) -> Option<&mut Self::Value>;
-    /// Creates a reply that is a stream. `stream` is an `Option`, which is taken; its type belongs to
-    /// the caller.
+    /// Creates a streaming reply by taking the value out of `stream`, an `Option` of the caller's
+    /// stream type.
     fn open(stream: &mut dyn Any) -> Option<R> {
         let _ = stream;
         None

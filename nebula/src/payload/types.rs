@@ -17,14 +17,14 @@ use crate::payload::args::Args as _;
 use crate::payload::shape::ShapeOf as _;
 use crate::payload::streams::input::MethodInput as _;
 
-/// The key of a method's types, or the reason why there is none.
+/// The types key of a method, or the reason why it has none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum TypesKey {
     /// The arguments and the reply have this key.
     Known([u8; 8]),
     /// The shape of the types cannot be determined.
     Unknown,
-    /// The values are preserved only if they are encoded with names.
+    /// The values round-trip only in the named encoding.
     NeedNames,
     /// The values are in JSON.
     #[cfg(feature = "json")]

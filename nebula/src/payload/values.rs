@@ -58,7 +58,7 @@ pub(crate) trait CallPayload: Any + Send {
     fn types(&self) -> TypesKey;
     /// Whether the reply is a method error.
     fn is_error(&mut self) -> bool;
-    /// Returns the values in the types of the method. Returns `None` if they are in JSON.
+    /// Returns the typed values, or `None` if the values are JSON.
     fn values(&mut self) -> Option<&mut dyn TypedPayload>;
     /// Returns the stream that the method takes, if it takes one.
     fn input(&self) -> Option<Arc<dyn InputSlot>> {
@@ -113,7 +113,7 @@ pub struct CallValues<M: Method> {
     args: Option<M::Args>,
     input: <M::Input as MethodInput>::Slot,
     reply: Option<M::Reply>,
-    /// Whether the values nest so deep that they need a larger stack to be dropped.
+    /// Whether the values are nested so deeply that dropping them needs a larger stack.
     is_deep: Cell<bool>,
 }
 
@@ -348,7 +348,7 @@ impl dyn TypedPayload + '_ {
 
 impl<M: Method> fmt::Debug for CallValues<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The values belong to the application, and are never printed.
+        // The values are application data, so they are never printed.
         f.debug_struct("CallValues").field("method", &M::INFO.method_name()).finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@
 /// The number of digits of Rust's largest integer.
 const MAX_DIGITS: usize = 39;
 
-/// Returns the valid JSON with integers for all whole numbers, or `None` if that changes nothing.
+/// Rewrites all whole numbers in valid JSON as integers. Returns `None` if nothing changes.
 #[cold]
 pub(super) fn as_integers(json: &str) -> Option<String> {
     let (mut out, mut rest) = (String::new(), json);

@@ -188,14 +188,15 @@ impl Cache {
         self.with(|config| config.max_bytes = bytes)
     }
 
-    /// Caches replies separately for each caller. Callers without a node count as one caller.
+    /// Caches replies separately for each caller. All callers without a node count as one caller.
     #[must_use]
     pub fn per_caller(self) -> Self {
         self.with(|config| config.per_caller = true)
     }
 
-    /// Makes replies depend on the header with this key, in lower case: a cached reply is only used
-    /// for calls with the same value, or without the header as well. Can be called several times.
+    /// Adds the header with this lowercase key to the cache key: a cached reply is only used for
+    /// calls with the same header value. A missing header only matches a missing header. Can be
+    /// called multiple times.
     #[must_use]
     pub fn vary(self, header: impl Into<String>) -> Self {
         self.with(|config| config.vary.push(header.into()))
@@ -244,8 +245,8 @@ impl ReplyCacheInner {
         reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
     }
 
-    /// Registers this call as the one in flight for the key, or returns the token of the call that
-    /// already is.
+    /// Registers this call as the in-flight call for the key. If there already is one, returns its
+    /// token.
     fn flight(&self, key: &ReplyCacheKey) -> Result<SingleFlightGuard<'_>, CancellationToken> {
         match self.state.lock().in_flight.entry(key.clone()) {
             Entry::Occupied(taken) => Err(taken.get().clone()),
@@ -257,7 +258,7 @@ impl ReplyCacheInner {
     }
 }
 
-/// Makes other calls with this key wait until dropped.
+/// A guard that makes other calls with the same key wait.
 struct SingleFlightGuard<'c> {
     inner: &'c ReplyCacheInner,
     key: ReplyCacheKey,

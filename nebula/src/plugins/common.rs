@@ -88,7 +88,7 @@ pub(super) fn require_methods<'n>(
 pub(super) struct ElapsedClock(OnceLock<Instant>);
 
 impl ElapsedClock {
-    /// The time since the first use in nanoseconds, which lasts for 584 years.
+    /// Nanoseconds since the first use. Overflows after 584 years.
     pub(super) fn nanos(&self) -> u64 {
         u64::try_from(self.0.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX)
     }

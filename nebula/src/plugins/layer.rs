@@ -213,7 +213,7 @@ where
                 below = call.next() => below,
             };
             let below = below.map(|()| TowerReply::FromBelow { is_error: call.is_error() });
-            // If the receiver is gone, the result of the layer decides.
+            // If the receiver was dropped, the layer's own result is used.
             let _ = sender.send(below);
         };
         match ended.map_err(|error| (self.refusal)(error.into()))? {

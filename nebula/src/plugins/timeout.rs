@@ -13,7 +13,7 @@ use super::common::{PluginSettings, require_methods};
 use crate::error::Result;
 use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
-/// The maximum limit, in milliseconds, which is the maximum duration of a call.
+/// The largest allowed timeout, in milliseconds. Equals the maximum duration of a call.
 const MAX_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Cancels calls that exceed a server-side timeout.
@@ -126,7 +126,7 @@ impl Plugin for Timeout {
         let mut next = pin!(call.next());
         match tokio::time::timeout(limit, &mut next).await {
             Ok(ended) => ended,
-            // A stream may take any time once it has begun.
+            // The timeout no longer applies once streaming has started.
             Err(_) if cx.is_some_and(|cx| cx.is_streaming()) => next.await,
             Err(_) => Err(Refusal::Expired),
         }

@@ -1,4 +1,4 @@
-//! The services through which nodes exchange events. They are ordinary services of nebula.
+//! The services through which nodes exchange events. They are ordinary nebula services.
 
 use bytes::Bytes;
 use macula_macros::{api, service};
@@ -45,7 +45,7 @@ pub(super) trait EventSource {
     ) -> Option<KeptEvents>;
 }
 
-/// The last events that a node published.
+/// A node's retained events.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct KeptEvents {
     pub(super) run: u64,

@@ -80,7 +80,7 @@ pub enum PublishError {
     NodeStopped,
 }
 
-/// A receiver that has not acknowledged an event. `Display` says what is known.
+/// A receiver that has not acknowledged an event. `Display` describes the delivery status.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NotReceived {
     receiver: EventDestination,

@@ -69,7 +69,7 @@ impl EventInfo {
         self
     }
 
-    /// The name of the service that subscribers of these events have: `event:Message`, or
+    /// The name of the service that subscribing nodes run for this event type: `event:Message`, or
     /// `event:Message:2` for version 2.
     pub(super) fn service(&self) -> String {
         match self.version {

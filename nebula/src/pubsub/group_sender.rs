@@ -25,7 +25,7 @@ use crate::node::Node;
 
 /// Delay before an unreachable worker is probed again.
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Timeout for a worker's reply that it is free or still busy.
+/// Timeout for a worker's reply to a capacity probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long events wait for a new worker after the last one has left.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     let mut versions = node.mesh().watch_view();
     versions.mark_unchanged();
     find(&mut workers);
-    // When the queue closes, unless a worker joins first.
+    // The deadline at which the queue closes, unless a worker joins first.
     let mut ends_at = None;
     loop {
         loop {
@@ -154,7 +154,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     }
 }
 
-/// The queue of a group, as long as it belongs to this task.
+/// Access to a group's queue, valid while this task owns the queue.
 #[derive(Clone, Copy)]
 struct GroupQueueHandle<'t> {
     topic: &'t Topic,

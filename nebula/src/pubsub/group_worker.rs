@@ -34,7 +34,7 @@ pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
 /// 0.1.0-beta worker replies that it cannot decode it, as soon as the worker has a free slot.
 pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
 
-/// How often a worker checks the time that is left for a running handler.
+/// How often a worker checks the remaining time of a running handler.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The extendable timeout that 0.1.0-beta publishers give a handler.
 const LEGACY_HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -117,7 +117,7 @@ impl<E: fmt::Display> WorkerResult for Result<(), E> {
 }
 
 /// A worker that has not started. Awaiting it starts the worker and returns the [`ServiceHandle`]
-/// that pauses and stops it. In-flight events are still finished.
+/// that pauses and stops it. Pausing or stopping lets in-flight events finish.
 #[must_use = "a worker does nothing until it is started: `.await`"]
 pub struct StartWorker<'n> {
     node: &'n Node,

@@ -37,7 +37,7 @@ const DIRECTORY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub(super) struct EventHub {
     topics: RwLock<BTreeMap<(&'static str, u32), Arc<Topic>>>,
-    /// Whether the service for publishers runs. Locked while it starts.
+    /// Whether the publisher service is running. Locked while the service starts.
     is_publishing: tokio::sync::Mutex<bool>,
     follows_publishers: AtomicBool,
     closed: CancellationToken,
@@ -66,7 +66,7 @@ impl EventHub {
         })
     }
 
-    /// The topic with the name and version of `info`, whose events have the type `E` here.
+    /// The topic with the name and version of `info`, whose local event type is `E`.
     pub(super) fn topic_of<E: Event>(
         &self,
         info: EventInfo,
@@ -129,7 +129,8 @@ impl EventHub {
     }
 }
 
-/// Starts what a publishing node needs, and the queues of a topic.
+/// Starts the node's publisher service and directory watcher if needed, and opens the queues of a
+/// topic.
 pub(super) async fn start_publishing(
     hub: Arc<EventHub>,
     topic: Arc<Topic>,
@@ -228,7 +229,7 @@ impl EventSource for PublisherService {
             if let Some((event, group)) = group_of(&event)
                 && let Some(topic) = self.topic(event)
             {
-                // A new worker asks whether its group gets events.
+                // A new worker is checking whether this node dispatches events to its group.
                 if topic.outbox.lock().groups.get(group).is_some_and(|group| group.has_workers) {
                     return true;
                 }

@@ -110,7 +110,7 @@ impl OpaqueEvents {
     ///
     /// # Errors
     ///
-    /// The node has a type for these events.
+    /// The node already has a Rust type registered for these events.
     pub fn new(node: &Node, name: &str) -> Result<Self, SameName> {
         let hub = EventHub::for_node(node);
         let known = hub.topics_where(|topic| topic.info.name == name).pop();
@@ -119,7 +119,7 @@ impl OpaqueEvents {
         let topic = hub.topic_of::<OpaqueEvent>(info, || {
             let mut topic = Topic::new::<OpaqueEvent>(node);
             (topic.info, topic.service) = (info, info.service());
-            // Other nodes then send and get all events, with the names of their fields.
+            // Other nodes then exchange all events unfiltered, encoded with field names.
             topic.types = EventTypeKeys::default();
             topic.metrics = TopicMetrics::new(node.name(), name);
             topic

@@ -152,7 +152,7 @@ impl<E: Event> Future for Publishing<'_, E> {
     }
 }
 
-/// The topic of the events of the type `E`, kept in the extensions of a node.
+/// The topic for the event type `E`, cached in the node's extensions.
 struct CachedTopic<E>(Arc<Topic>, PhantomData<fn() -> E>);
 
 /// Publishes an event without waiting, if that is possible.
@@ -197,7 +197,7 @@ fn publish_now<E: Event>(
     })
 }
 
-/// Drops an event that cannot be encoded, which may be because it nests too deep.
+/// Drops an event that failed to encode, possibly because it is nested too deeply.
 fn drop_invalid(event: impl Send + 'static, error: PublishError) -> PublishError {
     if matches!(&error, PublishError::Unencodable(error) if error.is_too_deep()) {
         codec::drop_nested(event);

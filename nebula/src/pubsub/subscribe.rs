@@ -150,8 +150,8 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
     /// Applies backpressure to publishers when the buffer is full, instead of dropping events.
     ///
-    /// All nodes that publish events which this node wants then wait, and so do this node's other
-    /// subscriptions to this type.
+    /// This blocks every node that publishes events which this node subscribes to, and stalls this
+    /// node's other subscriptions to this type.
     pub fn lossless(mut self) -> Self {
         self.is_lossless = true;
         self
@@ -183,7 +183,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         Subscribe { node, wanted, buffer, is_lossless, skips_own, kind: PhantomData }
     }
 
-    /// Subscribes to the topic that `topic` finds when this is awaited.
+    /// Returns a future that resolves the topic by calling `topic`, and subscribes to it.
     pub(super) fn begin_on(
         self,
         topic: impl FnOnce(&Node) -> Result<Arc<Topic>, SubscribeError> + Send + 'static,
@@ -234,7 +234,7 @@ fn register(
     })
 }
 
-/// Waits for a short time until the records of all nodes have arrived.
+/// Waits, with a short timeout, for the records of all nodes.
 async fn wait_for_directory(node: &Node) {
     let mut versions = node.mesh().watch_view();
     let complete =
@@ -260,7 +260,7 @@ impl<E, Keys> fmt::Debug for Subscribe<'_, E, Keys> {
     }
 }
 
-/// A subscriber that is registered in its topic until this is dropped.
+/// A guard that keeps a subscriber registered in its topic.
 pub(super) struct SubscriptionGuard {
     pub(super) topic: Arc<Topic>,
     pub(super) subscriber: Arc<LocalSubscription>,

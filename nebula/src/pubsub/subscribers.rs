@@ -72,8 +72,8 @@ struct SubscriptionState {
     buffer: SubscriptionBuffer<SharedEvent>,
     /// The task that waits for an event.
     waker: Option<Waker>,
-    /// For each publisher whose last events were fetched: its run and the first number that is
-    /// delivered.
+    /// For each publisher whose retained events were fetched: its run id and the first sequence
+    /// number to deliver.
     begins: BTreeMap<NodeId, (u64, u64)>,
     is_closed: bool,
 }

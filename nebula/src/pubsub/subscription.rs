@@ -24,7 +24,7 @@ use crate::context::trace::TraceContext;
 #[must_use = "events stay buffered until `next` is awaited"]
 pub struct Subscription<E> {
     registration: SubscriptionGuard,
-    /// Taken from the buffer, and not returned yet.
+    /// Entries taken from the buffer but not yet yielded.
     taken: VecDeque<BufferEntry>,
     event: PhantomData<fn() -> E>,
 }
@@ -47,7 +47,7 @@ impl<E: Event> Subscription<E> {
             match self.taken.pop_front() {
                 Some(Ok(incoming)) => {
                     let BufferedEvent { publisher, event, trace, .. } = incoming;
-                    // A topic has one type.
+                    // The downcast cannot fail, because a topic has a single event type.
                     if let Ok(event) = event.downcast() {
                         return Poll::Ready(Some(Ok(Received::new(event, publisher, trace))));
                     }

@@ -28,7 +28,7 @@ use crate::context::trace::TraceContext;
 use crate::node::Node;
 use crate::service::instance::ServiceHandle;
 
-/// The state of one type of events.
+/// The state of one event type.
 pub(super) struct Topic {
     pub(super) info: EventInfo,
     /// The name of the service that subscribing nodes run for this event type.
@@ -49,12 +49,12 @@ pub(super) struct Topic {
     /// encoding, bit 1 for the encoding with field names.
     needed: AtomicU8,
     has_subscribers: AtomicBool,
-    /// Whether this node has published such events.
+    /// Whether this node has published events of this type.
     pub(super) is_published: AtomicBool,
     pub(super) subscribers: RwLock<LocalSubscriptions>,
     /// The newest event times, if the type has `keep_last`.
     pub(super) newest: Mutex<NewestEventTimes>,
-    /// Whether the warning that a subscribing node may confuse keys was logged.
+    /// Whether the key type mismatch warning about a subscribing node was logged.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
     /// Notified when capacity may be available, and when subscribers join or leave. All waiters are
@@ -65,7 +65,7 @@ pub(super) struct Topic {
     pub(super) receiver: tokio::sync::Mutex<Option<ServiceHandle>>,
     /// When that service was started, in milliseconds since the Unix epoch.
     pub(super) receiving_since: AtomicU64,
-    /// How often the last subscription has ended.
+    /// How many times the subscription count has dropped to zero.
     pub(super) endings: AtomicU64,
 }
 
@@ -122,7 +122,7 @@ impl Topic {
         }
     }
 
-    /// Whether this node has published such events.
+    /// Whether this node has published events of this type.
     pub(super) fn is_published(&self) -> bool {
         self.is_published.load(Ordering::Acquire)
     }

@@ -50,7 +50,8 @@ pub(super) struct PublisherLink {
 pub(super) struct AnnouncedInterests {
     /// The publisher's session count at that time.
     pub(super) sessions: u64,
-    /// `None` if the node does not publish this type. It opens a session before it starts to.
+    /// `None` if the node does not publish this type. A node opens a session before it starts
+    /// publishing.
     pub(super) position: Option<InterestPosition>,
 }
 
@@ -179,7 +180,7 @@ impl Topic {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
         // Retained events are not forwarded, because a newer event with the same key may already
-        // have been.
+        // have been forwarded.
         let from = batch.head.opened.filter(|_| self.is_opaque()).map_or(from, |at| at.max(from));
         let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {
@@ -257,8 +258,8 @@ pub(super) fn started(service: &ServiceHandle) -> u64 {
 }
 
 impl Topic {
-    /// Stops the receiving service, unless there has been a subscription since the unsubscribe
-    /// counted as `ending`.
+    /// Stops the receiving service, unless a subscription was created since the `endings` counter
+    /// reached `ending`.
     pub(super) async fn stop_receiver_if_unused(&self, ending: u64) {
         let mut receiver = self.receiver.lock().await;
         if self.subscribers.read().len() > 0 || self.endings.load(Ordering::SeqCst) != ending {
@@ -396,7 +397,7 @@ mod tests {
     use super::*;
     use crate::pubsub::logic::frames::tests::encoded;
 
-    /// Passed when the decoding of the event 0 begins, and again before it ends.
+    /// Synchronizes with the decoder of event 0 twice: when decoding begins, and before it ends.
     static DECODING: Barrier = Barrier::new(2);
 
     #[event(crate = "crate")]

@@ -22,16 +22,16 @@ use super::tables::{ErasedValue, ValuesByDomain};
 /// independent of the services that use them. They are local to this node and never sent. A clone
 /// is another handle to the same domain.
 ///
-/// A value has the type with which it was put: `put("hits", 0)` puts an `i32`.
+/// A value keeps the type it was stored with: `put("hits", 0)` stores an `i32`.
 ///
 /// ```
 /// use nebula::Registry;
 ///
 /// # fn main() -> nebula::Result<()> {
-/// let registry = Registry::default();             // or that of a node
+/// let registry = Registry::default();             // or use a node's registry
 /// let billing = registry.domain("billing");
 ///
-/// billing.put_new("invoices", 0_i64);             // nothing, if a service before this one did it
+/// billing.put_new("invoices", 0_i64);             // no-op if an earlier service has set it
 /// assert_eq!(billing.increment("invoices", 2)?, 2);
 ///
 /// billing.put("rates", vec![19_u32, 7]);
@@ -52,9 +52,9 @@ use super::tables::{ErasedValue, ValuesByDomain};
 ///
 /// # Blocking
 ///
-/// Reads never wait for application code; during an [`update`](Self::update) they return the value
-/// from before it. A write to a value that is being updated blocks its thread until the update has
-/// ended; other values are not affected. The order in which waiting writers continue is
+/// Reads never wait for application code; during an [`update`](Self::update) they return the
+/// previous value. A write to a value that is being updated blocks its thread until the update
+/// finishes; other values are not affected. The order in which blocked writers resume is
 /// unspecified.
 ///
 /// Inside an update, reads are allowed. Another update, [`increment`](Self::increment) or
@@ -202,7 +202,7 @@ impl Domain {
     }
 
     fn put_value(&self, key: &str, value: ErasedValue) -> bool {
-        // An existing value stays, so there is no need to wait for its update.
+        // An existing value is left unchanged, so there is no need to wait for its update.
         let mut values = self.values.now();
         let is_new = values.get(&self.name, key).is_none();
         if is_new {
@@ -211,7 +211,8 @@ impl Domain {
         is_new
     }
 
-    /// Computes a new value from the old one, or keeps it, while no other update of it runs.
+    /// Replaces a value with one computed from it, or keeps it. Serialized with other updates of
+    /// the value.
     fn change<T: Send + Sync + 'static, R>(
         &self,
         key: &str,
@@ -282,7 +283,7 @@ pub(crate) struct DomainStore {
     ended: Condvar,
 }
 
-/// The exclusive right to update a value, until dropped.
+/// A guard that grants exclusive update access to a value.
 #[must_use]
 pub(crate) struct ValueUpdateGuard<'t> {
     store: &'t DomainStore,
@@ -330,12 +331,13 @@ impl DomainStore {
 }
 
 impl ValueUpdateGuard<'_> {
-    /// Ends the update with a new value. Returns `false`, and changes nothing, if the update was
-    /// overtaken.
+    /// Commits the update. Returns `false`, and changes nothing, if a concurrent write superseded
+    /// it.
     pub(crate) fn commit(self, value: ErasedValue) -> bool {
         let Self { store, domain, key, number, .. } = self;
         let left = store.now().commit(domain, key, number, value);
-        // The remaining value is dropped after the guard, when the thread may write again.
+        // The displaced or rejected value is dropped after the guard, once this thread may write
+        // again.
         drop(self);
         left.is_ok()
     }

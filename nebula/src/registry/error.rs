@@ -54,7 +54,7 @@ pub enum ValueError {
         /// The expected type.
         expected: &'static str,
     },
-    /// The sum is less than `i64::MIN` or more than `i64::MAX`.
+    /// The sum overflows `i64`.
     #[error("cannot increment `{key}` in `{domain}`: {value} + {by} overflows `i64`")]
     Overflow {
         /// The domain.
@@ -73,11 +73,11 @@ pub enum ValueError {
         domain: Box<str>,
         /// The key.
         key: Box<str>,
-        /// The message of the panic, at most 1 KiB of it.
+        /// The panic message, truncated to 1 KiB.
         message: String,
     },
-    /// The value was put or removed during the update, by a call that does not wait: from inside
-    /// this or another update, or by the shutdown of the node. The result of the update is lost.
+    /// The value was replaced or removed during the update by a non-blocking write: from inside
+    /// this or another update, or by node shutdown. The result of the update is discarded.
     #[error(
         "`{key}` in `{domain}` was replaced or removed during an update; do not call `put` \
          or `remove` inside an update"

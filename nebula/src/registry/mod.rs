@@ -4,7 +4,7 @@
 //! ```
 //! use nebula::Registry;
 //!
-//! let registry = Registry::default();             // or that of a node
+//! let registry = Registry::default();             // or use a node's registry
 //! registry.domain("billing").put("rate", 19_u32);
 //! assert_eq!(*registry.domain("billing").get_or("rate", 0_u32), 19);
 //! ```
@@ -50,7 +50,7 @@ use tables::{SharedNameTable, UniqueNameTable};
 /// use nebula::Registry;
 ///
 /// # fn main() -> nebula::Result<()> {
-/// let registry = Registry::default();             // or that of a node
+/// let registry = Registry::default();             // or use a node's registry
 ///
 /// // A name belongs to one value, until the guard that `register` returns is dropped.
 /// let pool = registry.register("pool", vec![1, 2, 3])?;
@@ -75,8 +75,8 @@ use tables::{SharedNameTable, UniqueNameTable};
 /// ```
 ///
 /// Names, keys and domains are three separate tables. Names are shared by the whole node, so
-/// services should prefix theirs, as in `users/pool`. A guard that should end with a service is
-/// best kept in its extensions, which [stopping](crate::ServiceHandle::stop) drops.
+/// services should prefix theirs, as in `users/pool`. To tie a guard to a service's lifetime, store
+/// it in the service's extensions, which [stopping](crate::ServiceHandle::stop) drops.
 ///
 /// No lock is held while a value is dropped or application code runs, so a destructor may read and
 /// write the registry; for updates see [`Domain`]. A value that holds this registry, or its node,
@@ -138,7 +138,7 @@ impl Registry {
         Domain { name: name.into(), values: Arc::clone(&self.values) }
     }
 
-    /// Removes the values of all domains, which only the node keeps.
+    /// Removes the values of all domains. Unlike names and keys, these are owned by the node alone.
     pub(crate) fn clear(&self) {
         let all = self.values.now().clear();
         // Dropped without the lock, since destructors may use the registry.

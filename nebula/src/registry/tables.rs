@@ -1,8 +1,8 @@
 //! The tables of the registry: values by domain and key, names with one value each, and keys that
 //! any number of values share.
 //!
-//! An update that runs application code has a number, which is stored with the value until the
-//! update ends. Any other write of the value removes the number, and the update then has no effect.
+//! An update that runs application code has an id, which is stored with the value until the update
+//! finishes. Any other write to the value clears the id, so that the update's commit has no effect.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -16,7 +16,7 @@ use std::{fmt, mem};
 pub(crate) struct ValuesByDomain {
     /// By domain, then by key. No domain is empty.
     domains: BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>>,
-    /// The number of the latest update.
+    /// The id of the latest update.
     latest: u64,
 }
 
@@ -72,8 +72,8 @@ impl ValuesByDomain {
         Some((value, update))
     }
 
-    /// Ends an update with a new value. Returns the previous value, or the new one as an error if
-    /// the update was overtaken.
+    /// Commits an update. Returns the previous value, or the new one as an error if a concurrent
+    /// write superseded the update.
     pub(crate) fn commit(
         &mut self,
         domain: &str,
@@ -135,12 +135,12 @@ impl UniqueNameTable {
 #[derive(Debug, Default)]
 pub(crate) struct SharedNameTable {
     keys: BTreeMap<Box<str>, BTreeMap<u64, ErasedValue>>,
-    /// The number of the next value.
+    /// The id of the next value.
     next: u64,
 }
 
 impl SharedNameTable {
-    /// Adds a value after the others of its key. Returns the number with which it is removed.
+    /// Appends a value to a key. Returns the id needed to remove it.
     pub(crate) fn add(&mut self, key: &str, value: ErasedValue) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -201,7 +201,7 @@ mod tests {
 
     use super::*;
 
-    /// An update that was overtaken does not affect the next one.
+    /// An update that was superseded by a write does not affect the next one.
     #[test]
     fn overtaken_update_does_not_affect_the_next() {
         let any_value = |number: i64| ErasedValue::new(Arc::new(number));

@@ -1,4 +1,4 @@
-//! The numbers are those of the test cases of Malla. Tests with several threads are in [`threads`];
+//! The `KV.n` labels refer to Malla's test cases. Multi-threaded tests are in [`threads`];
 //! [`model`] compares random sequences of operations with plain tables.
 
 mod model;
@@ -202,7 +202,7 @@ fn failed_update_changes_nothing() {
     let error = billing.update("list", |_: &mut Vec<u16>| unreachable!()).unwrap_err();
     assert!(matches!(error, ValueError::WrongType { .. }), "{error}");
     assert!(Arc::ptr_eq(&before, &billing.get("list").unwrap()));
-    // Neither of them blocks the next update.
+    // Neither failure blocks the next update.
     assert_eq!(push(3), Ok(()));
 }
 
@@ -228,7 +228,7 @@ fn insert_unique_adds_no_duplicates() {
     assert_eq!(billing.get::<&str>("countries").as_deref(), Some(&"all"));
 }
 
-/// A panic of a comparison in `insert_unique` is caught like that of an update.
+/// A panic in an `insert_unique` comparison is caught like a panic in an update.
 #[test]
 fn insert_unique_catches_panics_of_comparisons() {
     #[derive(Clone, Debug)]
@@ -302,7 +302,7 @@ fn an_update_that_is_overtaken_changes_nothing() {
     assert_eq!(rate(), Some(1));
     assert_eq!(overtaken(&|| registry.clear()), Err(error));
     assert_eq!(rate(), None);
-    // An update that was overtaken blocks no later one.
+    // An update that was superseded by a write does not block later updates.
     billing.put("rate", 5_i64);
     assert_eq!(billing.increment("rate", 1), Ok(6));
 }
@@ -368,7 +368,7 @@ fn destructors_may_read_and_write_the_registry() {
         let overtaken = billing.update("value", |_: &mut Reentrant| drop(billing.put("value", ())));
         assert!(matches!(overtaken, Err(ValueError::Overtaken { .. })));
         assert_eq!(gone(), ["outside"; 2]);
-        // The update is overtaken and panics.
+        // The update is superseded by a write, and then panics.
         billing.put("value", reentrant());
         let panicked = billing.update("value", |_: &mut Reentrant| {
             billing.remove("value");

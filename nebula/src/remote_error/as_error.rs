@@ -1,4 +1,4 @@
-//! One view of all errors, whether they implement [`Error`] or hold a `dyn Error`.
+//! A uniform interface to errors, whether they implement [`Error`] or hold a `dyn Error`.
 
 use std::error::Error;
 use std::ops::DerefMut;

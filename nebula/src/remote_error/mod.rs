@@ -72,7 +72,7 @@ struct Link {
     io_kind: Option<io::ErrorKind>,
     status: Option<Status>,
     source: Option<RemoteError>,
-    /// What clients of a gateway get. Cached, so that the details are logged once.
+    /// The public status for gateway clients. Cached, so that the details are logged once.
     public: OnceLock<Status>,
 }
 

@@ -1,4 +1,4 @@
-//! Describes a local service. Its schemas are inferred once, on a thread that may block.
+//! Describes a local service. Its schemas are inferred once, on a blocking thread.
 
 use std::sync::Arc;
 

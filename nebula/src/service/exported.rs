@@ -54,8 +54,8 @@ pub(crate) struct ExportOptions<'a> {
     pub(crate) version: &'a str,
     pub(crate) class: &'a str,
     pub(crate) metadata: &'a BTreeMap<String, String>,
-    /// In milliseconds since the Unix epoch. Zero stands for the time when the mesh registers the
-    /// service.
+    /// The start time in milliseconds since the Unix epoch. Zero means the time at which the mesh
+    /// registers the service.
     pub(crate) started: u64,
     /// Whether the service is advertised to other nodes from the beginning.
     pub(crate) advertised: bool,
@@ -100,7 +100,7 @@ pub(crate) fn export(
 }
 
 impl ExportedService {
-    /// Starts a call that has passed the limits of the method.
+    /// Starts a call that has passed the method's admission limits.
     #[inline]
     fn try_start(&self, mut call: Incoming, key: [u8; 8]) -> Result<Handled, HandlerError> {
         // The service may have been closed or replaced after this call was admitted.
@@ -123,7 +123,7 @@ impl ExportedService {
         let caller = self.callers.get(call.caller.node);
         let term = DeadlineBudget::fixed(call.lease.deadline());
         let cx = Context::new(Some(caller), term, Some(call.lease), call.headers);
-        // If the types are the same, the arguments are complete.
+        // If the types are the same, no arguments are missing.
         let body = match method.filter(|_| encoding != CallEncoding::SameTypes) {
             Some(method) => complete_args(method, key, encoding.codec(), call.body)
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
@@ -204,11 +204,12 @@ fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, Handle
 /// The encoding of a call.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum CallEncoding {
-    /// By position. The caller has the same types, and also decodes a reply with names.
+    /// Positional. The caller has the same types, and can also decode a reply in the named
+    /// encoding.
     SameTypes,
-    /// By position. The caller runs 0.1.0-alpha, which decodes replies by position only.
+    /// Positional. The caller runs 0.1.0-alpha, which only decodes positional replies.
     OldRelease,
-    /// With names, or in JSON.
+    /// The named encoding, or JSON.
     Other(CallCodec),
 }
 
@@ -221,7 +222,7 @@ impl CallEncoding {
     }
 }
 
-/// Starts a remote call, and completes it inline if it does not wait for anything. The arguments
+/// Starts a remote call, and completes it inline if its first poll returns `Ready`. The arguments
 /// are decoded first, so a call with invalid arguments is guaranteed not to have run.
 #[inline]
 fn start_call(
@@ -293,8 +294,8 @@ fn answer(
     }))
 }
 
-/// Encodes the reply like the call. If the reply needs names, and the caller supports them, it is
-/// encoded with names.
+/// Encodes the reply in the request's encoding. Falls back to the named encoding if the reply
+/// requires it and the caller supports it.
 fn encode(
     encoding: CallEncoding,
     values: &dyn TypedPayload,
@@ -329,7 +330,8 @@ impl rpc::Handler for ExportedService {
         let began = is_timed.then(Instant::now);
         let mut handled =
             self.try_start(call, key).unwrap_or_else(|error| Handled::Done(Err(error)));
-        // A method that waits reports no run time, since it does not occupy its thread.
+        // A handler that returns `Pending` reports no run time, since it does not occupy its
+        // thread.
         if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
             let micros = began.elapsed().as_micros().to_string();
             // The run time is omitted if the reply headers are full.

@@ -1,4 +1,4 @@
-//! Why a call has no reply, as propagated from the handler or the connection to the caller.
+//! The cause of a failed call, propagated from the handler or transport to the caller.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -10,7 +10,7 @@ use nebula_util::panics::panic_message;
 
 use super::plugin::Refusal;
 
-/// Why one execution of a method has no reply. It is boxed in results, to keep them small.
+/// The cause of a failed method execution. It is boxed in results, to keep them small.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// A protocol-level error, also used for in-process services.
@@ -19,7 +19,7 @@ pub(crate) enum Failure {
     Refused { refusal: Refusal, executed: bool },
     /// The call has timed out, or is too close to its deadline to try another node.
     Late(Phase, Executed),
-    /// The caller no longer waits.
+    /// The caller cancelled the call.
     Cancelled(Phase, Executed),
     /// The arguments exceed the limit of this node, so they cannot be sent to any node.
     TooLarge { limit: usize },

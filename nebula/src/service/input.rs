@@ -96,8 +96,8 @@ impl<'v> Input<'v> {
         Started::handler::<M, Unchanged, _>(method(cx, args, input))
     }
 
-    /// Takes the context and the arguments of a call of `M`. Returns the response if there is no
-    /// such call.
+    /// Takes the context and the arguments of a call of `M`. If the input is not such a call,
+    /// returns the dispatcher's response as the error.
     #[inline(always)]
     fn take<M: Method>(&mut self) -> Result<(Context, M::Args, &mut CallValues<M>), Started> {
         let Some(values) = &mut self.values else {
@@ -111,7 +111,7 @@ impl<'v> Input<'v> {
         }
     }
 
-    /// Returns the response for a method index that the service does not have.
+    /// Returns the response for an unknown method index.
     pub fn unknown(&mut self) -> Started {
         Started(DispatchResult::Unknown)
     }

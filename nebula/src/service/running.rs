@@ -24,7 +24,7 @@ use crate::payload::values::TypedPayload;
 /// answered it.
 pub(crate) enum HandlerExecution {
     Handler(Pin<Box<dyn ErasedHandlerFuture>>),
-    /// A handler whose end is reported to `after` hooks. They run after the handler has been
+    /// A handler whose completion is reported to `after` hooks. They run after the handler has been
     /// dropped.
     WithAfterHooks(Pin<Box<dyn ErasedHandlerFuture>>, AfterHooksGuard),
 }
@@ -103,7 +103,7 @@ fn poll_with_plugins(
     Err(unfinished(polled, execution, scope, local))
 }
 
-/// Converts the result of a first poll that did not end with a reply.
+/// Converts the result of a first poll that produced no reply.
 #[cold]
 fn unfinished(
     polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
@@ -111,7 +111,7 @@ fn unfinished(
     scope: HandlerScope,
     local: bool,
 ) -> Unfinished {
-    // Only a local caller polled with its own task, which will be woken.
+    // Only a local call was polled with the caller's real waker, which is now registered.
     let call = RunningCall { start: None, execution, scope, span: None, is_registered: local };
     match polled {
         Ok(Poll::Ready(Err(error))) => Unfinished::Failed(error),
@@ -132,7 +132,7 @@ pub(crate) fn decode(
     Ok(values)
 }
 
-/// A call with everything that it needs to run. Dropping it before its end cancels it.
+/// A call with all the state that it needs to run. Dropping it before completion cancels it.
 pub(crate) struct RunningCall {
     /// The data for the first poll. `None` afterwards.
     start: Option<UnstartedCall>,
@@ -233,9 +233,9 @@ impl RunningCall {
 }
 
 impl Drop for RunningCall {
-    /// If a handler is still here, the call was cancelled or failed, so its context is cancelled as
-    /// well. The handler belongs to the application, and its destructors may panic. Such a panic
-    /// must not reach the caller.
+    /// If the handler is still present, the call was cancelled or failed, so its context is
+    /// cancelled as well. The handler is application code, and its destructors may panic. Such a
+    /// panic must not reach the caller.
     fn drop(&mut self) {
         if let Some(execution) = self.execution.take() {
             self.scope.cancel();

@@ -1,4 +1,4 @@
-//! The tracing span of a call on the node that serves it.
+//! The server-side tracing span of a call.
 
 use std::task::Poll;
 

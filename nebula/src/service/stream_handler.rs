@@ -22,7 +22,7 @@ pub(crate) struct StreamingCall {
     pub(crate) call: RunningCall,
     pub(crate) values: Box<dyn TypedPayload>,
     pub(crate) items: Arc<Mutex<EncodedItems>>,
-    /// The idle timeout for a caller that reads nothing.
+    /// The idle timeout for a caller that stops reading.
     pub(crate) idle: Option<Duration>,
     pub(crate) stop: StopRule,
 }

@@ -63,12 +63,12 @@ impl StopRule {
             .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))
     }
 
-    /// Resolves when the handler must be stopped because its time has run out. `sent` is `None`
-    /// until the handler has opened its stream, and then changes while the stream makes progress.
+    /// Resolves when the handler must be stopped because of a timeout. `sent` is `None` until the
+    /// handler has opened its stream, and then changes while the stream makes progress.
     pub(crate) fn poll(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<StopReason> {
         let input = self.input.as_ref().map(|input| input.progress());
         if sent.is_none() {
-            // A method that has no input left to read has a deadline, like any other.
+            // Once no input is left to read, the normal call deadline applies.
             let Some(input) = input.filter(|input| input.read_at().is_none()) else {
                 return Poll::Pending;
             };
@@ -104,7 +104,7 @@ pub(crate) struct IdleTimer {
     limit: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
     is_running: bool,
-    /// The progress when the timer began.
+    /// The value of the progress counter when the timer started.
     progress: u64,
 }
 

@@ -97,7 +97,7 @@ pub trait SharedObject: Sized + private::OpenObject {}
 pub(super) mod private {
     use super::{Key, Node};
 
-    /// Opens an object. Only the types of this folder implement it.
+    /// Opens an object. Only the types in this module implement it.
     pub trait OpenObject {
         fn open(node: &Node, key: Key<Self>) -> Self
         where
@@ -180,7 +180,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
 
     /// Checks that a new key has a deterministic encoding, so that lookups will find it.
     pub(super) fn check_key(&self, key: &Encoded) -> Result<(), SharedError> {
-        // Only lists can change their order.
+        // Only lists can have a nondeterministic order.
         if self.reader.has_one_form || !has_list(key, 2) {
             return Ok(());
         }
@@ -215,7 +215,8 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     }
 }
 
-/// Implements `SharedObject` for a type with these fields, and `Clone` and `Debug` whatever its parameters implement.
+/// Implements `SharedObject` for a type with these fields, and `Clone` and `Debug` without bounds
+/// on its type parameters.
 macro_rules! impl_shared_object {
     ($name:ident<$($param:ident),+> { $($field:ident),+ }) => {
         impl<$($param: nebula_codec::wire::Wire),+> $crate::shared::SharedObject for $name<$($param),+> {}

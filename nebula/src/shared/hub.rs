@@ -31,10 +31,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The keys of objects, by the id of the object and the types of the program.
+/// The key forms of objects, by object id and by the Rust types used to read them.
 type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
 
-/// The state of one kind of objects on a node.
+/// A node's state for one kind of object.
 pub(super) struct ObjectHub<S: ExchangeProtocol> {
     state: Mutex<S>,
     /// The key forms of objects, for each set of types that reads them.
@@ -98,7 +98,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         self.changed.send_replace(());
     }
 
-    /// Signals that changes have arrived, at this node or at a peer.
+    /// Signals replication progress: this node or a peer has received changes.
     pub(super) fn notify_progress(&self) {
         self.progress.send_replace(());
     }
@@ -155,7 +155,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
                 if over <= Instant::now() {
                     return Err(SharedError::NotSynced(missing));
                 }
-                // Nodes also leave without a message.
+                // Poll as well, because a node's departure is not signalled by a message.
                 let _ = timeout(SYNC_POLL_INTERVAL, progress.changed()).await;
             }
         };
@@ -298,7 +298,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
     }
 }
 
-/// The node and the run of a service in the directory.
+/// The node and run id of a service instance in the directory.
 fn listed_peer(instance: ServiceInstance) -> Option<(NodeId, (NodeRef, u64))> {
     let run = u64::from_str_radix(instance.metadata.get(RUN_METADATA)?, 16).ok()?;
     Some((instance.node, (node_of(instance), run)))

@@ -17,7 +17,7 @@ use crate::codec;
 /// How many times a key is re-encoded to check that its encoding is deterministic.
 const ROUNDS: usize = 32;
 
-/// How a program reads the keys and values of an object.
+/// The decoding functions for this program's key and value types of an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyReader {
     pub(super) types: TypeId,
@@ -25,7 +25,7 @@ pub(super) struct KeyReader {
     pub(super) has_one_form: bool,
     /// Re-encodes a stored key as this program would. `None` if it cannot be decoded.
     pub(super) own_form: fn(key: &Encoded, name: &str) -> Option<Encoded>,
-    /// Whether this program can read a value.
+    /// Whether this program can decode a value.
     pub(super) reads: fn(value: &Encoded, name: &str) -> bool,
     /// Whether a key's encoding is deterministic. Otherwise lookups would miss it.
     pub(super) is_stable: fn(key: &Encoded) -> bool,
@@ -62,8 +62,8 @@ impl KeyReader {
     }
 }
 
-/// Whether `K` is a string or integer type, whose values are encoded identically by every type that
-/// can replace it.
+/// Whether `K` is a string or integer type, whose values are encoded identically by all compatible
+/// types.
 fn has_one_form<K: 'static>() -> bool {
     let texts = [TypeId::of::<String>(), TypeId::of::<Box<str>>(), TypeId::of::<char>()];
     let unsigned =

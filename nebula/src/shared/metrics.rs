@@ -7,15 +7,15 @@ pub(super) struct ExchangeStats {
     pub(super) entries: usize,
     /// The size of the entries, as counted against the limit.
     pub(super) bytes: usize,
-    /// Changes that were sent to other nodes, in total.
+    /// The total number of changes sent to peers.
     pub(super) sent: u64,
-    /// Changes of other nodes that have arrived, in total.
+    /// The total number of changes received from peers.
     pub(super) received: u64,
     /// Whether the copy on disk cannot be written.
     pub(super) is_storage_failing: bool,
 }
 
-/// The metrics of one kind of objects on a node.
+/// A node's metrics for one kind of object.
 #[cfg(feature = "metrics")]
 pub(super) struct SharedMetrics {
     entries: metrics::Gauge,

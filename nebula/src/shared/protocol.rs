@@ -19,7 +19,7 @@ use crate::client::reply::NodeRef;
 pub(super) trait ExchangeProtocol: Send + 'static {
     /// The state kept per peer.
     type PeerState: Default + Send;
-    /// What one node sends to another.
+    /// A replication message between two nodes.
     type Message: Send + 'static;
     type Answer: Send + 'static;
     /// The id of an object.
@@ -49,7 +49,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     /// The number of the last change of this node.
     fn last_change(&self) -> u64;
 
-    /// What to send to another node.
+    /// Decides what to send to a peer.
     fn next(&mut self, peer: NodeId) -> SendDecision<Self::Message>;
 
     /// Handles a peer's reply to the last message, or `None` if there was no reply. Returns whether
@@ -131,7 +131,7 @@ impl<P> Default for ExchangePeers<P> {
     }
 }
 
-/// What to do next for another node.
+/// The next send action for a peer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum SendDecision<M> {
     Send(M),

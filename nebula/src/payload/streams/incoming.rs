@@ -27,8 +27,8 @@ use super::output::EncodeItems;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::Shape;
 
-/// A reading handler is dropped immediately when its call ends. A reader that remains after this
-/// time is a separate task or thread.
+/// A handler is dropped as soon as its call ends, so a reader that is still alive after this delay
+/// must be a separate task or thread.
 const HANDLER_DROP_TIME: Duration = Duration::from_millis(100);
 
 /// The number of items that count as one operation in a task's cooperative budget.
@@ -77,13 +77,13 @@ const READS_PER_BUDGET: u8 = 16;
 /// # }
 /// ```
 pub struct Incoming<T> {
-    /// `None` after the end.
+    /// `None` once the stream has ended.
     items: Option<BoxStream<'static, Result<T, String>>>,
     /// The calls whose handlers read the stream: more than one if a handler has forwarded it.
     calls: Vec<ReadingCall>,
     /// Whether the deadlines of these calls are lifted.
     has_begun: bool,
-    /// The reads since the task was last charged for them.
+    /// The number of reads not yet charged to the task's cooperative budget.
     reads: u8,
     /// How the stream has ended.
     ended: Option<Result<(), String>>,
@@ -116,8 +116,8 @@ impl ReadingCall {
     }
 }
 
-/// A stream that is passed to a method with [`Incoming`]. The trait is implemented for each [`Stream`]
-/// that can be sent to another thread.
+/// A stream that can be passed as an [`Incoming`] argument. Implemented for every [`Stream`] that
+/// is `Send`.
 #[diagnostic::on_unimplemented(
     message = "the method takes a stream, but `{Self}` is not a stream",
     label = "not a stream",
@@ -129,8 +129,8 @@ pub trait InputStream: Stream + Send + 'static {}
 #[diagnostic::do_not_recommend]
 impl<S: Stream + Send + 'static> InputStream for S {}
 
-/// An item of a stream that is passed to a method with [`Incoming<T>`](Incoming): `T`, or a `Result`
-/// with it.
+/// An item of a stream that is passed as an [`Incoming<T>`](Incoming) argument: either `T` or
+/// `Result<T, E>`.
 #[diagnostic::on_unimplemented(
     message = "the method takes a stream of `{T}`, not of `{Self}`",
     label = "its items are `{Self}`",
@@ -251,7 +251,7 @@ impl<T: Send + 'static> Incoming<T> {
             }
         };
         if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.has_begun, true) {
-            // From now on, the caller may take any time to send.
+            // From here on, the caller has no deadline for sending.
             self.calls.iter().for_each(|call| call.control.lift_deadline());
         }
         match &item {
@@ -323,10 +323,10 @@ impl<T: Send + 'static> Stream for Incoming<T> {
             Some(Err(reason)) => reason,
         };
         assert!(!self.calls.is_empty(), "input stream failed: {reason}");
-        // The call has been woken, and drops its handler.
+        // The call's task has been woken and will drop the handler.
         ready!(self.poll_over(task));
         match cfg!(panic = "unwind") {
-            // Not printed, since nothing is wrong in this process.
+            // Bypasses the panic hook, because this is not a local fault.
             true => resume_unwind(Box::new(format!("input stream aborted: {reason}"))),
             false => Poll::Pending,
         }
@@ -366,12 +366,12 @@ pub struct InputProgress {
 }
 
 impl InputProgress {
-    /// Wakes this task, which runs the call, at the end of the input.
+    /// Registers the call's task to be woken when the input ends.
     pub(crate) fn wake_at_end(&self, task: &Task<'_>) {
         self.call.register(task.waker());
     }
 
-    /// When the end was read or the stream was dropped, if it was.
+    /// When the reader reached end of stream or dropped the stream; `None` until then.
     pub(crate) fn read_at(&self) -> Option<Instant> {
         self.ended.get().filter(|(_, ended)| ended.is_ok()).map(|(at, _)| *at)
     }

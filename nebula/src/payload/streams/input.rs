@@ -33,12 +33,12 @@ pub trait MethodInput: Sized + Send + 'static {
     fn erased(slot: &Self::Slot) -> Option<Arc<dyn InputSlot>>;
     /// Receives the stream of this call from another node.
     fn receive(call: &CallControl, codec: CallCodec) -> Option<Self>;
-    /// The hash of the type of its items, if there are any.
+    /// The hash of the item type; `None` if the method takes no stream.
     fn shape() -> Option<Result<u64, ShapeError>>;
-    /// Samples of its items, encoded with names, if there are any.
+    /// Sample items in the named encoding, if the method takes a stream.
     #[cfg(feature = "testing")]
     fn samples() -> Option<Vec<Vec<u8>>>;
-    /// Checks that a sample is an item.
+    /// Checks that a sample decodes as an item.
     #[cfg(feature = "testing")]
     fn read_sample(bytes: &[u8]) -> Result<(), Malformed>;
 }
@@ -110,7 +110,7 @@ impl<T: Wire> MethodInput for Incoming<T> {
     }
 }
 
-/// The input of a call, which can still fail over to another node if one rejects the call.
+/// The input stream of a call, held so that the call can fail over if a node rejects it.
 pub trait InputSlot: Send + Sync {
     /// Takes the stream, to send its items.
     fn take(&self) -> Option<Box<dyn EncodeItems>>;

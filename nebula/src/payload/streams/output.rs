@@ -122,7 +122,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     stream: impl Stream<Item = R>,
 ) {
     let Some(output) = cx.extension::<HandlerOutput>() else { return };
-    // From now on, the caller may take any time to read.
+    // From here on, the caller has no deadline for reading.
     cx.control().lift_deadline();
     match &output.reader {
         OutputReader::Caller(reader) => {

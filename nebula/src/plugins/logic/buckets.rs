@@ -23,7 +23,7 @@ const SWEEP_INTERVAL: u64 = 100_000_000;
 pub(crate) struct TokenBucketConfig {
     /// The interval at which one token is added, in nanoseconds.
     each: u64,
-    /// The time in which an empty bucket fills.
+    /// The time to refill an empty bucket.
     fill: u64,
 }
 
@@ -44,7 +44,7 @@ impl TokenBucket {
     /// Takes a token, or returns the nanoseconds until one is available.
     fn take(&mut self, rate: &TokenBucketConfig, now: u64) -> Result<(), u64> {
         let latest = now.saturating_add(rate.fill);
-        // After the capacity was reduced, the bucket is at most empty.
+        // Clamp, so that reducing the capacity cannot leave a negative token count.
         self.0 = self.0.clamp(now, latest);
         let taken = self.0.saturating_add(rate.each);
         if taken > latest {
@@ -59,7 +59,7 @@ impl TokenBucket {
     }
 }
 
-/// One bucket for each of many keys, and one shared by all others.
+/// Per-key buckets, plus a shared fallback bucket.
 #[derive(Debug)]
 pub(crate) struct KeyedTokenBuckets<K> {
     own: BTreeMap<K, TokenBucket>,
@@ -112,7 +112,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// The usual form of a token bucket, which holds `level`, in nanoseconds of refill.
+    /// A conventional token bucket. `level` is its fill level, in nanoseconds of refill time.
     struct Model {
         level: u64,
         at: u64,
@@ -192,7 +192,7 @@ mod tests {
             assert_eq!(buckets.take(Some(key), &rate, 0), Ok(()));
         }
         assert_eq!(buckets.take(Some(0), &rate, 0), Err(SECOND));
-        // The next two share one.
+        // The next two keys use the shared bucket.
         assert_eq!(buckets.take(Some(MAX_BUCKETS), &rate, 0), Ok(()));
         assert_eq!(buckets.take(Some(MAX_BUCKETS + 1), &rate, 0), Err(SECOND));
         assert_eq!(buckets.take(None, &rate, 0), Err(SECOND));

@@ -1,4 +1,4 @@
-//! The decision logic of the built-in plugins, as plain values without a clock.
+//! Sans-IO decision logic of the built-in plugins: plain values without a clock.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

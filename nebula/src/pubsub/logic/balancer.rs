@@ -51,7 +51,7 @@ struct WorkerLoad {
 enum WorkerState {
     /// The worker may have capacity.
     Free,
-    /// The worker has no capacity, as far as is known.
+    /// The worker was last known to have no capacity.
     Busy,
     /// A probe is in flight, which the worker answers when it has capacity.
     Asked,
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(workers.next_except(&[id(0)].into()), Some(id(1)));
         assert_eq!(workers.next_except(&[id(0), id(1)].into()), Some(id(2)));
         workers.finished(id(2), false);
-        // The worker that is left is busy.
+        // The only remaining worker is busy.
         assert_eq!(workers.next_except(&[id(1), id(0)].into()), None);
         assert!(!workers.are_all_among(&[id(1), id(0)].into()));
         assert!(workers.are_all_among(&[id(2), id(1), id(0)].into()));

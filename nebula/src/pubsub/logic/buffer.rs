@@ -31,7 +31,7 @@ pub(crate) struct BufferedEvent<E> {
     pub(crate) bytes: usize,
 }
 
-/// The events of a subscription that have not been read. `E` is the event.
+/// The unread events of a subscription. `E` is the event type.
 #[derive(Debug)]
 pub(crate) struct SubscriptionBuffer<E> {
     /// Losses before the first entry.
@@ -56,7 +56,7 @@ impl<E> SubscriptionBuffer<E> {
         self.entries.len() >= self.max_events || self.bytes >= self.max_bytes
     }
 
-    /// The number of waiting events and losses.
+    /// The number of buffered events and losses.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.entries.len() + self.lost_before.len()
@@ -103,9 +103,9 @@ impl<E> SubscriptionBuffer<E> {
 
     /// Seeds the buffer with retained events, published before the sequence numbers in `begins`.
     ///
-    /// They replace the buffered events of those publishers from before those numbers, which are
-    /// returned. Retained events that are already buffered keep their position, unless their time
-    /// is zero (unknown). The buffer grows by the number of retained events.
+    /// Buffered events that precede their publisher's number in `begins` are replaced and returned.
+    /// Retained events that are already buffered keep their position, unless their timestamp is
+    /// zero (unknown). The capacity grows by the number of retained events.
     pub(crate) fn begin_with(
         &mut self,
         begins: &BTreeMap<NodeId, u64>,

@@ -31,7 +31,7 @@ const HAS_TRACE: u8 = 2;
 const IS_SAMPLED: u8 = 4;
 const HAS_TIME: u8 = 8;
 
-/// The largest frame after which the thread-local buffer is reused, in bytes.
+/// The maximum frame size, in bytes, for which the thread-local buffer is kept for reuse.
 const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
 /// Frames of at least this many bytes take ownership of the buffer instead of copying it.
 const MIN_ZERO_COPY_BYTES: usize = 4 << 10;
@@ -53,7 +53,7 @@ impl EncodedEvent {
         write_key: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
         write_body: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<Self, E> {
-        // A nested call finds no buffer here, and uses a new one.
+        // A reentrant call finds the buffer taken, and allocates a new one.
         let mut out = BUFFER.try_with(Cell::take).unwrap_or_default();
         out.clear();
         let format = if format == Format::Cbor { CBOR } else { 0 };
@@ -169,7 +169,7 @@ pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
     Some(frames)
 }
 
-/// Reads a frame after its number.
+/// Parses the part of a frame that follows its sequence number.
 fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let flags = bytes.try_get_u8().ok()?;
     if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME) != 0 {

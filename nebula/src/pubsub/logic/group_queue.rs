@@ -17,10 +17,10 @@ use crate::pubsub::contract::HandleReply;
 /// The maximum number of workers that may be lost while handling the same event.
 pub(crate) const MAX_FAILURES: u32 = 3;
 
-/// An event for one worker.
+/// An event to be dispatched to one worker.
 #[derive(Debug)]
 pub(crate) struct GroupJob {
-    /// The number of the event.
+    /// The sequence number of the event.
     number: u64,
     pub(crate) event: EncodedEvent,
     pub(crate) receipt: Option<ReceiptSender>,
@@ -117,7 +117,7 @@ impl GroupJob {
     }
 }
 
-/// The events that wait for a worker of a group.
+/// The events waiting to be dispatched to a group's workers.
 #[derive(Debug, Default)]
 pub(crate) struct JobQueue {
     jobs: VecDeque<GroupJob>,
@@ -278,14 +278,15 @@ mod tests {
         queue
     }
 
-    /// The next job goes to a worker that cannot read it.
+    /// Dispatches the next job to a worker that cannot decode it.
     fn fail_to_decode_next(queue: &mut JobQueue, worker: WorkerId) {
         let mut job = queue.take().unwrap();
         job.record_decode_failure(worker, "unknown variant".to_owned());
         queue.put_back(job);
     }
 
-    /// The number of the job that is taken again, and its worker.
+    /// Takes a job for redelivery after a decode failure. Returns its sequence number and its
+    /// worker.
     fn take_again(
         queue: &mut JobQueue,
         workers: &mut WorkerBalancer,

@@ -27,7 +27,7 @@ pub(crate) enum Interest {
     Pattern(String),
 }
 
-/// What a subscription asks for.
+/// The key filter of a subscription.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) enum KeySelection {
     #[default]
@@ -81,14 +81,14 @@ pub(crate) struct NodeInterests {
     unused: usize,
 }
 
-/// How much of the [`NodeInterests`] a publisher knows.
+/// The position up to which a publisher has received the [`NodeInterests`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct InterestPosition {
     epoch: u64,
     length: usize,
 }
 
-/// A change of the filter of a publisher.
+/// An update to a publisher's filter.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct FilterUpdate {
     pub(crate) epoch: u64,
@@ -103,7 +103,7 @@ pub(crate) struct FilterUpdate {
 }
 
 impl NodeInterests {
-    /// Adds what a subscription wants.
+    /// Adds a subscription's interests.
     pub(crate) fn add(&mut self, wanted: &KeySelection, lossless: bool) {
         let before = self.mode();
         self.lossless += usize::from(lossless);
@@ -189,7 +189,7 @@ impl NodeInterests {
     }
 }
 
-/// The keys that another node wants, on the publishing node.
+/// The publisher's copy of a subscribing node's interests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyFilter {
     epoch: u64,
@@ -227,7 +227,7 @@ impl KeyFilter {
                     Ok(pattern) => {
                         patterns.insert(pattern);
                     }
-                    // A later release may have other patterns.
+                    // A later release may support patterns that this one cannot parse.
                     Err(_) => return self.only = None,
                 },
             }
@@ -239,7 +239,7 @@ impl KeyFilter {
         self.lossless
     }
 
-    /// Whether an event with this key passes.
+    /// Whether an event with this key passes the filter.
     pub(crate) fn passes(&self, key: &[u8]) -> bool {
         let Some((keys, patterns)) = &self.only else { return true };
         keys.contains(key)

@@ -50,7 +50,7 @@ impl LastEvents {
         }
     }
 
-    /// The events whose key passes, in the order in which they were published.
+    /// The events whose key passes the filter, in publish order.
     pub(crate) fn passing(&self, passes: impl Fn(&[u8]) -> bool) -> Vec<(u64, EncodedEvent)> {
         let passing = self.events.iter().filter(|(_, event)| passes(&event.key()));
         passing.map(|(number, event)| (*number, event.clone())).collect()

@@ -27,7 +27,7 @@ pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
 pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();
     codec::encode_into(key, Format::Postcard, out)?;
-    // The last bytes of `-0.0` in postcard. Other values may have them too.
+    // The trailing bytes of `-0.0` in postcard. Other values may cause false positives.
     let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
     if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
         let mut named = encode_with_field_names(key)?;

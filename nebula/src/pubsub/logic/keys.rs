@@ -66,11 +66,12 @@ impl Pattern {
             }
             match (wanted, key.next()) {
                 (None, None) => return true,
-                // The key is too short. It would be shorter still if a `#` took more of it.
+                // The key is too short. Backtracking cannot help, because a `#` would only consume
+                // more.
                 (Some(_), None) => return false,
                 (Some(wanted), Some(segment)) if wanted == b"*" || wanted == segment => {}
-                // The last `#` takes one more segment. The earlier ones keep theirs: if they took
-                // more, less of the key would be left for the rest of the pattern.
+                // Backtrack: the last `#` consumes one more segment. Earlier ones need no
+                // backtracking, which would only leave less of the key for the rest of the pattern.
                 _ => {
                     let Some((rest, start)) = &mut after_hash else { return false };
                     start.next();
@@ -223,7 +224,7 @@ mod tests {
             ("example.*.topic", Valid),
             ("example.#", Valid),
             ("example topic", Rejected(Character(' '))),
-            // No wildcard: the same text only.
+            // Without wildcards, only the identical key matches.
             ("example.topic", Matches("example.topic")),
             ("example.topic", Differs("example.other")),
             ("example.topic", Differs("Example.topic")),
@@ -239,7 +240,7 @@ mod tests {
             ("example.*", Differs("example")),
             ("*", Differs("example.test.message")),
             ("*.three", Differs("one.two.three.four")),
-            // `#` is any number of segments, also none, at any position.
+            // `#` matches zero or more segments, at any position.
             ("example.#", Matches("example")),
             ("example.#", Matches("example.topic")),
             ("example.#", Matches("example.topic.message.data")),
@@ -354,7 +355,7 @@ mod tests {
         assert_eq!(pattern(text).to_string(), text);
     }
 
-    /// A matcher that tries every length of each `#` would run for years.
+    /// A naive backtracking matcher would take years on this input.
     #[test]
     fn matches_terminates_when_a_long_key_almost_matches_many_wildcards() {
         let text = format!("{}#.b", "#.a.".repeat(31));
@@ -363,7 +364,7 @@ mod tests {
         assert!(pattern(&text).matches(&format!("{key}.b")));
     }
 
-    /// Follows the definition of the wildcards, in exponential time.
+    /// Reference implementation that follows the wildcard definitions. Takes exponential time.
     fn matches_by_definition(pattern: &[&str], key: &[&str]) -> bool {
         match (pattern, key) {
             ([], _) => key.is_empty(),

@@ -57,7 +57,7 @@ pub(crate) struct RemoteSubscriber {
 #[derive(Debug, Default)]
 pub(crate) struct WorkerGroup {
     pub(crate) queue: JobQueue,
-    /// Whether the directory has a worker. Without one, the queue is kept for some time.
+    /// Whether the directory lists a worker. Without one, the queue is kept for a grace period.
     pub(crate) has_workers: bool,
     /// Wakes the task that calls the workers.
     pub(crate) wake: Arc<Notify>,
@@ -220,7 +220,7 @@ impl Outbox {
         nodes + self.groups.values().filter(|group| group.has_workers).count()
     }
 
-    /// The retained events whose key passes, and how many such keys were evicted.
+    /// The retained events whose key passes the filter, and how many such keys were evicted.
     pub(crate) fn last_events(
         &self,
         passes: impl Fn(&[u8]) -> bool,

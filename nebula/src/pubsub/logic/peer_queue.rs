@@ -21,7 +21,8 @@ use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
 pub(crate) const MAX_EVENTS: usize = 65_536;
 /// The maximum total size of the events queued for a peer, in bytes.
 pub(crate) const MAX_BYTES: usize = 4 << 20;
-/// The length of a full batch of several events, in bytes. Such a message always uses the lane.
+/// The size of a full multi-event batch, in bytes. Such a batch always uses the lane, the
+/// connection's shared stream for small messages.
 pub(crate) const BATCH_BYTES: usize = 30 << 10;
 /// The batch size limit while replies are fast. On a fast path, such a batch uses the lane too.
 const FAST_BATCH_BYTES: usize = 94 << 10;
@@ -31,7 +32,7 @@ const FAST_REPLY_TIME: Duration = Duration::from_millis(2);
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
 /// The send window for a nearby peer, in batches. Calls have to queue behind them.
 const MIN_IN_FLIGHT: usize = 4;
-/// The send window grows by one batch for each multiple of this in the round-trip time.
+/// The send window grows by one batch per this much round-trip time.
 const TIME_PER_BATCH: Duration = Duration::from_micros(500);
 
 /// The range of events that a batch covers.
@@ -91,7 +92,7 @@ struct QueuedEvent {
     receipt: Option<ReceiptSender>,
 }
 
-/// What the batches of a session have in common.
+/// The parameters shared by all batches of a session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendSession {
     /// As in [`BatchHeader`].
@@ -192,9 +193,9 @@ impl PeerQueue {
         self.lost - before
     }
 
-    /// Counts events that were lost before they came to this node.
+    /// Counts events that were lost upstream of this node.
     pub(crate) fn add_lost(&mut self, count: u64) {
-        // The count comes from a peer, and more is added to it later.
+        // Capped, because the count comes from a peer and later additions must not overflow.
         self.lost = self.lost.saturating_add(count).min(u64::MAX / 4);
     }
 

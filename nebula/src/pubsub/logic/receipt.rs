@@ -34,14 +34,14 @@ pub(crate) struct Receipt {
     handling: Arc<Mutex<ReceiptState>>,
 }
 
-/// Whether an event for a worker may be handled.
+/// The dispatch state of an event for a worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ReceiptState {
     /// The event is queued on this node.
     Waiting,
     /// The event was sent.
     Begun,
-    /// The publisher stopped waiting before the event was sent.
+    /// The publisher timed out before the event was sent.
     Withdrawn,
 }
 
@@ -68,7 +68,7 @@ impl ReceiptSender {
         *self.handling.lock() = ReceiptState::Waiting;
     }
 
-    /// Whether the publisher stopped waiting before the event was sent.
+    /// Whether the publisher timed out before the event was sent.
     pub(crate) fn is_withdrawn(&self) -> bool {
         *self.handling.lock() == ReceiptState::Withdrawn
     }
@@ -89,7 +89,7 @@ impl Receipt {
     }
 }
 
-/// Reports the outcome to the publisher, which may have stopped waiting.
+/// Reports the outcome to the publisher, which may have dropped its receipt.
 pub(crate) fn settle(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
     if let Some(receipt) = receipt {
         let _ = receipt.sender.send(delivery);

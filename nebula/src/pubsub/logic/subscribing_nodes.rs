@@ -1,4 +1,4 @@
-//! Which nodes subscribe to each type of events, read from the directory.
+//! The subscribing nodes of each event type, read from the directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,7 @@ pub(crate) struct SubscribingNode {
     pub(crate) since: u64,
 }
 
-/// The subscribers of one type of events on other nodes, and the groups on all nodes.
+/// The remote subscribers of one event type, and its groups on all nodes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct SubscribingNodes {
     /// Sorted by id.

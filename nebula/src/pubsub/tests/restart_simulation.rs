@@ -35,7 +35,7 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct ProcessId {
     node: usize,
-    /// How often the node was started before.
+    /// The number of earlier starts of the node.
     start: u64,
 }
 
@@ -60,7 +60,7 @@ struct Message {
 }
 
 enum Content {
-    /// Events for the subscription, and the queue that they are from.
+    /// A batch for the subscription, and its source queue.
     Batch(EventBatch, Arc<Notify>),
     /// The sender has dropped the receiving node.
     LateBatch(EventBatch),
@@ -88,7 +88,7 @@ struct World {
     messages: Vec<Message>,
     events: u64,
     acknowledgements: Vec<Acknowledgement>,
-    /// How often each subscription, or the group, has got an event.
+    /// How many times each subscription, or the group, has received each event.
     got: BTreeMap<(Option<ProcessId>, u64), u32>,
 }
 
@@ -121,7 +121,7 @@ impl Process {
         }
     }
 
-    /// Follows the directory.
+    /// Applies a directory update.
     fn set_known(&mut self, known: BTreeMap<usize, ProcessId>) {
         let others = known.values().filter(|other| other.node != self.id.node);
         let subscribing = |other: &ProcessId| SubscribingNode {
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// A publisher stops waiting.
+    /// A publisher times out waiting for an acknowledgement.
     async fn give_up(&mut self, which: usize) {
         let acknowledgement = &mut self.acknowledgements[which];
         if let Some(receipt) = acknowledgement.receipt.take() {
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    /// A node sends what it can send now.
+    /// Sends all messages that a node has ready.
     fn send(&mut self, at: usize) {
         let present: Vec<_> = self.processes.iter().map(|process| process.id).collect();
         let Process { id: from, outbox, workers, .. } = &mut self.processes[at];
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// One of the messages arrives, or is lost.
+    /// Delivers or drops a random message.
     fn deliver_any(&mut self) {
         if self.messages.is_empty() {
             return;
@@ -313,7 +313,7 @@ impl World {
         }
     }
 
-    /// The subscription of a node gets events. Returns the next number that it expects.
+    /// Delivers a batch to a node's subscription. Returns the next expected sequence number.
     fn receive(
         &mut self,
         from: ProcessId,
@@ -356,7 +356,8 @@ impl World {
             1..5 => self.publish(at),
             5 if self.events > 0 => {
                 let which = self.rng.random_range(0..self.acknowledgements.len());
-                // Otherwise, what comes later shows whether it was lost.
+                // Time out only in lossy runs. In the others, the eventual outcome shows whether
+                // the event was lost.
                 if self.loses {
                     self.give_up(which).await;
                 }
@@ -412,7 +413,7 @@ impl World {
     /// publisher.
     fn check(&self) -> Result<(), String> {
         for Acknowledgement { event, to, delivery, .. } in &self.acknowledgements {
-            // The next process of a node may get an event that was meant for the last one.
+            // A restarted node may receive an event that was addressed to its previous incarnation.
             let starts = if to.is_some() { 0..2 } else { 0..1 };
             let processes = starts.map(|start| to.map(|to| ProcessId { start, ..to }));
             let times: Vec<_> = processes
@@ -425,7 +426,7 @@ impl World {
                 Some(DeliveryOutcome::NotDelivered) => !has_arrived,
                 _ => true,
             };
-            // Events for a subscription that ends are lost with it.
+            // Events are lost if their subscription closes.
             let stays = to.is_none_or(|to| self.processes[to.node].id == to);
             let is_lost = !self.loses && stays && *delivery != Some(DeliveryOutcome::Done);
             let is_doubled = times.iter().any(|times| *times > 1) && !may_repeat;

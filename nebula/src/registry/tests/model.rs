@@ -39,7 +39,7 @@ enum Write {
     Insert(At, u8),
 }
 
-/// The end of an update.
+/// The outcome of an update.
 #[derive(Clone, Copy, Debug)]
 enum Outcome {
     Double,
@@ -139,7 +139,8 @@ impl Pair {
                         overtaken |= *there == at;
                         assert_eq!(result, write_to_model(values, write), "{write:?}");
                     }
-                    // It only affects the updated value if that was removed, and so overtaken.
+                    // `PutNew` only affects the updated value after a removal, which has already
+                    // superseded the update.
                     Write::PutNew(..) => {
                         assert_eq!(result, write_to_model(values, write), "{write:?}")
                     }

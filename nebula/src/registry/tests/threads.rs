@@ -1,4 +1,4 @@
-//! Tests with several threads.
+//! Multi-threaded tests.
 
 use std::sync::{Barrier, mpsc};
 use std::thread;
@@ -9,7 +9,7 @@ use super::super::{Domain, Registry, ValueError};
 const THREADS: i64 = 4;
 const TIMES: i64 = 100;
 
-/// Runs code that could deadlock in a thread of its own, with a timeout.
+/// Runs code that could deadlock on a dedicated thread, with a timeout.
 pub(super) fn run_with_timeout(work: impl FnOnce() + Send + 'static) {
     let (done, result) = mpsc::channel();
     thread::spawn(move || {
@@ -178,7 +178,7 @@ fn nested_updates_in_opposite_orders_do_not_deadlock() {
     });
 }
 
-/// An update is overtaken from inside the update of another value, which does not wait.
+/// A write from inside another value's update supersedes a running update without blocking.
 #[test]
 fn put_inside_an_update_overtakes_the_update_of_another_value() {
     run_with_timeout(|| {

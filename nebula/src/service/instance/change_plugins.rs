@@ -200,7 +200,7 @@ impl Instance {
     /// meanwhile: the lifecycle may need it first.
     async fn refresh(&self) {
         let unchecked = self.unchecked.swap(false, SeqCst);
-        // A lifecycle that has ended calls no hooks.
+        // A lifecycle that has exited calls no hooks.
         let _ = self.lifecycle().refresh(unchecked).await;
     }
 

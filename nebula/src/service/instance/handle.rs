@@ -59,7 +59,7 @@ impl ServiceHandle {
         self.instance.cell.status()
     }
 
-    /// Watches the status. A slow receiver sees the latest status, not each one.
+    /// Watches the status. A slow receiver skips intermediate statuses and sees the latest.
     pub fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
         self.instance.cell.watch()
     }
@@ -85,7 +85,8 @@ impl ServiceHandle {
         self.running() != ServiceState::Failed
     }
 
-    /// Returns the parts that are not ready for calls, with reasons. An empty list means ready.
+    /// Returns the components that are not ready for calls, with reasons. An empty list means
+    /// ready.
     pub async fn readiness(&self) -> Vec<NotReady> {
         self.instance.lifecycle().readiness().await
     }
@@ -141,8 +142,8 @@ impl ServiceHandle {
     ///
     /// # Errors
     ///
-    /// Lists the parts that still have work after `within`. The service keeps draining: call this
-    /// again.
+    /// Lists the components that are still busy after `within`. The service keeps draining, so this
+    /// can be called again.
     pub async fn drain(&self, within: Duration) -> Result<(), ServiceError> {
         Ok(self.instance.lifecycle().drain(within).await?)
     }
@@ -305,7 +306,7 @@ impl ServiceHandle {
         match tokio::spawn(change.boxed()).await {
             Ok(done) => done,
             Err(ended) => match ended.try_into_panic() {
-                // Plugins can panic when they describe themselves, and values when they are dropped.
+                // Plugins can panic in their metadata methods, and values in their destructors.
                 Ok(panic) => Err(ServiceError::Panicked(panic_message(panic))),
                 Err(_) => Err(LifecycleError::Stopped.into()),
             },
@@ -373,8 +374,8 @@ pub enum ServiceError {
         /// The plugin that needs it.
         by: String,
     },
-    /// The code of a plugin or of the service panicked while it was created or described itself.
-    /// Nothing has changed.
+    /// A plugin or the service panicked during construction or in a metadata method. Nothing has
+    /// changed.
     #[error("a plugin or the service panicked (nothing was changed): {0}")]
     Panicked(String),
     /// A plugin failed to start, or rejected its new configuration. Nothing has changed.

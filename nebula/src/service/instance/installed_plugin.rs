@@ -20,7 +20,7 @@ pub(super) struct InstalledPlugin {
 
 enum PluginState {
     Down,
-    /// The flag is whether a failure of the children fails the service.
+    /// The flag indicates whether a child failure fails the service.
     Up(ChildrenHandle, Arc<AtomicBool>),
     /// The node is gone: the plugin cannot be started again.
     Gone,
@@ -123,7 +123,7 @@ impl InstalledPlugin {
         let mut state = self.state.lock();
         match std::mem::replace(&mut *state, PluginState::Down) {
             PluginState::Up(children, reports_failures) => {
-                // The stop hook may end the children, which is not a failure.
+                // The stop hook may terminate the children, which is not a failure.
                 reports_failures.store(false, SeqCst);
                 Some(children)
             }

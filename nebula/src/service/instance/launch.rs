@@ -40,7 +40,7 @@ impl Service {
                     match handle.started().await {
                         Ok(()) => Ok(handle),
                         Err(error) => {
-                            // The caller receives the start error; an error of the stop adds nothing.
+                            // The caller receives the start error, so a stop error is ignored.
                             let _ = handle.stop().await;
                             Err(error.without_retry())
                         }
@@ -140,7 +140,7 @@ impl Service {
         let entries: Vec<_> = plugins.iter().map(|plugin| instance.new_entry(plugin)).collect();
         *instance.plugin_set.lock() =
             PluginSet { requested, entries: entries.clone(), reporter: None };
-        // This is the only place that sets it.
+        // Cannot fail, because `core` is only set here.
         let _ = instance.core.set(Arc::clone(&core));
         if !already_served {
             core.close();
@@ -152,7 +152,7 @@ impl Service {
             }
             instance.set_chain(&entries);
         }
-        // No code of the application runs from here on, so only `fill` can fail.
+        // No application code runs from here on, so only `fill` can fail.
         node.contracts.serve(info);
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);

@@ -52,7 +52,7 @@ pub(crate) struct Instance {
     node: Weak<ServingNode>,
     /// Whether the service is advertised in the cluster.
     global: bool,
-    /// The slot of the node through which calls reach the service.
+    /// The node's slot through which calls reach the service.
     slot: Arc<ServiceSlot>,
     config: ConfigCell,
     extensions: Arc<Extensions>,
@@ -152,8 +152,8 @@ impl Instance {
         }
     }
 
-    /// Ends the hold on calls after all plugins have started. From now on the lifecycle alone
-    /// decides whether calls are admitted.
+    /// Releases the admission hold after all plugins have started. From then on, the lifecycle
+    /// alone decides whether calls are admitted.
     fn resume(&self) {
         self.core().resume();
         self.notify_node();

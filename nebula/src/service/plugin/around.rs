@@ -53,7 +53,7 @@ impl Around<'_> {
     }
 }
 
-/// Runs the method. Its context contains the values that plugins have added to that of `call`.
+/// Runs the method. Its context contains the extensions that plugins have added to `call`.
 async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(), Refusal> {
     if call.values.args().is_none() {
         return Err(already_continued());
@@ -86,7 +86,8 @@ fn unanswered(plugin: &str) -> Refusal {
     Refusal::Failed(reason)
 }
 
-/// A call while its `around` hooks run. It owns the values of the call until they have ended.
+/// The state of a call while its `around` hooks run. It owns the call's values until the hooks
+/// finish.
 pub(crate) struct AroundCall {
     pub(super) end: AfterHooksGuard,
     pub(super) values: Box<dyn TypedPayload>,
@@ -94,7 +95,8 @@ pub(crate) struct AroundCall {
 }
 
 pin_project! {
-    /// The `around` hooks of a call as a handler. The future returns what [`AroundCall::ended`] does.
+    /// Adapts the `around` hooks of a call to a handler. The future's output is that of
+    /// [`AroundCall::ended`].
     pub(super) struct AroundHandler<F> {
         #[pin]
         pub(super) future: F,

@@ -1,4 +1,4 @@
-//! A call as plugins see it: before its method has run, and after its end.
+//! The plugin view of a call, before its method runs and after it completes.
 
 use std::any::type_name;
 use std::fmt;
@@ -43,8 +43,8 @@ impl Inbound<'_> {
         self.method.method_name()
     }
 
-    /// Whether the method takes or returns a stream. An `around` hook of such a call ends with the last
-    /// item.
+    /// Whether the method takes or returns a stream. The `around` hook of such a call runs until
+    /// the last item.
     pub fn has_streams(&self) -> bool {
         self.method.has_streams()
     }
@@ -94,7 +94,7 @@ impl Inbound<'_> {
         self.values.args()?.downcast_mut()
     }
 
-    /// The arguments as they would be sent, for example for cache keys and logs. `None` if the
+    /// The arguments in their wire encoding, for example for cache keys and logs. `None` if the
     /// method has taken them, or if they cannot be encoded.
     pub fn encoded_args(&self) -> Option<Bytes> {
         CallCodec::of_types(self.values.types()).write_args(self.values).ok().map(|(_, args)| args)
@@ -111,7 +111,7 @@ impl Inbound<'_> {
         reply(&mut *self.values)
     }
 
-    /// The reply as it would be sent. `None` if there is no reply yet, or if it cannot be encoded.
+    /// The reply in its wire encoding. `None` if there is no reply yet, or if it cannot be encoded.
     pub fn encoded_reply(&self) -> Option<Bytes> {
         encoded_reply(&*self.values)
     }
@@ -151,7 +151,7 @@ impl Inbound<'_> {
     }
 }
 
-/// The prefix of a reply that is encoded with names: the tag that marks data as CBOR.
+/// The prefix of a reply in the named encoding: the self-described CBOR tag.
 const NAMED: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// Encodes the reply in the form that [`Inbound::answer_encoded`] accepts. Returns `None` if there
@@ -173,7 +173,7 @@ pub(super) fn reply<T: 'static>(values: &mut dyn TypedPayload) -> Option<&mut T>
 
 impl fmt::Debug for Inbound<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The arguments belong to the application, and are never printed.
+        // The arguments are application data, so they are never printed.
         f.debug_struct("Inbound")
             .field("service", &self.service())
             .field("method", &self.method())
@@ -182,7 +182,7 @@ impl fmt::Debug for Inbound<'_> {
     }
 }
 
-/// The error of a value that is not a reply of the method.
+/// The value does not match the method's reply type.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("`{}` is not a valid reply for this method", type_name::<T>())]
 pub struct WrongType<T>(pub T);
@@ -199,7 +199,7 @@ pub enum Ended<'c> {
     Refused(&'c Refusal),
     /// The method or a plugin panicked, with this message.
     Panicked(&'c str),
-    /// The caller no longer waits for the call, or its deadline has passed.
+    /// The caller cancelled the call, or its deadline expired.
     Cancelled,
 }
 
@@ -267,7 +267,7 @@ impl<'c> Finished<'c> {
         reply(&mut **self.values.as_mut()?)
     }
 
-    /// The reply as it would be sent. `None` if there is no reply.
+    /// The reply in its wire encoding. `None` if there is no reply.
     pub fn encoded_reply(&self) -> Option<Bytes> {
         encoded_reply(&**self.values.as_ref()?)
     }
@@ -288,7 +288,7 @@ impl fmt::Debug for Finished<'_> {
 pub(super) struct HookProgress {
     /// Whether the arguments are unchanged, and may be needed to retry the call on another node.
     must_save_args: bool,
-    /// The arguments from before a plugin could change them, if they could be encoded.
+    /// The original arguments, saved before a plugin could change them, if they could be encoded.
     original_args: Option<(CallCodec, Bytes)>,
     /// Whether the method has been started.
     pub(super) ran: bool,
@@ -311,7 +311,7 @@ impl HookProgress {
     /// Restores the original arguments, if a plugin has accessed them.
     pub(super) fn restore_args(&mut self, values: &mut dyn TypedPayload) {
         if let Some((codec, bytes)) = self.original_args.take() {
-            // Bytes that were encoded here can be decoded.
+            // Cannot fail, because this node encoded the bytes.
             let _ = codec.read_args(&bytes, values);
         }
     }

@@ -142,7 +142,8 @@ pub(crate) struct AfterHooksGuard {
     pub(super) service: Arc<ServedService>,
     pub(super) method: &'static MethodInfo,
     pub(super) cx: Context,
-    /// The start of the call, until the `after` hooks have run. `None` if there are no such hooks.
+    /// The start time of the call, until the `after` hooks have run. `None` if there are no such
+    /// hooks.
     pub(super) began: Option<Instant>,
 }
 

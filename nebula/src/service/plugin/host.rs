@@ -77,7 +77,7 @@ impl Host {
         &self.service
     }
 
-    /// The methods of the service; empty if the service has ended.
+    /// The methods of the service; empty once the service is gone.
     pub(crate) fn methods(&self) -> &'static [&'static MethodInfo] {
         let info = self.hosted.upgrade().and_then(|hosted| hosted.info());
         info.map_or(&[], |info| info.methods())
@@ -118,8 +118,8 @@ impl Host {
         self.hosted.upgrade()?.config().watch(&self.part)
     }
 
-    /// The shared values of the service. They survive pauses and restarts, and are dropped when the
-    /// service ends.
+    /// The shared values of the service. They survive pauses and restarts, and are dropped with the
+    /// service.
     pub fn extensions(&self) -> Option<Arc<Extensions>> {
         Some(Arc::clone(self.hosted.upgrade()?.extensions()))
     }

@@ -1,12 +1,12 @@
 //! Plugins: server-side middleware, with hooks for the calls and the lifecycle of a service. They
 //! extend a service without changing it.
 //!
-//! A plugin implements the hooks of [`Plugin`] that it needs; the default of every hook does
-//! nothing. The plugins of a service have an [order](Order), from the outermost to the innermost.
-//! The hooks of the service itself are the outermost. For each call, local or remote, all `before`
-//! hooks run first, from the outermost to the innermost. Then the `around` hooks run, each inside
-//! the one of the next outer plugin, and then the method. When the call ends, for whatever reason,
-//! the `after` hooks run, from the innermost to the outermost.
+//! A plugin implements the hooks of [`Plugin`] that it needs; every hook is a no-op by default. The
+//! plugins of a service have an [order](Order), from the outermost to the innermost. The hooks of
+//! the service itself are the outermost. For each call, local or remote, all `before` hooks run
+//! first, from the outermost to the innermost. Then the `around` hooks run, nested in the same
+//! order, and then the method. When the call ends, for whatever reason, the `after` hooks run, from
+//! the innermost to the outermost.
 //!
 //! ```
 //! use nebula::plugin;

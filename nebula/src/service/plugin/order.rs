@@ -29,7 +29,7 @@ use super::erased::ErasedPlugin;
 /// struct Audit;
 /// impl Plugin for Audit {
 ///     fn order(&self) -> Order {
-///         Order::new().after::<Accounts>() // is added if the service has none
+///         Order::new().after::<Accounts>() // added automatically if missing
 ///     }
 /// }
 /// ```
@@ -185,8 +185,8 @@ pub(crate) fn resolve(
     Ok(sorted.into_iter().map(|at| plugins[at].clone()).collect())
 }
 
-/// Sorts all indexes of `below`, each before the indexes that it lists. If several are possible,
-/// the lowest index comes first.
+/// Topologically sorts the indexes of `below`, each before the indexes that it lists. Ties go to
+/// the lowest index.
 ///
 /// # Errors
 ///

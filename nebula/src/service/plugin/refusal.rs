@@ -9,7 +9,7 @@ use macula::text::Safe;
 
 use crate::status::Status;
 
-/// Why a plugin rejects a call, which then has no reply from the method.
+/// The reason why a plugin rejects a call. The caller gets no reply from the method.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {

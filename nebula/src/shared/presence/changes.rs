@@ -16,7 +16,7 @@ use super::state::{EntryLocation, PresenceTable, cost};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 
-/// The number of tombstones that are always kept. Beyond it, as many are kept as there are entries.
+/// The minimum tombstone limit. With more entries than this, the limit is the number of entries.
 const MIN_TOMBSTONES: usize = if cfg!(test) { 4 } else { 1024 };
 /// A batch is closed once it exceeds this many bytes.
 const MAX_BATCH_BYTES: usize = if cfg!(test) { 256 } else { 256 << 10 };
@@ -47,7 +47,7 @@ struct LocalChange {
 pub(super) struct Batch {
     /// The batch follows the change with this number. With 0, it starts a full resync.
     pub(super) after: u64,
-    /// The change number up to which the receiver is complete after this batch.
+    /// After this batch, the receiver has all changes up to this number.
     pub(super) until: u64,
     pub(super) changes: Vec<EntryChange>,
 }
@@ -108,8 +108,8 @@ impl LocalEntries {
         Some(place)
     }
 
-    /// The next changes for a node that has all up to the number `after`. `value` reads the value of an
-    /// entry.
+    /// The next batch for a peer that has all changes up to the number `after`. `value` reads the
+    /// value of an entry.
     pub(super) fn batch(
         &self,
         after: u64,

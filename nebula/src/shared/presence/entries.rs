@@ -134,7 +134,7 @@ mod tests {
         PresenceEntry { node, id, value: [][..].into() }
     }
 
-    /// The number of entries that have another address after a change.
+    /// The number of entries that `change` moves in memory.
     fn moved(entries: &mut PresenceEntries, change: impl FnOnce(&mut PresenceEntries)) -> usize {
         let address = |entry: &PresenceEntry| std::ptr::from_ref(entry).addr();
         let before: BTreeMap<_, _> = entries.iter().map(|it| (it.full_id(), address(it))).collect();

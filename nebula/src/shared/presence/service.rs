@@ -1,4 +1,4 @@
-//! The service through which nodes exchange their entries. It is an ordinary service of nebula.
+//! The service through which nodes exchange their entries. It is an ordinary nebula service.
 
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};

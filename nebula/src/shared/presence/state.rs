@@ -37,15 +37,15 @@ pub(super) struct PresenceState {
     received: u64,
 }
 
-/// What one node sends to another.
+/// A replication message between two nodes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Message {
     /// The sender's random run id.
     run: u64,
     /// The number of the sender's last change.
     last: u64,
-    /// The receiver's run, as known to the sender, and the last of the receiver's changes that the
-    /// sender has.
+    /// A piggybacked acknowledgement: the receiver's run id as known to the sender, and the number
+    /// of the last change that the sender has from the receiver.
     received: (u64, u64),
     batch: Option<Batch>,
 }
@@ -172,7 +172,7 @@ impl ExchangeProtocol for PresenceState {
         let Some(peer) = self.peers.get(peer) else { return SendDecision::Left };
         let value = |place: &EntryLocation| self.table.value(place, &self.this_node).cloned();
         let batch = match peer.confirmed {
-            // The first message only asks what the node has.
+            // The first message only queries the peer's replication position.
             None => None,
             Some(confirmed) if confirmed == self.own.last() => return SendDecision::Idle,
             Some(confirmed) => Some(self.own.batch(confirmed, value)),
@@ -232,7 +232,7 @@ pub(super) fn cost(name: &str, key: &[u8], value: &[u8]) -> usize {
 }
 
 impl PresenceTable {
-    /// The number of all entries.
+    /// The total number of entries.
     pub(super) fn entries(&self) -> usize {
         self.entries
     }
@@ -242,7 +242,7 @@ impl PresenceTable {
         self.bytes
     }
 
-    /// The entries of several keys that are equal for a program.
+    /// The entries of all stored forms of a key, which this program treats as equal.
     pub(super) fn equal<'k>(
         &self,
         name: &str,

@@ -46,7 +46,7 @@ fn event(bytes: usize) -> EncodedEvent {
     encoded(Format::Postcard, None, &[], &vec![0; bytes])
 }
 
-/// The two sides, and the batches between them.
+/// A sender, a receiver and the batches in flight between them.
 struct SimulatedConnection {
     next: u64,
     queue: PeerQueue,
@@ -76,8 +76,8 @@ impl SimulatedConnection {
         }
     }
 
-    /// Receives a batch. Returns the number that is expected next, or `None` to open the session
-    /// again.
+    /// Receives a batch. Returns the next expected sequence number, or `None` if the session must
+    /// be reopened.
     fn receive(&mut self, batch: &EventBatch) -> Option<u64> {
         let frames = frames::read(&batch.events).unwrap();
         let count = |range: Range<u64>| {
@@ -151,7 +151,7 @@ proptest! {
             }
             link.send();
         }
-        // The network works again.
+        // The network recovers.
         while let Some(batch) = link.take(0) {
             link.arrive(batch, true);
         }

@@ -29,7 +29,7 @@ struct SimulatedNode {
 struct World {
     rng: SmallRng,
     nodes: Vec<SimulatedNode>,
-    /// Messages that arrive late, after their sender has stopped waiting.
+    /// Delayed messages, which arrive after their sender has timed out.
     late: Vec<(usize, usize, Message)>,
     /// Whether a node can reach another.
     is_connected: [[bool; NODES]; NODES],
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// The entries of a node, as another one shows them.
+    /// The entries of `node`, as seen by the node `at`.
     fn entries_of(&self, node: usize, at: usize) -> BTreeMap<EntryLocation, Encoded> {
         let id = node_ref(node).id;
         let table = &self.nodes[at].state.table;
@@ -132,7 +132,7 @@ impl World {
         all.collect()
     }
 
-    /// Checks that `at` shows each entry of a listed node that it has shown before and that still exists.
+    /// Checks that an entry of a listed node, once visible on `at`, stays visible while it exists.
     fn check_nothing_vanished(&mut self, at: usize) {
         for (other, run) in self.nodes[at].listed.clone() {
             let there = self.entries_of(other, at).into_keys().collect::<BTreeSet<_>>();
