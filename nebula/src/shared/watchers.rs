@@ -62,8 +62,8 @@ impl Watchers {
         self.all.remove(&id);
     }
 
-    /// A key has changed. `before` and `after` say whether it has a value. Tasks to wake are added to
-    /// `wakers`.
+    /// Marks a key as changed. `before` and `after` say whether it has a value. Tasks to wake are
+    /// added to `wakers`.
     pub(super) fn mark(
         &mut self,
         key: &Encoded,
@@ -100,7 +100,7 @@ impl Watchers {
         Some(PendingChange { key, was_there })
     }
 
-    /// Adds all tasks that wait to `wakers`.
+    /// Adds all waiting tasks to `wakers`.
     pub(super) fn wake_all(&mut self, wakers: &mut Vec<Waker>) {
         wakers.extend(self.all.values_mut().filter_map(|watcher| watcher.waker.take()));
     }

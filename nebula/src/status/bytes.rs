@@ -60,8 +60,8 @@ impl Status {
         if bytes.len() <= MAX_BYTES { bytes } else { encoded(&self.cut()) }
     }
 
-    /// Decodes the result of [`to_bytes`](Self::to_bytes). The memory it takes is proportional to
-    /// the size of `bytes`, which is at most 4 KiB.
+    /// Decodes the result of [`to_bytes`](Self::to_bytes). Memory use is proportional to the size
+    /// of `bytes`, which is at most 4 KiB.
     ///
     /// # Errors
     ///

@@ -94,7 +94,7 @@ mod calls {
         AttemptLog::from(attempt("db@h1", Executed::Unknown))
     }
 
-    /// Every failure of a call has a status. Names of nodes are only in the internal one.
+    /// Every call failure has a status. Node names appear only in the internal status.
     #[test]
     fn every_call_error_has_a_status_whose_public_part_names_no_node() {
         let key = crate::contract::method::SignatureKey::from_bytes([1; 8]);

@@ -6,7 +6,7 @@ use super::value::{Reference, Status};
 use crate::context::current_service;
 
 thread_local! {
-    /// The service whose reply is being made public on this thread.
+    /// The service whose reply this thread is converting to its public form.
     static REPLYING: Cell<Option<&'static str>> = const { Cell::new(None) };
     /// Whether the errors on this thread are samples, which must not be logged.
     static IS_SAMPLE: Cell<bool> = const { Cell::new(false) };
@@ -30,7 +30,7 @@ pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> 
     run()
 }
 
-/// Runs code that makes the statuses of sample errors public, without logging what it withholds.
+/// Runs code that converts sample errors to public statuses, without logging the withheld details.
 #[cfg(feature = "json")]
 pub(crate) fn unlogged<T>(run: impl FnOnce() -> T) -> T {
     struct SampleGuard(bool);

@@ -37,8 +37,8 @@ pub(super) struct SimulatedCluster {
     machines: Mutex<Vec<SimulatedMachine>>,
     /// Notified after every fault, start and stop.
     changed: watch::Sender<()>,
-    /// Whether a fault was changed since the nodes last settled, so that a node may be suspected
-    /// although no difference shows yet.
+    /// Whether the faults have changed since the cluster last settled. If so, a node may be
+    /// suspected although all views still agree.
     may_suspect: AtomicBool,
 }
 
@@ -169,7 +169,7 @@ impl Cluster {
         self.shared.notify_fault();
     }
 
-    /// Sets the clock of a node ahead by this duration, in place of an earlier setting, until
+    /// Sets the clock of a node ahead by this duration, replacing any earlier setting, until
     /// [`repair`](Self::repair). A node reads its clock when it starts, so this takes effect at its
     /// next start (see [the module](super)).
     pub fn clock_ahead(&self, node: &TestNode, by: Duration) {
@@ -183,9 +183,8 @@ impl Cluster {
         self.machine(node, |machine| machine.clock = -by);
     }
 
-    /// Stops a node like a crash of its process: other nodes are not notified, its connections are
-    /// lost, and its handlers are dropped at their next await. Does nothing if the node does not
-    /// run.
+    /// Simulates a process crash: other nodes are not notified, the node's connections are lost,
+    /// and its handlers are dropped at their next await. Does nothing if the node is not running.
     pub fn kill(&self, node: &TestNode) {
         let running = self.machine(node, |machine| machine.node.take());
         if let Some(running) = running {
@@ -211,15 +210,16 @@ impl Cluster {
         stopped
     }
 
-    /// Restarts the node with the same key, address, services and seeds. If it runs, it is
+    /// Restarts the node with the same key, address, services and seeds. If it is running, it is
     /// [killed](Self::kill) first. Returns the handle of the restarted node.
     ///
-    /// Its seeds are the nodes that ran at its first start. Other nodes find it only after it has
-    /// connected to a seed, or when they reconnect to lost members. If none of its seeds runs, all
-    /// running nodes are used as seeds, unless the test has [set](crate::NodeBuilder::seed) seeds.
+    /// Its seeds are the nodes that were running at its first start. Other nodes find it only after
+    /// it has connected to a seed, or when they reconnect to lost members. If all of its seeds are
+    /// down, all running nodes are used as seeds, unless the test has
+    /// [set](crate::NodeBuilder::seed) seeds.
     ///
     /// # Panics
-    /// If the node does not start.
+    /// If the node fails to start.
     pub async fn restart(&self, node: &TestNode) -> TestNode {
         self.kill(node);
         let started = self.shared.launch(node.place).await;
@@ -230,13 +230,13 @@ impl Cluster {
     /// and address.
     ///
     /// # Panics
-    /// If the node does not start.
+    /// If the node fails to start.
     pub async fn restart_as_new(&self, node: &TestNode) -> TestNode {
         self.machine(node, SimulatedMachine::change_key);
         self.restart(node).await
     }
 
-    /// Whether the node runs: it was started, and neither killed nor shut down since.
+    /// Whether the node is running: it was started, and neither killed nor shut down since.
     pub fn is_running(&self, node: &TestNode) -> bool {
         self.machine(node, |machine| machine.running().is_some())
     }

@@ -101,7 +101,8 @@ impl<'a> Links<'a> {
     }
 }
 
-/// With an invalid share, a test would pass without the fault, or fail for another reason.
+/// Rejects an invalid share, with which a test would pass without the fault, or fail for another
+/// reason.
 #[track_caller]
 fn checked(share: f64) -> f64 {
     assert!(

@@ -66,9 +66,9 @@ impl fmt::Debug for TestNode {
 /// The builder of a node in a [`Cluster`](super::Cluster):
 /// `cluster.node("db@h1").tags(["db"]).serve(store).start().await`.
 ///
-/// The cluster sets its address, key and seeds: at its first start it joins through the nodes that
-/// run then ([`Cluster::restart`](super::Cluster::restart) describes later starts). All settings
-/// apply to each restart too.
+/// The cluster sets the node's address, key and seeds: at its first start the node joins through
+/// the nodes that are already running ([`Cluster::restart`](super::Cluster::restart) describes
+/// later starts). All settings apply to each restart too.
 #[must_use = "a node does nothing until it is started: `.start().await`"]
 pub struct TestNodeBuilder {
     builder: NodeBuilder,
@@ -205,8 +205,8 @@ impl SimulatedMachine {
         Self { name, addr, node: None, base, services, seeds: None, rng, key, clock: 0, life: 0 }
     }
 
-    /// The builder of the next start, while nodes run at the addresses `running`. `age` is the time
-    /// since the cluster was created.
+    /// The builder for the next start. `running` has the addresses of the running nodes, and `age`
+    /// is the time since the cluster was created.
     pub(super) fn next_incarnation(
         &mut self,
         network: &MemoryNetwork,

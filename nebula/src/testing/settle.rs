@@ -1,4 +1,4 @@
-//! Waits until the nodes of a cluster have equal views, woken by changes.
+//! Waits, without polling, until the nodes of a cluster have equal views.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -23,12 +23,12 @@ const SUSPICION_WINDOW: Duration = Duration::from_secs(8);
 /// The running nodes at one moment.
 pub(super) struct RunningNodes {
     pub(super) nodes: Vec<Node>,
-    /// Whether one node and another exchange packets directly.
+    /// For each pair of nodes, whether they can reach each other directly.
     pub(super) reach: Vec<Vec<bool>>,
 }
 
-/// Waits until no view has differences; with `may_suspect`, until that has been so for the duration
-/// of a suspicion.
+/// Waits until all views agree; with `may_suspect`, until they have agreed for a whole suspicion
+/// window.
 ///
 /// # Errors
 /// The differences, one line for each node, after the timeout.
@@ -50,7 +50,7 @@ pub(super) async fn settle(
         let lacks = lacks(&observed);
         let mut wake = deadline;
         if lacks.is_empty() {
-            // Suspicions last longer the more digits the number of nodes has.
+            // The suspicion timeout grows with the logarithm of the cluster size.
             let digits = observed.nodes.len().checked_ilog10().unwrap_or(0) + 1;
             let suspicion = if may_suspect { SUSPICION_WINDOW * digits } else { Duration::ZERO };
             wake = *settled.get_or_insert_with(Instant::now) + suspicion;
@@ -60,7 +60,7 @@ pub(super) async fn settle(
         } else {
             settled = None;
         }
-        // These also complete when their node has ended.
+        // These futures also complete when their node has stopped.
         let views = views.iter_mut().map(|view| view.changed().map(drop).boxed());
         let shown = shown.iter_mut().map(|shown| shown.changed().map(drop).boxed());
         let any = select_all(views.chain(shown).chain([changed.changed().map(drop).boxed()]));
@@ -70,7 +70,7 @@ pub(super) async fn settle(
     }
 }
 
-/// The differences of each node, by name, without nodes that have none.
+/// The differences in each node's view, by node name. Nodes without differences are omitted.
 fn lacks(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
     let groups = groups(&observed.reach);
     let states: Vec<_> = observed.nodes.iter().map(view_of).collect();

@@ -120,8 +120,8 @@ impl Plugin for NoCallHooks {
     }
 }
 
-/// Reads the start of a call but not its arguments, which would have to be encoded first if the
-/// call may go to another node. The first field is the name of the plugin.
+/// Has a `before` hook that does not read the arguments, which would have to be encoded first if
+/// the call may go to another node. The first field is the name of the plugin.
 struct Before(&'static str);
 
 #[plugin]

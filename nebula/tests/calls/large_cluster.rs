@@ -73,7 +73,7 @@ async fn calls_are_spread_over_all_nodes() {
             client.more().policy(policy).await.unwrap();
         }
         let shares: Vec<_> = servers.iter().map(|(_, counter)| counter.0.load(SeqCst)).collect();
-        // The limit is six standard deviations of a random choice.
+        // The tolerance is six standard deviations of a uniform random choice.
         assert!(shares.iter().all(|share| share.abs_diff(40) < 38), "{policy}: {shares:?}");
     }
 }

@@ -103,7 +103,7 @@ impl Work for Worker {
     }
 }
 
-/// A cluster, with the number of its nodes so far.
+/// A cluster and its current node count.
 struct Cluster(MemoryNetwork, u16);
 
 impl Cluster {
@@ -308,7 +308,7 @@ async fn majority_counts_the_tags_of_the_topology() {
     let one = work.name().on(tag("work")).quorum(at_least(1)).await.unwrap();
     assert_eq!(one.successes().len(), 1);
     assert_eq!((b.begun.load(SeqCst), stranger.begun.load(SeqCst)), (0, 0));
-    // Among all declared nodes, it counts.
+    // Without a tag selector, that node counts toward the majority.
     assert_eq!(work.name().quorum(majority()).await.unwrap().required(), 2);
     // The error for a tag outside the topology does not list nodes.
     let unknown = work.name().on(tag("worc")).await.unwrap_err();

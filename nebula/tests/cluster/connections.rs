@@ -154,7 +154,7 @@ impl Store for Shelf {
     }
 }
 
-/// The connection stays open while the arguments arrive.
+/// The connection stays open while the arguments are in transit.
 #[tokio::test(start_paused = true)]
 async fn call_succeeds_when_its_arguments_arrive_for_longer_than_the_idle_time() {
     let network = MemoryNetwork::new(4);
@@ -169,7 +169,7 @@ async fn call_succeeds_when_its_arguments_arrive_for_longer_than_the_idle_time()
     let web = builder(1).seed(addr(0).to_string()).start().await.unwrap();
     let client = StoreClient::new(&web);
     client.keep(vec![0; 10]).to(server.id()).await.unwrap();
-    // The transfer takes about eight of the twenty seconds that the call has.
+    // The transfer takes about eight seconds of the call's twenty-second timeout.
     network.faults(|_| macula::Faults::none().delay(Duration::from_millis(10)).bandwidth(125_000));
     let kept = client.keep(vec![1; 1_000_000]).to(server.id()).await;
     assert_eq!(kept.unwrap_or_else(|error| panic!("{error:#}")), 1_000_000);

@@ -40,7 +40,7 @@ fn builder(network: &MemoryNetwork, name: &str, at: &str) -> NodeBuilder {
 #[tokio::test(start_paused = true)]
 async fn closest_policy_prefers_a_slow_direct_path_to_a_relayed_one() {
     let network = MemoryNetwork::new(1);
-    // No direct path through such a NAT exists from a NAT that maps each destination to a different
+    // There is no direct path between two symmetric NATs, which map each destination to a different
     // port.
     network.add_nat(
         "203.0.113.1".parse().unwrap(),

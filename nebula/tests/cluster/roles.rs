@@ -1,4 +1,5 @@
-//! A build without some of the roles, started as a node that matches it and as one that does not.
+//! A build that omits some roles, started on a node whose roles match it and on one whose roles do
+//! not.
 
 use std::io;
 use std::net::SocketAddr;

@@ -52,7 +52,7 @@ impl Tagged for Book {
     }
 }
 
-/// A cluster, with the number of its nodes so far.
+/// A cluster and its current node count.
 struct Cluster(MemoryNetwork, u16);
 
 impl Cluster {
@@ -85,7 +85,7 @@ fn replicas(count: usize) -> Topology {
     names.fold(Topology::new(), |all, name| all.node(name, ["replica"]).unwrap())
 }
 
-/// Waits until the condition holds; no result depends on the time that it takes.
+/// Waits until the condition holds. No result depends on how long that takes.
 async fn until(what: &str, holds: impl Fn() -> bool) {
     let wait = async {
         while !holds() {
@@ -287,7 +287,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     // Thresholds that do not count configured nodes still work.
     assert!(ledger.write().quorum(at_least(3)).await.is_ok());
     assert!(ledger.write().quorum(available_majority()).await.is_ok());
-    // A majority that is counted without a topology requires that the targets agree on one.
+    // A caller without a topology can count a majority only if the targets agree on a topology.
     let refused = LedgerClient::new(&r3).write().quorum(majority()).await.unwrap_err();
     assert!(matches!(refused, QuorumError::TopologyMismatch { ours: None, .. }), "{refused}");
     assert!(refused.to_string().contains(&format!("r1 has {new}, r2 has {old}")), "{refused}");
@@ -497,7 +497,7 @@ async fn restarted_replica_votes_immediately() {
         let old = cluster.replica("r1", Some(replicas(2))).await;
         let r2 = cluster.replica("r2", Some(replicas(2))).await;
         wait_for_membership(&[&web, &old, &r2]).await;
-        // The replica is killed: its address sends nothing more, and no node has noticed yet.
+        // The replica is killed: it sends no more packets, and no node has noticed yet.
         for other in [&web, &r2] {
             cluster.0.partition(old.local_addr(), other.local_addr());
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-/// Derives what each type on the wire needs.
+/// Derives the traits that wire types need.
 macro_rules! wire {
     ($($item:item)*) => {$(#[derive(Clone, serde::Deserialize, serde::Serialize)] $item)*};
 }

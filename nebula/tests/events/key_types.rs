@@ -331,7 +331,7 @@ async fn equal_keys_are_one_key_when_their_encodings_could_differ() {
     let error = b.subscribe::<Tagged>().key(HashSet::from(tags(["x", "y"]))).await.unwrap_err();
     assert!(matches!(error, SubscribeError::UnorderedKey { event: "Tagged", .. }), "{error}");
     assert!(error.to_string().contains("HashSet"), "{error}");
-    // Events arrive if they have no key, or a key that is sorted.
+    // Subscriptions work without a key, or with a key of sorted collections.
     let mut tagged = b.subscribe::<Tagged>().await.unwrap();
     a.publish(Tagged { tags: tags(["x", "y"]).into() }).at_least(1).await.unwrap();
     assert_eq!(next(&mut tagged).await.unwrap().tags.len(), 2);

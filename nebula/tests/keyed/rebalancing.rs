@@ -115,7 +115,7 @@ fn actors_recover_their_saved_state_when_their_node_crashes() {
         cluster.kill(&home(&cluster, "0"));
         let began = Instant::now();
         let counts = join_all(keys.iter().map(|counter| counter.get().into_future())).await;
-        // The caller and then the next node each find the connection unresponsive.
+        // First the caller and then the next node must detect the unresponsive connection.
         assert!(began.elapsed() < ms(1300), "{:?}", began.elapsed());
         assert!(counts.iter().all(|count| *count == Ok(1)), "{counts:?}");
     });

@@ -1,4 +1,4 @@
-//! A `forbid` rejects every `allow` below it, so generated code must need none.
+//! `#[forbid]` rejects any nested `#[allow]`, so generated code must not need one.
 #![forbid(dead_code, deprecated, missing_copy_implementations, missing_debug_implementations)]
 #![forbid(non_camel_case_types, non_snake_case, unnameable_types, unreachable_code)]
 #![forbid(unreachable_pub, unused_imports, unused_mut, unused_qualifications, unused_variables)]

@@ -71,7 +71,7 @@ impl Interceptor for RecordingInterceptor {
     }
 }
 
-/// Starts a node that serves and one that calls, both with the same two interceptors.
+/// Starts a server and a client node, both with the same two interceptors.
 async fn pair(notes: &Notes) -> [Node; 2] {
     let mut site = Site::new();
     let mut nodes = Vec::new();
@@ -233,7 +233,7 @@ async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
         assert_eq!(shop.sell(2).hedge().await, Ok(2));
         assert_eq!(shop.sell(3).reply().await.unwrap().headers.get("left"), Some("3"));
         assert_eq!(notes.take(), ["one ok 1", "one error 13", "one ok 2", "one ok 3"]);
-        // No header of an earlier reply is left.
+        // No header carries over from an earlier reply.
         shop.sell(4).timeout(Duration::ZERO).await.unwrap_err();
         assert_eq!(notes.take(), ["one deadline nothing"]);
         let raw = node.call_raw("Shop", "sell", json!([5])).reply().await.unwrap();

@@ -30,7 +30,7 @@ impl Tool for RawCaller {
     }
 }
 
-/// Starts a node that serves `Inner`, and one that knows the service.
+/// Starts a node that serves `Inner`, and one that has discovered the service.
 async fn pair(site: &mut Site) -> (Node, Node) {
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(InnerHandler).await.unwrap();
@@ -41,8 +41,8 @@ async fn pair(site: &mut Site) -> (Node, Node) {
     (first, second)
 }
 
-/// REQ-12, TR-08: a call by name continues the trace of its handler, for local and remote calls. A
-/// trace header of the call itself wins.
+/// REQ-12, TR-08: a call by name continues the trace of its handler, for local and remote calls. An
+/// explicit trace header on the call takes precedence.
 #[tokio::test(start_paused = true)]
 async fn call_by_name_continues_the_trace_of_its_handler() {
     let mut site = Site::new();

@@ -20,8 +20,8 @@ async fn site(both: bool) -> (Site, nebula::Node, nebula::Node) {
     (site, first, second)
 }
 
-/// REQ-12, TR-08: calls inside a handler continue its trace without any code, whether they are
-/// local or remote, made in the first poll, later, or from a task.
+/// REQ-12, TR-08: calls inside a handler continue its trace automatically, whether they are local
+/// or remote, made in the first poll, later, or from a task.
 #[tokio::test(start_paused = true)]
 async fn nested_calls_continue_the_trace() {
     for both in [true, false] {

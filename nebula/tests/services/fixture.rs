@@ -65,7 +65,7 @@ impl Sums for Plain {
     }
 }
 
-/// Nodes that know each other.
+/// A cluster of nodes.
 pub(crate) struct Site {
     network: macula::MemoryNetwork,
     nodes: u8,

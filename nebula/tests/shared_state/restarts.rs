@@ -132,7 +132,7 @@ async fn node_that_starts_while_the_only_other_one_stops_has_its_state() {
         stopped.unwrap();
         match synced {
             Ok(()) if wait <= 2000 => check(&new, 1, 0),
-            // The new node is too late, and may be able to detect that.
+            // The new node starts too late to receive the state, and may be able to detect that.
             Ok(()) | Err(SharedError::SourceLeft(_)) if wait > 2000 => {}
             synced => panic!("{wait}: {synced:?}"),
         }

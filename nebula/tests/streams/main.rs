@@ -337,7 +337,7 @@ async fn panic_in_the_middle_is_the_last_item() {
     }
 }
 
-/// A task's budget may run out, so that the last items wait until the task is next polled.
+/// A task's coop budget may run out, which delays the last items until the task is next polled.
 #[tokio::test(start_paused = true)]
 async fn items_are_complete_for_every_length_when_nothing_waits() {
     let world = world().await;

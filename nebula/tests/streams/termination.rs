@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-/// What a reader has read, and how it has ended.
+/// The items that a reader received, and its final result.
 type ReadResult = (Vec<u64>, Result<(), String>);
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]

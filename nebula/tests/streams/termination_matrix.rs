@@ -68,7 +68,7 @@ impl Cause {
         match self {
             // A timer that is not reset by each item may need two periods.
             Self::Stall => 2 * IDLE,
-            // The grace period, and the time to leave.
+            // The grace period, plus the time to leave the cluster.
             Self::ServerStops | Self::CallerStops => 13 * SECOND,
             // The time until an unresponsive node is declared dead.
             Self::ServerKilled | Self::CallerKilled | Self::Partition => 20 * SECOND,

@@ -30,7 +30,7 @@ impl Book {
         Self::default()
     }
 
-    /// Returns a book that reports the progress of its hanging calls.
+    /// Returns a `Book` that reports the progress of its hanging calls.
     pub(crate) fn reporting() -> (Self, mpsc::UnboundedReceiver<&'static str>) {
         let (hangs, told) = mpsc::unbounded_channel();
         (Self { hangs: Some(hangs), ..Self::default() }, told)

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use crate::fixture::{Book, NotesClient};
 
-/// Starts a server, a client and a third node. With two nodes only, no other node could confirm
-/// that a member is alive, and a bad link would sometimes end the membership.
+/// Starts a server, a client and a third node. With only two nodes, no other node could confirm
+/// that a member is alive, and a bad link would sometimes get a member declared dead.
 async fn three(cluster: &mut Cluster) -> [TestNode; 3] {
     let db = cluster.node("db").serve(Book::new()).start().await;
     let web = cluster.node("web").start().await;

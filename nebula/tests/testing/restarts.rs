@@ -81,7 +81,7 @@ async fn restart_with_the_same_key_is_the_same_node() {
         // The service is the same value as before.
         assert_eq!(notes.keep("after".into()).await, Ok(count + 2));
     }
-    // No delayed message brings an old generation back.
+    // No delayed message resurrects an old generation.
     for _ in 0..60 {
         tokio::time::sleep(ms(1000)).await;
         let now = web.mesh().record(&id).map(|record| record.incarnation);
@@ -151,13 +151,13 @@ async fn changed_clock_does_not_prevent_a_restart() {
     let db = cluster.restart(&db).await;
     let back = usable(&db).await;
     assert!(back > counted, "{back} after {counted}");
-    // No delayed message brings an old generation back.
+    // No delayed message resurrects an old generation.
     for _ in 0..60 {
         tokio::time::sleep(ms(1000)).await;
         assert_eq!((life(&db), known(&web).len()), (back, 3));
     }
 
-    // A node with a new key, after the clock is right again.
+    // A node with a new key, after the clock skew is removed.
     cluster.repair();
     let db = cluster.restart_as_new(&db).await;
     let new = usable(&db).await;
@@ -215,15 +215,15 @@ async fn restarted_node_has_its_original_seeds() {
     cluster.heal();
     cluster.settle().await;
 
-    // A seed that does not run does not delay a start through another seed.
+    // A seed that is down does not delay joining through another seed.
     cluster.kill(&first);
     let begun = Instant::now();
     let third = cluster.restart(&third).await;
     assert!(begun.elapsed() < ms(1000), "{:?}", begun.elapsed());
     assert!(third.mesh().joining().borrow().joined);
 
-    // If no seed runs, the node joins through any running node, since the first node never had a
-    // seed.
+    // If all seeds are down, the node joins through any running node, since the first node never
+    // had a seed.
     let begun = Instant::now();
     let second = cluster.restart(&second).await;
     let first = cluster.restart(&first).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 
-/// Every method with a call number logs a line when it begins. It returns twice that number, which
-/// reveals a reply to another call.
+/// Every method with a call number logs a line when it starts. It returns `2 * call`, so that a
+/// mismatched response is detected.
 #[service(global)]
 pub trait Ledger {
     /// Idempotent.
@@ -57,7 +57,7 @@ pub struct Overdrawn {
 /// The identity of a server.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Who {
-    /// The name of the book.
+    /// The server's name, which also names its execution log.
     pub name: String,
     /// The process id.
     pub pid: u32,

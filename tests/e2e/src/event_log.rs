@@ -106,7 +106,7 @@ impl EventLog {
     }
 }
 
-/// What the logs contain.
+/// Totals from the logs.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct EventCounts {
     /// Events that subscribers received.

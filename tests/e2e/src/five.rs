@@ -111,12 +111,12 @@ impl Five {
         self.servers.insert(name, server);
     }
 
-    /// Returns how often a call has this mark on a server.
+    /// Returns how many times a server has logged this [`Mark`] for a call.
     pub fn marks(&self, name: &str, mark: Mark, call: u64) -> usize {
         Store::marks(&self.dir(), name, mark, call)
     }
 
-    /// Returns the sum of the marks of a call on all servers.
+    /// Returns how many times all servers together have logged this [`Mark`] for a call.
     pub fn marks_of_all(&self, mark: Mark, call: u64) -> usize {
         Self::NAMES.iter().map(|name| self.marks(name, mark, call)).sum()
     }

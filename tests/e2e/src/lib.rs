@@ -1,10 +1,6 @@
 //! A cluster of real processes for failure tests, and an oracle that knows which calls really ran.
 //!
-//! [`Site`] is the realm, cluster secret and directory of one cluster. Its servers are
-//! [`Process`]es of the `node` binary, which serve a [`Book`]. Each call that a book executes
-//! appends a line to a file, which survives the process. [`Traffic`] makes calls and records their
-//! [`Outcome`]s, and [`Site::judge`] compares the two. [`Load`] makes calls at a steady rate, and
-//! [`Figures`] reports their latency percentiles.
+//! [`Site`] is the realm, cluster secret and directory of one cluster. Its servers are [`Process`]es of the `node` binary, which serve a [`Book`]. A `Book` appends each call that it executes to an execution log, a file that survives the process. [`Traffic`] makes calls and records their [`Outcome`]s, and [`Site::judge`] compares them with the logs. [`Load`] makes calls at a steady rate, and [`Figures`] reports their latency percentiles.
 //!
 //! [`Ops`] manage the ledger of a server that was started with [`Site::serve_version`].
 //!

@@ -19,10 +19,10 @@ pub struct Outcome {
     pub result: Result<u64, CallError>,
 }
 
-/// Returns how often each call ran, from the lines of all books in a directory.
+/// Returns how often each call ran, according to the execution logs in a directory.
 ///
 /// # Panics
-/// If a book cannot be read, or has an invalid line.
+/// If a log cannot be read, or has an invalid line.
 pub fn executions(dir: &Path) -> BTreeMap<u64, usize> {
     let mut ran = BTreeMap::new();
     for file in fs::read_dir(dir).expect("cannot list the execution logs") {
@@ -35,11 +35,11 @@ pub fn executions(dir: &Path) -> BTreeMap<u64, usize> {
     ran
 }
 
-/// Compares call outcomes with the books in a directory. All processes that write books must have
-/// stopped, because later lines are not read.
+/// Compares call outcomes with the execution logs in a directory. All processes that write these
+/// logs must have stopped, because later lines are not read.
 ///
 /// # Panics
-/// If an outcome contradicts the books, or a non-idempotent call ran twice.
+/// If an outcome contradicts the logs, or a non-idempotent call ran twice.
 pub fn judge(dir: &Path, outcomes: &[Outcome]) {
     let ran = executions(dir);
     for outcome in outcomes {

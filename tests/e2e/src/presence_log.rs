@@ -37,7 +37,7 @@ pub const STANDSTILL: Duration = Duration::from_millis(3500);
 pub struct User {
     /// The name and the id of the process, such as `one.42`. A restarted node is another process.
     pub process: String,
-    /// Counted from zero.
+    /// The user's index, starting at zero.
     pub number: usize,
 }
 
@@ -54,7 +54,7 @@ pub struct ProcessRun {
     pub killed: u64,
 }
 
-/// What the logs contain.
+/// Measurements from the logs.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct PresenceCounts {
     /// For each process, the time from its kill until no process saw its users any more.
@@ -116,7 +116,7 @@ pub fn now() -> u64 {
     now.expect("the wall clock is before 1970").as_millis() as u64
 }
 
-/// Whether each of these processes has seen all users of all of them.
+/// Whether each of these processes has seen the users of all of them in full.
 pub fn have_all_seen_all(dir: &Path, processes: &[&str]) -> bool {
     let mut logs = processes.iter().map(|process| ParsedLog::read(dir, process));
     logs.all(|log| processes.iter().all(|process| log.has_seen_all(process)))

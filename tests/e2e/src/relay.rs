@@ -15,9 +15,9 @@ const DATAGRAM: usize = 1 << 16;
 
 /// A UDP proxy between local processes that injects partitions and packet loss.
 ///
-/// Each node listens on its own address, and advertises the address of its [`door`](Self::door), a
-/// proxy socket that forwards datagrams. The source address of a datagram identifies its sender.
-/// Each sender gets its own socket behind a door, so that replies can be routed back. Datagrams
+/// Each node listens on its own address, and advertises the address of a proxy socket that forwards
+/// datagrams to it (see [`door`](Self::door)). The source address of a datagram identifies its
+/// sender. Each sender gets its own upstream socket, so that replies can be routed back. Datagrams
 /// from an address that belongs to no node are dropped and counted.
 #[derive(Debug, Default)]
 pub struct Relay {
@@ -39,13 +39,13 @@ struct Rules {
 }
 
 impl Relay {
-    /// Creates a network without doors.
+    /// Creates a relay without proxy sockets.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Opens a door to the named node, which listens at `home`. Returns the address that the node
-    /// must advertise.
+    /// Opens a proxy socket for the named node, which listens at `home`. Returns the address that
+    /// the node must advertise.
     ///
     /// # Errors
     /// The socket cannot be bound.

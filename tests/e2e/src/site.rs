@@ -140,7 +140,7 @@ impl Site {
         &self.dir
     }
 
-    /// Returns the directory of the books.
+    /// Returns the directory of the execution logs.
     pub fn books(&self) -> PathBuf {
         self.dir.join("books")
     }
@@ -163,10 +163,10 @@ impl Site {
         text.lines().filter(|line| line.split(' ').next() == Some(method)).count()
     }
 
-    /// Compares call outcomes with the books. All servers must have stopped.
+    /// Compares call outcomes with the execution logs. All servers must have stopped.
     ///
     /// # Panics
-    /// If an outcome contradicts the books, or a non-idempotent call ran twice.
+    /// If an outcome contradicts the logs, or a non-idempotent call ran twice.
     pub fn judge(&self, outcomes: &[Outcome]) {
         oracle::judge(&self.books(), outcomes);
     }

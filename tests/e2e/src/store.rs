@@ -72,11 +72,11 @@ impl Store {
 
     /// Sets the node of the store, whose view `sees` returns.
     pub fn on(&self, node: &Node) {
-        // A second call has the same node.
+        // Repeated calls pass the same node.
         let _ = self.node.set(node.clone());
     }
 
-    /// Returns how often a call has this mark on the node with this name.
+    /// Returns how many times the named node has logged this [`Mark`] for a call.
     pub fn marks(dir: &Path, name: &str, mark: Mark, call: u64) -> usize {
         // A server that was never started has no marks.
         let text = fs::read_to_string(log(dir, name)).unwrap_or_default();
@@ -126,7 +126,7 @@ pub(crate) fn serving(node: &Node) -> Vec<String> {
     names
 }
 
-/// Writes the last line of a call, however it ends.
+/// Logs the final [`Mark`] of a call, whatever its outcome.
 struct HandlerGuard<'a> {
     store: &'a Store,
     call: u64,

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, UnixStream};
 use tokio::time::{sleep, timeout};
 
-/// A timeout that only a failure reaches.
+/// Timeout for a response; only a failing test waits this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reserves an address for a server for as long as the returned socket exists, even while the

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 /// Postgres refuses to run as root.
 const NOBODY: u32 = 65_534;
-/// Waits until its input is closed.
+/// A cleanup script that blocks until its standard input is closed.
 const CLEAN_UP: &str = r#"trap '' INT TERM; read _; "$0" stop -D data -m immediate; rm -rf "$PWD""#;
 
 /// The directory of the server binaries. Debian keeps it out of `PATH`, but has `pg_config` in

@@ -12,7 +12,7 @@ use rustix::process::{
 };
 
 pub const COOKIE: &str = "of this test alone";
-/// A timeout that only a failure reaches.
+/// Timeout for expected events; only a failing test waits this long.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A command that runs in `home`, and only connects to nodes of the same `home`.

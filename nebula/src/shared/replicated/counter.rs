@@ -55,7 +55,7 @@ impl Counter {
         Ok(ReplicatedWrite(&self.object))
     }
 
-    /// The sum of what all nodes have added, as far as this node knows.
+    /// The sum of all nodes' additions, as seen by the local replica.
     pub fn get(&self) -> i64 {
         self.cell.sum()
     }

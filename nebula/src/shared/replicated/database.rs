@@ -29,7 +29,7 @@ const FORMAT: TableDefinition<'_, (), u64> = TableDefinition::new("format");
 const SEEN: TableDefinition<'_, u64, u64> = TableDefinition::new("seen");
 const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
 
-/// The file of a node.
+/// A node's database file.
 pub(super) struct StoredFile {
     path: PathBuf,
     database: Database,
@@ -44,7 +44,7 @@ pub(super) type KeyVersions = BTreeMap<ValueLocation, Vec<Version>>;
 pub(super) struct UnsavedChanges {
     /// The versions of each changed key; empty if the key was removed.
     pub(super) values: KeyVersions,
-    /// The writers with new changes, and the numbers of their last ones.
+    /// The writers with new changes, each with its latest change number.
     pub(super) seen: BTreeMap<u64, u64>,
 }
 
@@ -134,7 +134,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     drop(options.open(path)?);
     macula::disk::sync_directory(&dir.join("."))?;
-    // Otherwise the database trusts a file that was closed cleanly.
+    // Check explicitly, because the database does not verify a file that was closed cleanly.
     let checks = !cfg!(mutant = "damaged_copy_is_loaded");
     Database::builder().set_check_integrity_on_open(checks).create(path).map_err(
         |error| match error {

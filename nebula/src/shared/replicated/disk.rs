@@ -148,8 +148,7 @@ impl DiskCopy {
         let (hub, is_short) = (Arc::clone(&self.hub.hub), left <= STEP);
         let take = move || {
             let (mut values, mut seen) = (Vec::new(), Seen::default());
-            // A key that changes again is taken again, so the last step yields a point-in-time
-            // snapshot.
+            // A key that changes again is reread, so the last step yields a point-in-time snapshot.
             let mut step = |state: &mut ReplicatedState| {
                 left = left.saturating_sub(STEP);
                 values.extend(state.replica.store.take_unsaved(left));

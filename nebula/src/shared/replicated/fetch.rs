@@ -160,8 +160,8 @@ async fn compare(
     result
 }
 
-/// Compares with a peer, and fetches the changes that are missing here. If this node lacks state of
-/// a departed node, it also checks whether the peer has everything.
+/// Compares version vectors with a peer, and fetches the missing changes. If this node lacks state
+/// of a departed node, it also checks whether the peer is fully synced.
 async fn compare_with(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,
@@ -176,7 +176,7 @@ async fn compare_with(
 }
 
 /// Fetches and merges the changes that a peer has seen and this node has not. Returns whether the
-/// peer has everything.
+/// peer is fully synced.
 async fn fetch(
     hub: &ReplicatedHub,
     client: &ReplicaContractClient,

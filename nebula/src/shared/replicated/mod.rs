@@ -33,10 +33,11 @@ pub(super) use disk::persist;
 pub(crate) use handover::hand_over;
 pub use object::ReplicatedWrite;
 
-/// Why the copy on disk of a node is not up to date.
+/// The error that prevents a node's on-disk copy from being updated.
 pub(crate) fn storage_error(node: &Node) -> Option<String> {
     if !cfg!(feature = "persist") {
-        // There is no copy, and a program without shared state does not link what follows.
+        // There is no on-disk copy. Returning early keeps the code below out of programs without
+        // shared state.
         return None;
     }
     node.extensions().get::<service::ReplicatedHub>()?.with(|state| state.storage_error.clone())

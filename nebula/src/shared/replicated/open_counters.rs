@@ -10,7 +10,7 @@ use super::logic::store::read_number;
 use super::logic::versions::{ObjectId, ValueLocation};
 use crate::shared::encoded::Encoded;
 
-/// What all handles of a counter share.
+/// The state shared by all handles of a counter.
 #[derive(Debug, Default)]
 pub(super) struct AtomicCounter {
     /// The sum across all nodes, including all local additions.

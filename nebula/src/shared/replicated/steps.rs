@@ -20,7 +20,8 @@ pub(super) const STEP: usize = 1024;
 /// pause.
 const STEP_DELAY: Duration = Duration::from_micros(50);
 
-/// Calls `step` with the state until it returns `true`, each time after a pause. This blocks the thread.
+/// Calls `step` with the state until it returns `true`, sleeping before each call. Blocks the
+/// thread.
 pub(super) fn repeat(
     hub: &ObjectHub<ReplicatedState>,
     mut step: impl FnMut(&mut ReplicatedState) -> bool,
@@ -35,7 +36,7 @@ pub(super) fn repeat(
 
 impl ReplicatedHub {
     /// Returns whether this node is fully synced, and the delta after `since`. `None` if the
-    /// runtime stops.
+    /// runtime is shutting down.
     pub(super) async fn copy(&self, since: &Seen) -> Option<(bool, Option<Delta>)> {
         let copying = Arc::clone(&self.copying).lock_owned().await;
         let merging = self.merging.lock().await;
@@ -71,7 +72,7 @@ impl ReplicatedHub {
             repeat(&hub, |state| state.merge_more(&mut merge, count));
             Ok(())
         });
-        // An error means that the runtime stops.
+        // An error means that the runtime is shutting down.
         merged.await.unwrap_or(Err(MergeError::Behind))
     }
 }

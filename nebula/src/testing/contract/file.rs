@@ -32,9 +32,9 @@ pub(super) struct ContractFile {
 #[serde(rename_all = "kebab-case")]
 pub(super) struct MethodFile {
     pub(super) name: String,
-    /// Only for readers of the file.
+    /// Informational, for human readers of the file.
     pub(super) signature: String,
-    /// The keys of its signature, without and with optional arguments, in hexadecimal digits.
+    /// The hex-encoded signature keys, without and with optional arguments.
     pub(super) keys: Vec<String>,
     pub(super) arguments: Samples,
     /// The items of the method's input stream, if it has one.
@@ -51,7 +51,7 @@ pub(super) struct Samples {
     /// The paths of the maps that reject unknown entries.
     #[serde(default)]
     pub(super) closed: Vec<String>,
-    /// Values in CBOR, in hexadecimal digits.
+    /// Hex-encoded CBOR values.
     pub(super) samples: Vec<String>,
 }
 
@@ -125,7 +125,7 @@ impl Samples {
     }
 }
 
-/// A basic string of TOML.
+/// Formats a TOML basic string.
 fn text(text: &str) -> String {
     let mut out = String::from("\"");
     for character in text.chars() {

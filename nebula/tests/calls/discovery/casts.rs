@@ -74,7 +74,7 @@ async fn casts_are_counted_as_begun_and_as_answered_or_failed() {
     assert!(store.slow_calls().0 > store.slow_calls().1);
 }
 
-/// If the method certainly does not run, the cast returns an error that proves it.
+/// A cast that is known not to have run returns an error that says so.
 #[tokio::test(start_paused = true)]
 async fn cast_fails_when_the_method_cannot_begin() {
     let mut cluster = Cluster::new(1);

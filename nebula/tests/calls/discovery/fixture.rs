@@ -57,7 +57,7 @@ pub(crate) trait Diary {
     async fn write(&self, line: String) -> usize;
 }
 
-/// A store of users with a name.
+/// A named user store.
 #[derive(Clone, Default)]
 pub(crate) struct Store(Arc<Shelf>);
 

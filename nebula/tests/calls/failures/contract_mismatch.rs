@@ -81,7 +81,7 @@ async fn call_to_another_signature_or_version_fails_as_incompatible_with_both_ke
     let all = [our_total, their_total, our_count, their_count];
     assert!(all.iter().enumerate().all(|(at, key)| !all[..at].contains(key)), "{all:?}");
 
-    // The same keys tell the two apart in the other direction.
+    // The opposite direction reports a mismatch with the same signature keys.
     let mine = site.node("mine").serve(ours::Drawer).start().await.unwrap();
     met(&[&other, &client, &mine]).await;
     assert_eq!(keys(theirs.total("x".into()).to(mine.id()).await), (their_total, our_total));

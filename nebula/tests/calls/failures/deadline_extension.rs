@@ -62,8 +62,8 @@ struct Inner {
     granted: Mutex<Vec<Granted>>,
     contexts: Mutex<Vec<Context>>,
     next: OnceLock<WorksClient>,
-    /// A list shared by several workers, to which they add their names in the order of the calls.
-    /// The first worker hangs.
+    /// A list shared by several workers, to which they append their names in call order. The first
+    /// worker to be called hangs.
     asked: Option<Arc<Mutex<Vec<&'static str>>>>,
 }
 
@@ -203,7 +203,7 @@ async fn call_stays_alive_when_each_step_extends_the_deadline() {
     shop.each(&[(200, 200); 4], work, 800, true, &[Ok(ms(200)); 4]).await;
     let aside = async |client: &WorksClient| client.aside().await;
     shop.each(&[(200, 200); 4], aside, 800, true, &[Ok(ms(200)); 4]).await;
-    // Extensions that stop or come too late do not help.
+    // The call still times out if the extensions stop or come too late.
     shop.each(&[(200, 600)], work, 500, false, &[Ok(ms(200))]).await;
     shop.each(&[(10, 400), (500, 0)], work, 310, false, &[Ok(ms(10))]).await;
 }

@@ -114,7 +114,7 @@ impl Thorough for TestHandler {
     }
 }
 
-/// Nodes whose handlers have these delays, and a client that serves nothing.
+/// Nodes whose handlers have these delays, and a client-only node.
 struct DelayedCluster {
     handlers: Vec<TestHandler>,
     nodes: Vec<Node>,
@@ -142,14 +142,14 @@ async fn most_specific_straggler_setting_wins() {
     let row = DelayedCluster::new([quick, SECOND, quick]).await;
     let (usual, hasty) = (UsualClient::new(&row.client), HastyClient::new(&row.client));
     let thorough = ThoroughClient::new(&row.client);
-    // Runs a call that the two fast nodes decide, and checks how it ends on the slow node.
+    // Runs a call whose quorum the two fast nodes form, and checks its outcome on the slow node.
     macro_rules! ends {
         ($call:expr) => {{
             let start = Instant::now();
             let votes = $call.quorum(at_least(2)).await.unwrap();
             assert_eq!(votes.successes().len(), 2);
             assert!(start.elapsed() < SECOND);
-            // The caller drops everything that belongs to the call.
+            // The caller drops all state of the call.
             drop(votes);
             sleep(2 * SECOND).await;
             match row.handlers[1].count() {

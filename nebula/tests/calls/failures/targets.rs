@@ -38,7 +38,7 @@ async fn call_to_a_missing_node_fails_without_waiting() {
     let says = format!("{} (is not a live member of this cluster)", nobody.short());
     assert!(error.to_string().contains(&says), "{error}");
     assert!(desk.act().to(nobody).all().await.is_err());
-    // A node that serves nothing gives another error.
+    // A node without services causes a different error.
     let error = desk.act().to(client.id()).await.unwrap_err();
     assert!(error.to_string().contains("client (does not serve it)"), "{error}");
     assert_eq!(handler.count().began, 0);

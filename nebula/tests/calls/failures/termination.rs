@@ -357,7 +357,7 @@ async fn peer_is_disconnected_when_its_unsent_replies_exceed_the_limit() {
     met(&[&server, &client]).await;
     site.network.delay(SECOND);
     let odd = OddClient::new(&client);
-    // Five replies of 60 KB are accepted; a hundred are more than 64 replies of 64 KiB.
+    // Five replies of 60 KB are accepted; a hundred exceed the limit of 64 × 64 KiB.
     for (calls, fine) in [(5, true), (100, false)] {
         let calls: Vec<_> = (0..calls)
             .map(|_| {

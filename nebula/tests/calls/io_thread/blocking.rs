@@ -78,7 +78,8 @@ async fn other_calls_continue_when_a_handler_blocks_the_only_thread() {
         let (blocked, freed) = tokio::join!(blocking.block(), free);
         assert_eq!((blocked, freed), (Ok(true), Ok(())));
     }
-    // A handler that never waits must be stopped at its deadline, or the node could not shut down.
+    // A handler that never waits for I/O or a timer must be cancelled at its deadline, or the node
+    // could not shut down.
     for node in [&client, &server] {
         let busy = BlockingClient::new(node).busy().await;
         assert!(matches!(busy, Err(CallError::Deadline(_))), "{busy:?}");

@@ -110,13 +110,13 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
     }
     let (_, slow) = calls(&site, SECOND, 100 * MS).await;
     assert_eq!(slow, 0);
-    // A reply resets the state, whatever call received it.
+    // A reply to any call resets the outlier state.
     site.b.hang(false);
     assert!(site.who.write().all().await.unwrap().all_ok());
     let (answers, _) = calls(&site, SECOND, 100 * MS).await;
     assert_eq!(counts(&answers).len(), 2);
 
-    // Both nodes hang, so no reply overtakes the slow call.
+    // Both nodes hang, so the hedge does not overtake the slow attempt.
     site.b.hang(true);
     site.a.hang(true);
     for _ in 0..2 {
@@ -124,7 +124,7 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
     }
     site.a.hang(false);
     let (answers, slow) = calls(&site, SECOND, 100 * MS).await;
-    // At most one of two nodes is avoided, and it may be either.
+    // At most one of the two nodes is ejected, and it may be either.
     assert!(slow <= 1 && answers.iter().all(|answer| answer == "a"), "{slow} {answers:?}");
 }
 
@@ -165,7 +165,7 @@ async fn outlier_is_called_when_it_is_the_only_target() {
     for _ in 0..5 {
         site.who.write().to(site.nodes[1].id()).timeout(100 * MS).await.unwrap_err();
     }
-    // The node would be avoided for a minute by now, but only in favour of others.
+    // By now the node is ejected for a minute, but that only applies if there are other targets.
     site.b.hang(false);
     assert_eq!(site.who.write().to(site.nodes[1].id()).await.unwrap(), "b");
 }

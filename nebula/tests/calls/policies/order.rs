@@ -99,7 +99,7 @@ async fn concurrent_calls_go_to_the_same_node_when_the_method_is_known_to_be_qui
     let in_turn = answers(&who, Policy::LocalFirst, 60).await;
     assert_eq!(counts(&in_turn).len(), 3, "sequential calls must not be batched");
 
-    // Now the method waits for something.
+    // Now the handler returns `Pending` before it replies.
     let release = async || {
         sleep(20 * MS).await;
         workers.iter().for_each(|(_, worker)| worker.hang(false));

@@ -175,7 +175,7 @@ async fn why_distinguishes_nodes_that_serve_another_signature_or_another_contrac
         shape.starts_with("serves only signature ") && shape.ends_with(" of the method"),
         "{shape}"
     );
-    // A client of one contract is on a node that serves the other one.
+    // The client uses one contract, while its node serves the other.
     let why = ShopClient::new(&new).any().why();
     assert_eq!(
         reasons(&why),

@@ -1,4 +1,4 @@
-//! Node reports, copies of events, and hidden nodes.
+//! Node reports, event watchers, and hidden nodes.
 
 use std::time::Duration;
 

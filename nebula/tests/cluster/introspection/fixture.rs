@@ -75,7 +75,7 @@ impl Private for Counter {
     }
 }
 
-/// A cluster, with the number of its nodes so far.
+/// A cluster and its current node count.
 pub(crate) struct Cluster(pub(crate) MemoryNetwork, u16);
 
 impl Cluster {

@@ -13,7 +13,7 @@ mod shop {
         /// The cluster of the shop.
         pub mod cluster = "tests/macros/accepted/cluster.toml";
     }
-    /// Nebula by another path.
+    /// Re-exports nebula under another path.
     pub(crate) mod my {
         pub(crate) use nebula as cloud;
     }

@@ -47,8 +47,8 @@ async fn client_of_a_transparent_service_can_replace_its_implementation() {
     assert_eq!(shout(&Library, 1).await.as_deref(), Ok("DUNE (default)"));
     assert_eq!(shout(&client, 1).await.as_deref(), Ok("DUNE (default)"));
     assert_eq!(shout(&client, 2).await, Err(BookError::Unknown));
-    // On the client type itself, the inherent method comes first and returns a call that can be
-    // configured.
+    // On the client type itself, the inherent method takes precedence and returns a configurable
+    // call.
     assert_eq!(client.title(1).await.ok().as_deref(), Some("Dune"));
     // A client can also be served, as a relay.
     let relay = BooksClient::local(client.clone());

@@ -187,7 +187,8 @@ async fn failed_call_is_found_in_each_error_type() {
     check(&FailsClient::new(&nodes.caller).with(nebula::Options::no_wait)).await;
 }
 
-/// Otherwise the caller would read "did not run" as referring to the outer method.
+/// A failed nested call becomes an application error. Otherwise the caller would read "did not run"
+/// as referring to the outer method.
 #[tokio::test(start_paused = true)]
 async fn failed_call_of_a_handler_is_the_methods_own_error() {
     let nodes = pair::<OpaqueClient>(Broken).await;

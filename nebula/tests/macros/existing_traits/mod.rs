@@ -14,7 +14,7 @@ mod trait_objects;
 use nebula::testing::TestRealm;
 use nebula::{Node, Serve};
 
-/// A node that serves the service, and one that calls it.
+/// A server node and a client node.
 struct Pair {
     server: Node,
     caller: Node,

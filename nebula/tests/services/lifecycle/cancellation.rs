@@ -100,7 +100,8 @@ fn call(node: &Node, by_name: bool, timeout: Duration) -> JoinHandle<bool> {
 }
 
 /// An expired deadline and a dropped call both cancel the call in the queue, the plugin or the
-/// method. The `after` hook then sees no time left and no caller.
+/// method. The `after` hook then sees a cancelled call, and can neither extend its deadline nor set
+/// reply headers.
 #[tokio::test(start_paused = true)]
 async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
     let mut site = Site::new();

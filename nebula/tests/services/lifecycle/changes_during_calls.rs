@@ -172,7 +172,7 @@ async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
     inner.cancelled().await;
 }
 
-/// Panics or hangs before it continues with a call.
+/// Panics or hangs before it forwards a call.
 struct Stuck {
     panics: bool,
 }

@@ -110,7 +110,7 @@ async fn rounding(notes: &Notes) -> (Node, ServiceHandle) {
     (node.clone(), node.serve(service).await.unwrap())
 }
 
-/// CFG-14: a new number of decimals applies from the next call on.
+/// CFG-14: a changed number of decimals takes effect with the next call.
 #[tokio::test(start_paused = true)]
 async fn plugin_applies_its_new_configuration() {
     let notes = Notes::default();
@@ -192,7 +192,7 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
          configurable plugin with this name (plugins: `round`)"
     );
     assert_eq!(divided().await, 0.6667);
-    // Values set at run time are removed with the plugin, and no others.
+    // Removing a plugin removes only the values that were set at run time.
     service.reconfigure("plugins.round.decimals = 1").await.unwrap();
     assert_eq!(divided().await, 0.7);
     service.remove_plugin("round").await.unwrap();

@@ -150,8 +150,8 @@ async fn readiness_names_each_plugin_that_is_not_ready() {
     assert_eq!(said, [hangs, "panics: panicked: oh", "waits: cold"]);
 }
 
-/// The children's grace periods start after the stop hook's time. After a minute, the remaining
-/// children are stopped concurrently.
+/// The children's grace periods start only after the stop hook has finished. After a minute, the
+/// remaining children are stopped concurrently.
 #[tokio::test(start_paused = true)]
 async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
     let node = Site::new().node("server").await;

@@ -274,8 +274,8 @@ impl Inner for Alone {
     }
 }
 
-/// An error for a call without the name lists the names of the contract, also for local services.
-/// It does not list a service that has only some of the methods.
+/// The error of an unnamed client lists the service names under which its contract is served,
+/// including local services. It does not list a service that has only some of the methods.
 #[tokio::test(start_paused = true)]
 async fn error_of_an_unnamed_client_lists_the_service_names_of_its_contract() {
     let node = Site::new().node("one").await;

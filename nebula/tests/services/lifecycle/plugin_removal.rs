@@ -105,7 +105,7 @@ async fn removed_plugin_keeps_its_configuration_for_running_calls() {
     assert_eq!(goes_on(under_way).await, ["6"]);
 }
 
-/// The extensions of a service are dropped before its name is free.
+/// The extensions of a service are dropped before its name is released.
 #[tokio::test(start_paused = true)]
 async fn extensions_of_a_stopped_service_are_dropped_before_its_name_is_free() {
     struct Last(Notes, nebula::Node);

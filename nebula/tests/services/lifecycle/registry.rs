@@ -93,7 +93,7 @@ async fn node_in_its_own_registry_is_dropped_after_the_shutdown() {
     assert_eq!(std::sync::Arc::strong_count(&witness), 1);
 }
 
-/// KV.1: extensions of a service survive a pause and a restart, and end with the service.
+/// KV.1: extensions of a service survive a pause and a restart, and are dropped with the service.
 #[tokio::test(start_paused = true)]
 async fn extensions_live_as_long_as_the_service() {
     #[derive(Debug, PartialEq)]

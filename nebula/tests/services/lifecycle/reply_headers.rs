@@ -114,7 +114,7 @@ fn headers(said: &[(&str, &str)]) -> Headers {
     headers
 }
 
-/// Starts a node that serves, and one that knows the service.
+/// Starts a server, and a client node that has discovered the service.
 async fn pair(site: &mut Site, service: Service) -> [Node; 2] {
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     server.serve(service).await.unwrap();
@@ -317,7 +317,7 @@ async fn headers_of_a_cancelled_method_are_dropped() {
     }
 }
 
-/// Starts nodes with these handlers, and a node that serves nothing and knows all of them.
+/// Starts nodes with these handlers, and a client-only node that has discovered all of them.
 async fn office(site: &mut Site, clerks: &[DeskHandler]) -> (Vec<Node>, Node) {
     let mut nodes = Vec::new();
     for clerk in clerks {
@@ -381,12 +381,12 @@ async fn retried_call_returns_the_headers_of_the_node_that_replied() {
     let full = Arc::new(AtomicU32::new(0));
     let service = nodes[0].service("Desk").unwrap();
     assert!(service.add_plugin(Full(full.clone())).await.unwrap());
-    // The caller is another node, or the full node itself.
+    // The caller is another node, or the saturated node itself.
     for node in [&web, &nodes[0]] {
         let known = || DeskClient::new(node).count().available_nodes().len() == 2;
         until("both providers are discovered", known).await;
         let (desk, before) = (DeskClient::new(node), full.load(SeqCst));
-        // The first target is chosen at random, so calls are repeated until it was the full node.
+        // The first target is chosen at random, so keep calling until the saturated node is chosen.
         while full.load(SeqCst) == before {
             let reply = desk.count().reply().await.unwrap();
             assert_eq!((reply.value, reply.node.to_string()), (2, "clerk-2".into()));

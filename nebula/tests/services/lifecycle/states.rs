@@ -315,7 +315,7 @@ async fn service_served_by_the_node_builder_can_be_paused_and_activated() {
     assert!(service.activate("too late").await.is_err());
 }
 
-/// Builders, services and handles can be sent and shared between threads.
+/// Builders, services and handles are `Send` and `Sync`.
 #[test]
 fn builders_and_services_are_send_and_sync() {
     fn check<T: Send + Sync>() {}

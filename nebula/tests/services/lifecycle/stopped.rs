@@ -132,7 +132,7 @@ impl Vault for Bad<0> {
     }
 }
 
-/// All parts of a service are dropped and its name is free, even if their destructors panic.
+/// All parts of a service are dropped and its name is released, even if their destructors panic.
 #[tokio::test(start_paused = true)]
 async fn name_is_free_when_destructors_of_the_service_panic() {
     let mut site = Site::new();

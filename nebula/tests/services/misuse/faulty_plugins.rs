@@ -46,7 +46,7 @@ pub(crate) struct Records {
     /// By name: the number of starts minus the number of stops.
     pub(crate) up: BTreeMap<String, i32>,
     pub(crate) children: i32,
-    /// Whether the plugin that is polled for readiness is ready.
+    /// The readiness that the polled plugin reports.
     pub(crate) ready: bool,
     /// Violations, which must never happen.
     pub(crate) wrong: Vec<String>,
@@ -79,8 +79,8 @@ pub(crate) struct Size {
 }
 
 /// Kind 0 has a child. Kind 1 has a configuration. Kind 2 is above 0, which must exist. Kind 3 is
-/// above 4, which is created for it and may be not ready. Kinds 5 and 6 each require to be above
-/// the other. Kind 7 has the same name as 0.
+/// above 4, which is created for it and may not be ready. Kinds 5 and 6 must each be above the
+/// other. Kind 7 has the same name as 0.
 pub(crate) struct TestPlugin<const KIND: u8> {
     behavior: Behavior,
     starts: AtomicU32,

@@ -224,7 +224,7 @@ struct Size {
     size: u32,
 }
 
-/// Restarts to change its size, and does not start with a size over 9.
+/// Needs a restart to change its size, and fails to start with a size over 9.
 struct Pool {
     size: AtomicU32,
     broken: Arc<AtomicBool>,

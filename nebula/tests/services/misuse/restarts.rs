@@ -85,8 +85,8 @@ async fn assert_served(client: &SumsClient) {
     assert_eq!(client.add(1.0, 2.0).timeout(SECOND).await.unwrap(), 3.0);
 }
 
-/// While a plugin in the path of calls restarts, no call begins. Only management operations decide
-/// whether calls begin afterwards.
+/// While a plugin on the call path restarts, no call is admitted. Only management operations decide
+/// whether calls are admitted afterwards.
 #[tokio::test(start_paused = true)]
 async fn no_call_runs_while_a_plugin_restarts() {
     let mut site = Site::new();
@@ -289,8 +289,8 @@ async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
     calling.abort();
 }
 
-/// A restart that panics in plugin code outside of a hook is a failure of the service, which then
-/// starts again as a whole.
+/// A panic in plugin code outside of a hook during a restart fails the service, which then restarts
+/// as a whole.
 #[tokio::test(start_paused = true)]
 async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
     struct Bad;

@@ -36,7 +36,7 @@ enum Step {
     Two(Op, Op),
 }
 
-/// The plugin with a configuration is more frequent than the others.
+/// Generates plugin kinds, weighted toward the configurable plugin.
 fn kinds() -> impl Strategy<Value = u8> {
     prop_oneof![8 => 0..=7_u8, 2 => Just(1)]
 }
@@ -181,7 +181,8 @@ fn is_superseded(result: &Result<bool, ServiceError>) -> bool {
     matches!(result, Err(ServiceError::Lifecycle(LifecycleError::Superseded)))
 }
 
-/// Returns whether the result of one of two concurrent operations is possible for it alone.
+/// Returns whether the result of one of two concurrent operations is valid, considered in
+/// isolation.
 fn agrees(op: &Op, other: &Op, result: &Result<bool, ServiceError>, expected: OpResult) -> bool {
     let supersedes = is_state(other) || matches!(other, Op::Stop);
     // Both operations wait for the same stop.
@@ -294,7 +295,7 @@ impl Case<'_> {
                 for model in std::mem::take(&mut self.models) {
                     let (one, other) = ((one, &first), (other, &second));
                     for ((a, told_a), (b, told_b)) in [(one, other), (other, one)] {
-                        // Other operations may begin while the running calls end.
+                        // Other operations may begin while in-flight calls drain.
                         let mut model = model.clone();
                         if matches!(a, Op::Deactivate)
                             && is_superseded(told_a)
@@ -331,7 +332,7 @@ impl Case<'_> {
     }
 
     /// Checks that the service is in one of the possible states, and accepts calls if that state
-    /// does.
+    /// allows them.
     async fn check(&mut self) -> Result<(), TestCaseError> {
         let failed = self.models.iter().any(|model| model.failed);
         for mut model in self.models.clone() {

@@ -26,7 +26,7 @@ struct Counts {
     ticks: Arc<AtomicU32>,
 }
 
-/// Takes a second to start, fails as often as configured, and has a child that never ends.
+/// Takes a second to start, fails as often as configured, and has a child that never exits.
 struct Slow {
     counts: Counts,
     fails: u32,
@@ -171,7 +171,7 @@ async fn service_does_not_start_on_a_node_that_leaves() {
     let service = Service::build::<SumsClient, _>({
         let leaving = Arc::clone(&leaving);
         move |host: &Host| {
-            // This runs in the middle of the launch, which itself never waits.
+            // This runs in the middle of the launch, which itself never yields.
             let node = host.node().unwrap();
             let mut shutdown: Leaving = Box::pin(async move { node.shutdown().await });
             let polled = shutdown.as_mut().poll(&mut Context::from_waker(Waker::noop()));

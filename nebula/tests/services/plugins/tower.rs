@@ -22,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The error type of a layer, as in `tower`.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A layer that counts the running calls and changes those with some arguments.
+/// A layer that counts in-flight calls, and alters calls with certain arguments.
 #[derive(Clone)]
 struct Odd<S> {
     inner: S,
@@ -58,7 +58,7 @@ where
                     return Ok(TowerReply::Encoded(99.0_f64.to_le_bytes().to_vec().into()));
                 }
                 ("add", Some(10.0)) => {
-                    // The layer continues with the call in a separate task, and a second time.
+                    // The layer calls the inner service twice, the first time from a separate task.
                     let again = call.clone();
                     let once = inner.call(call);
                     assert_eq!(

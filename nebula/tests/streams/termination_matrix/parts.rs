@@ -22,7 +22,7 @@ pub(super) struct Case {
     pub(super) is_spawned: bool,
     /// Becomes true when the call is due to terminate.
     pub(super) go: watch::Receiver<bool>,
-    /// The parts that have begun, and when they have ended.
+    /// The parts that have started, each with its finish time.
     pub(super) parts: Mutex<BTreeMap<&'static str, Option<Instant>>>,
     /// Whether the reader saw a clean end of stream.
     pub(super) is_read_whole: Mutex<Option<bool>>,
@@ -65,7 +65,7 @@ impl Handler {
         Ok(handler)
     }
 
-    /// Fails if the handler is to return here.
+    /// Returns an error if the case requires the handler to return in this phase.
     async fn pass(&mut self, phase: Phase) -> Result<(), String> {
         if phase != self.case.phase {
             return Ok(());
@@ -111,7 +111,7 @@ impl Handler {
         Ok(self.done - 1)
     }
 
-    /// Reads one item before it returns the stream of all.
+    /// Reads one item, and then returns a stream of all items.
     async fn open(mut self) -> Result<impl Stream<Item = u64>, String> {
         let first = self.next().await?;
         self.pass(Phase::Opening).await?;

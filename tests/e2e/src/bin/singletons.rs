@@ -21,7 +21,7 @@ use tokio::time::sleep;
 /// How often the task logs that it is running.
 const PERIOD: Duration = Duration::from_millis(10);
 
-// The service's lock has a name that the registers know.
+// The service's lock is named after one of the fenced registers.
 #[service(global, singleton, name = "invoices")]
 trait Billing {
     #[api(idempotent)]

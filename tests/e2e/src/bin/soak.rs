@@ -163,7 +163,7 @@ struct Calls {
     made: AtomicU64,
     /// The failures of idempotent calls.
     failed: AtomicU64,
-    /// The failures of other calls, whose servers are killed while they run.
+    /// The failures of non-idempotent calls, whose servers are killed mid-call.
     failed_once: AtomicU64,
 }
 
@@ -184,7 +184,7 @@ async fn call(site: Site, node: Node, calls: Arc<Calls>, stop: Arc<AtomicBool>) 
         under_way.spawn(async move {
             let ledger = LedgerClient::new(&node).with(|options| options.timeout(TIMEOUT));
             let work = match number % 20 {
-                // A server that was just killed does not answer such a call, which does not count
+                // A server that was just killed does not reply to a fan-out, which does not count
                 // as a failure.
                 0 => return drop(ledger.whoami().timeout(SECOND).all().await),
                 1 => return drop(ledger.whoami().timeout(SECOND).quorum(majority()).await),

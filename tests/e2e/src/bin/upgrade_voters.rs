@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for (number, order) in ORDERS.into_iter().enumerate() {
         let dir = env::temp_dir().join(format!("upgrade-{}-{number}", std::process::id()));
         fs::create_dir_all(&dir)?;
-        // The logs of a failure are kept.
+        // Keep the logs on failure.
         held += usize::from(upgrade(&dir, Path::new(&old), is_beta, order).await?);
         fs::remove_dir_all(dir)?;
     }

@@ -16,7 +16,8 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// The allocator counts for the whole process, so each test that reads it starts with `isolate!()`.
+/// The allocator's statistics are process-wide, so each test that reads them starts with
+/// `isolate!()`.
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 

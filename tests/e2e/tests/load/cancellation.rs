@@ -80,8 +80,8 @@ async fn hold(client: Node, server: Node, write: bool) -> Result<u64, CallError>
     }
 }
 
-/// Checks that for each method, on each server, exactly the configured numbers of running and
-/// queued calls are possible.
+/// Checks that each method on each server admits exactly the configured numbers of running and
+/// queued calls.
 async fn assert_all_slots_are_free(site: &Site) {
     for (server, keeper) in &site.servers {
         for write in [true, false] {
@@ -125,7 +125,7 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
     assert_idle(&site).await;
     let tasks = Handle::current().metrics().num_alive_tasks();
 
-    // Some calls are remote, and some come from a node that serves.
+    // Some calls are remote, and some originate on a server node.
     let callers: JoinSet<_> = (0..CALLERS)
         .map(|caller| {
             let servers = site.servers.iter().map(|(node, _)| node);

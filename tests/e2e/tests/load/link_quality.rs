@@ -28,8 +28,8 @@ struct LinkProfile {
     gives_up: bool,
 }
 
-/// Returns the steps, starting with the best link. Bursts are defined by duration, not by packet
-/// count, because a count would last longer when less is sent.
+/// Returns the link profiles, best first. Bursts are defined by duration, not by packet count,
+/// because a fixed count would last longer at a lower send rate.
 fn link_profiles() -> [LinkProfile; 7] {
     let step = |name, way: u64, jitter: u64| {
         let ms = Duration::from_millis;
@@ -108,7 +108,7 @@ async fn every_call_ends_by_its_deadline_on_links_from_good_to_very_bad() {
             format!("{calls} calls (seed 7)"),
         );
         assert!(twice.is_empty(), "{}: {twice:#?}", step.name);
-        // A node that is declared dead loses its calls.
+        // Calls to a node that is declared dead fail.
         let lost = |(_, answer, _): &&Outcome| {
             answer.as_ref().is_err_and(|error| error.executed() == Executed::Unknown)
         };

@@ -1,5 +1,5 @@
-//! Clusters under load on an in-memory network with a paused clock, so timings show what waits for
-//! what, not CPU speed. Most tests print their results as a table row.
+//! Clusters under load on an in-memory network with a paused clock, so timings reflect waiting, not
+//! CPU speed. Most tests print their results as a table row.
 
 mod cancellation;
 mod fixture;
@@ -15,6 +15,7 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// The allocator counts for the whole process, so each test that reads it starts with `isolate!()`.
+/// The allocator's statistics are process-wide, so each test that reads them starts with
+/// `isolate!()`.
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

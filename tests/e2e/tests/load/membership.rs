@@ -13,7 +13,7 @@ use test_support::by_profile;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// The interval between two probes of a member, which is the unit of the limits.
+/// The probe interval, which is the unit of the time limits.
 const T: Duration = Duration::from_secs(1);
 const NODES: usize = 10;
 const SEED: u64 = 5;
@@ -71,7 +71,7 @@ async fn known_everywhere(
     told.into_iter().max().expect("others") - begun
 }
 
-/// Returns the time until the last of the other nodes has had a reply of this generation.
+/// Returns the time until all other nodes have received a reply from this generation of the node.
 async fn usable_everywhere(nodes: &[TestNode], back: &TestNode, life: u64) -> Duration {
     let (begun, id) = (Instant::now(), back.id());
     let others = nodes.iter().filter(|node| node.id() != id);

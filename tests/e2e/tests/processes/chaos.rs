@@ -86,7 +86,8 @@ async fn failed_calls_report_execution_correctly_when_servers_are_killed() {
     for outcome in failed() {
         let error = outcome.result.as_ref().unwrap_err();
         let expected = match error {
-            // Two other servers were available, so a call that certainly did not run never fails.
+            // Two other servers were available, so a call that is known not to have run never
+            // fails.
             CallError::Disconnected(_) => error.executed() == Executed::Unknown,
             // On a busy machine, some calls wait until their deadline.
             CallError::Deadline(_) => true,
@@ -183,7 +184,7 @@ async fn failed_calls_report_execution_correctly_under_kills_loss_and_overload()
             relay.lost(),
         ),
     );
-    // Each of the three values occurred, so each was checked.
+    // Each of the three outcomes occurred, so each was checked.
     assert!(done > 0 && refused > 0 && unknown > 0, "{done} {refused} {unknown}");
     assert!(outcomes.len() as u64 >= calls && relay.strangers() == 0);
 }

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 /// is not yet declared dead.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The seed of the order of the pairs, which determines the pairs of the longer scenarios.
+/// The seed for shuffling the pairs, which determines the pairs that the longer scenarios use.
 const SEED: u64 = 5;
 
-/// Two of the five.
+/// Two of the five servers.
 type Pair = [&'static str; 2];
 
 /// Returns all ten pairs, in an order that depends on the seed.
@@ -244,7 +244,7 @@ async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], m
             refused.push(call);
         }
     }
-    // An earlier request would have begun before this one.
+    // This call acts as a barrier: any earlier request would have started before it.
     let call = five.site().call();
     five.gate().open(&Five::NAMES, call);
     answered(five, &replica.put(call).all().await.unwrap(), call, there);

@@ -95,7 +95,7 @@ async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
     until("the new step counts", async || ops.tally().await.unwrap().1 > 20_000_000).await;
     ops.remove_tally().await.unwrap();
     assert_eq!(ops.state().await.unwrap().1, [""; 0]);
-    // A running call may still count itself; later ones do not.
+    // A call in flight may still be counted; later calls are not.
     calls.more(5).await;
     let counted = ops.tally().await.unwrap();
     is_used(site, server).await;

@@ -67,7 +67,7 @@ async fn visit(site: &Site, number: i64) {
 async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_the_other() {
     let rounds = by_profile(1, 1, 20);
     let mut dir = tempfile::tempdir().unwrap();
-    // The logs of a failure are kept.
+    // Keep the logs on failure.
     dir.disable_cleanup(true);
     println!("logs in {}", dir.path().display());
     let stalls = Stalls::watch(dir.path());

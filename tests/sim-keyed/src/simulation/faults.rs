@@ -17,7 +17,7 @@ impl World {
         }
     }
 
-    /// The time after which each key must reply once more.
+    /// The time after which each key must be available again.
     pub(super) fn quiet_from(&self) -> u64 {
         self.last_fault() + MAX_LAG
     }
@@ -25,7 +25,7 @@ impl World {
     pub(super) fn end(&self) -> u64 {
         match self.scenario {
             Scenario::Graceful | Scenario::Kill => self.quiet_from() + 4000,
-            // A lock of a killed node is free after 5.5 s.
+            // A killed node's lock is released after 5.5 s.
             Scenario::Faults { .. } => self.quiet_from() + 9000,
         }
     }

@@ -127,7 +127,7 @@ pub(super) struct Outcome {
     pub(super) unserved_keys: u64,
     /// Actors that outlive a partition alongside another actor for the same key.
     pub(super) stale_objects: u64,
-    /// The longest time without a reply, for each key of each schedule.
+    /// The longest period of unavailability, for each key of each schedule.
     pub(super) silences: Vec<u64>,
     /// The first seed with an overlap, an unserved key or a stale actor.
     pub(super) seed: Option<u64>,
@@ -196,7 +196,7 @@ pub(super) struct World {
     pub(super) max_delay: u64,
     pub(super) nodes: [Node; NODES],
     pub(super) callers: Vec<Caller>,
-    /// What each node and site knows of each node.
+    /// Each node's and site's view of all nodes.
     pub(super) views: Vec<[Record; NODES]>,
     /// The nodes and sites that are partitioned from the others and from the voters, and since
     /// when.
@@ -293,7 +293,7 @@ impl World {
         self.rng.random_range(1..=self.max_delay)
     }
 
-    /// Since when two nodes or sites have been partitioned from each other, if they are.
+    /// The start time of the partition between two nodes or sites, if there is one.
     pub(super) fn partitioned_since(&self, one: usize, other: usize) -> Option<u64> {
         self.cut.as_ref().filter(|(side, _)| side[one] != side[other]).map(|(_, since)| *since)
     }

@@ -15,7 +15,7 @@ use self::world::{Fault, World};
 /// The simulated duration of a run, in seconds.
 const RUN_SECONDS: u64 = 40;
 
-/// The first of these runs in which a node relies on something that it does not have.
+/// The first of these runs that violates an invariant.
 fn first_failure(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
     seeds.find_map(|seed| Some((seed, World::new(seed, fault).run(RUN_SECONDS).err()?)))
 }

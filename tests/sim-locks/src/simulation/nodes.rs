@@ -9,7 +9,7 @@ use super::voters::Message;
 use super::world::{Fault, MS, SimulatedEvent, VOTERS, VoterReply, World};
 use crate::table::{Command, Outcome};
 
-/// The lock that all nodes want.
+/// The lock that all nodes contend for.
 pub(super) const LOCK: &str = "x";
 
 #[derive(Default)]

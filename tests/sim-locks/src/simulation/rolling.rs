@@ -26,7 +26,7 @@ pub(super) struct RollingRestart {
     order: Vec<usize>,
     step: Step,
     jobs: [SimulatedJob; NODES],
-    /// When the job has run.
+    /// The times at which the job ran.
     runs: Vec<u64>,
 }
 
@@ -66,7 +66,7 @@ enum NodeState {
 #[derive(Clone, Copy)]
 struct LastRun {
     run: JobRun,
-    /// When the node learned this.
+    /// When the node learned of this run.
     at: Duration,
 }
 
@@ -139,8 +139,8 @@ impl World {
         }
     }
 
-    /// Runs the job if it is due, and reports the run to the voters. Returns whether the node wants
-    /// its session.
+    /// Runs the job if it is due, and reports the run to the voters. Returns whether the node still
+    /// needs its session.
     pub(super) fn job_timer(&mut self, at: usize) -> bool {
         let (time, now) = (self.now, self.node_clock(at));
         let SimulatedNode { asks, session, token, .. } = self.nodes[at];
@@ -156,7 +156,7 @@ impl World {
         let unkept = job.unkept.and(job.last).filter(|_| token.is_some());
         match job.state {
             NodeState::HasStopped => return false,
-            // The node must also pass the last run on to the next holder.
+            // The node must also hand over the job's last run to the next holder.
             NodeState::Stops if token.is_some() && !job.knows_last => {}
             NodeState::Stops if unkept.is_none() => {
                 if session != 0 {

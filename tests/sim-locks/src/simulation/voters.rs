@@ -64,7 +64,7 @@ struct PendingRenewal {
     applied: Option<(u64, usize)>,
 }
 
-/// A command of a node that waits until it is applied.
+/// A node's command that is waiting to be applied.
 struct PendingCommand {
     length: usize,
     node: usize,
@@ -148,7 +148,7 @@ impl World {
     }
 
     pub(super) fn voter_timer(&mut self, at: usize) {
-        // Voters that check for a leader at the same moments often become candidates together.
+        // Voters whose election timers fire together often become candidates together.
         let looks_often = self.rolling.is_some() && !self.voters[at].leads;
         let next = self.after_on_voter(at, if looks_often { 50 } else { 200 });
         self.schedule(next, SimulatedEvent::VoterTimer(at));

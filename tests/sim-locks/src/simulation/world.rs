@@ -24,9 +24,9 @@ pub(super) enum Fault {
     None,
     /// Renewals are answered without confirming leadership with the other voters.
     NoRound,
-    /// The leader waits no longer than the holder.
+    /// The leader expires a lease at the same time as its holder, without a safety margin.
     NoMargin,
-    /// Times from an earlier term count.
+    /// A new leader keeps timestamps from an earlier term.
     OldTimes,
     /// A renewal joins a round that began before the renewal arrived.
     EarlierRound,
@@ -51,7 +51,7 @@ pub(super) enum SimulatedEvent {
     ToVoter(usize, Message),
     NodeTimer(usize),
     ToNode(usize, VoterReply),
-    /// The next step of a rolling restart, if it is time.
+    /// The next step of a rolling restart, if it is due.
     RestartStep,
 }
 
@@ -160,7 +160,7 @@ impl World {
         world
     }
 
-    /// Runs for `seconds` seconds. An error says what was wrong, and when.
+    /// Runs for `seconds` seconds. An error describes the violation and its time.
     pub(super) fn run(&mut self, seconds: u64) -> Result<(), String> {
         while let Some(Reverse((time, number))) = self.queue.pop() {
             if time > seconds * 1000 * MS {

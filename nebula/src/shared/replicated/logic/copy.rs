@@ -1,7 +1,7 @@
 //! Builds the delta for a peer incrementally. The replica may change between steps.
 //!
-//! Guarantee: the delta yields the state at the start of the copy. Later changes are excluded, and
-//! the store hands over the values that they remove.
+//! Guarantee: the delta is a snapshot of the state at the start of the copy. Later changes are
+//! excluded, and the store preserves the values that they remove for the copy.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::versions::{
 pub(crate) struct DeltaCopy {
     since: Seen,
     until: Seen,
-    /// The progress of each writer whose removals are not fully copied, as a change number.
+    /// A cursor (change number) for each writer whose removals are not fully copied.
     next_removals: BTreeMap<u64, u64>,
     /// The same for values.
     next_values: BTreeMap<u64, u64>,

@@ -40,13 +40,13 @@ pub(crate) struct ReplicatedState {
     hand_over: Option<HandOverState>,
     /// How many fetches peers have made.
     pub(crate) fetches: u64,
-    /// Why the copy on disk is not up to date.
+    /// The error that prevents the on-disk copy from being updated.
     pub(crate) storage_error: Option<String>,
     sent: u64,
     received: u64,
 }
 
-/// What one node sends to another.
+/// A replication message between two nodes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Message {
     /// The sender's random run id.
@@ -68,7 +68,7 @@ pub(crate) enum Content {
 /// The reply to a [`Message`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Answer {
-    /// The receiving node has seen the changes of the sending one up to this number.
+    /// The receiver has seen the sender's changes up to this number.
     Seen(u64),
     /// The receiver cannot apply the changes yet, because it lacks changes that they depend on.
     Behind,
@@ -170,7 +170,8 @@ impl ReplicatedState {
         is_complete
     }
 
-    /// Whether this node has the state that its peers had when it started, as far as it can know.
+    /// Whether this node is fully synced: as far as it can tell, it has the state that its peers
+    /// had when it started.
     pub(crate) fn has_everything(&self) -> bool {
         self.is_synced && !self.sources.have_more()
     }

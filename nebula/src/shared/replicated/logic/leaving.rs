@@ -18,7 +18,7 @@ const MAX_FINAL_PUSH_BYTES: usize = 8 << 20;
 /// A node's state when it began to stop.
 #[derive(Debug, Default)]
 pub(crate) struct HandOverState {
-    /// The number of the node's last own change.
+    /// The number of the node's last local change.
     pub(crate) last: u64,
     /// The node's version vector for other writers.
     pub(crate) seen: Seen,
@@ -29,7 +29,7 @@ pub(crate) struct HandOverState {
 /// One peer's progress in the handover.
 #[derive(Debug, Default)]
 pub(crate) struct HandOverProgress {
-    /// The peer's version vector, as far as is known.
+    /// The peer's last known version vector.
     pub(crate) seen: Seen,
     /// What the peer will also have seen if it acknowledges the in-flight message.
     pub(crate) unconfirmed: Option<Seen>,
@@ -37,7 +37,7 @@ pub(crate) struct HandOverProgress {
     is_different: bool,
     /// Whether the peer has confirmed that the version vectors are equal.
     has_confirmed: bool,
-    /// How many consecutive fetches the peer has started without having seen more than before.
+    /// The number of consecutive fetches that the peer has started without progress.
     repeated: u32,
 }
 

@@ -29,7 +29,7 @@ pub(crate) enum MergeError {
     Full,
 }
 
-/// What is left to merge of a delta.
+/// The unmerged remainder of a delta.
 #[derive(Debug)]
 pub(crate) struct Merge {
     until: Seen,
@@ -38,14 +38,15 @@ pub(crate) struct Merge {
     /// The accounted size of the new values.
     bytes: usize,
     removals: Removals,
-    /// The number of all values of the delta.
+    /// The total number of values in the delta.
     pub(super) received: usize,
 }
 
 #[derive(Debug)]
 enum Removals {
     These(vec::IntoIter<Removal>),
-    /// The values of the store are compared with those that still exist, from `next` on.
+    /// Scans the store from `next` on, and removes the values that the delta no longer lists as
+    /// live.
     AllBut {
         existing: BTreeSet<ChangeId>,
         next: Bound<ChangeId>,

@@ -31,7 +31,7 @@ pub(crate) struct RemovalLog {
 }
 
 impl RemovalLog {
-    /// Remembers a removal. `values` is the number of all values.
+    /// Records a removal. `values` is the total number of values.
     pub(crate) fn add(&mut self, removal: Removal, values: usize) {
         let Removal { by, of } = removal;
         if !self.by.insert((by, of)) {
@@ -54,8 +54,8 @@ impl RemovalLog {
         self.forgotten.add_all(seen);
     }
 
-    /// The end of a part of this range for which [`of_writer`](Self::of_writer) returns about `count` removals
-    /// of each kind.
+    /// The end of the prefix of this range for which [`of_writer`](Self::of_writer) returns about
+    /// `count` removals of each kind.
     pub(crate) fn end_of_part(&self, writer: u64, after: u64, until: u64, count: usize) -> u64 {
         let end = |pairs: &BTreeSet<Pair>| {
             pairs
@@ -79,7 +79,7 @@ impl RemovalLog {
     }
 }
 
-/// The range of the pairs whose first change is one of this writer, after one number and up to another.
+/// The bounds of the pairs whose first change is by `writer`, with a number in `(after, until]`.
 fn pairs_of(writer: u64, after: u64, until: u64) -> (Bound<Pair>, Bound<Pair>) {
     let greatest = ChangeId { writer: u64::MAX, number: u64::MAX };
     let last_of = |number| (ChangeId { writer, number }, greatest);

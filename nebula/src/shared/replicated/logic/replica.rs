@@ -17,7 +17,7 @@ use super::versions::{
 use crate::shared::encoded::Encoded;
 use crate::shared::{MAX_BYTES, SharedError};
 
-/// Up to this size, the changes of a node are sent in one message.
+/// The maximum size of a node's changes that are pushed in one message.
 const MAX_PUSH_BYTES: usize = if cfg!(test) { 1024 } else { 1 << 20 };
 
 /// A node's replica of all counters, registers, sets and maps.
@@ -79,7 +79,7 @@ impl Replica {
         self.replace(change, replaced);
     }
 
-    /// Removes a key. Returns whether it was there.
+    /// Removes a key. Returns whether it was present.
     pub(crate) fn remove(&mut self, place: &ValueLocation) -> bool {
         let removed = self.changes_of(place);
         if removed.is_empty() {

@@ -23,7 +23,7 @@ pub(crate) struct VersionStore {
     bytes: usize,
     /// The keys that have changed since the last [`take_unsaved`](Self::take_unsaved).
     unsaved: Option<BTreeSet<ValueLocation>>,
-    /// While a [copy](super::copy) is made: the values that were removed since its last step.
+    /// During a [copy](super::copy), the values that were removed since its last step.
     pub(super) removed: Option<Vec<(ValueLocation, Version)>>,
 }
 
@@ -62,7 +62,7 @@ impl VersionStore {
         winner(self.objects.get(object, key)).map(|version| &version.value)
     }
 
-    /// The value of several keys that are equal for a program.
+    /// The winning value among several stored keys that the application considers equal.
     pub(crate) fn get_any<'k>(
         &self,
         object: &ObjectId,
@@ -113,7 +113,7 @@ impl VersionStore {
         });
     }
 
-    /// Removes what a change has written, if it is there.
+    /// Removes the value that a change wrote, if present.
     pub(crate) fn remove(&mut self, change: ChangeId) {
         let Some(place) = self.by_change.remove(&change) else { return };
         let mut removed = None;

@@ -12,11 +12,11 @@ use crate::shared::encoded::Encoded;
 pub(crate) struct ChangeId {
     /// A random number for each run of a node, so that no id is ever used twice.
     pub(crate) writer: u64,
-    /// Counted from 1.
+    /// The sequence number, starting at 1.
     pub(crate) number: u64,
 }
 
-/// One change removed the value of another.
+/// Records that one change removed the value of another.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Removal {
     pub(crate) by: ChangeId,
@@ -107,7 +107,7 @@ pub(crate) struct ValueLocation {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Version {
     pub(crate) change: ChangeId,
-    /// The time by the clock of the writer, in milliseconds since the Unix epoch.
+    /// The writer's wall-clock time, in milliseconds since the Unix epoch.
     pub(crate) time: u64,
     pub(crate) value: Encoded,
 }
@@ -125,9 +125,9 @@ impl Version {
 pub(crate) struct Delta {
     /// The version vector that the receiver must already include.
     pub(crate) since: Seen,
-    /// What the receiver has seen after the merge.
+    /// The version vector that the receiver includes after the merge.
     pub(crate) until: Seen,
-    /// The objects of the values.
+    /// The objects that the values belong to.
     pub(crate) objects: Vec<ObjectId>,
     pub(crate) values: Vec<DeltaValue>,
     pub(crate) removed: Removed,
@@ -154,7 +154,7 @@ impl Delta {
     }
 }
 
-/// A value: the position of its object, its key, its change and time, and the value itself.
+/// A value in a delta: its object index, key, change id and timestamp, and the value itself.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct DeltaValue(
     pub(crate) u32,
@@ -164,7 +164,7 @@ pub(crate) struct DeltaValue(
     pub(crate) Encoded,
 );
 
-/// Which values do not exist any more.
+/// The values that were removed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Removed {
     /// An explicit list of removals.
@@ -173,7 +173,7 @@ pub(crate) enum Removed {
     AllBut(Vec<ChangeId>),
 }
 
-/// Values for a delta, with each object once.
+/// Collects the values of a delta, deduplicating their objects.
 #[derive(Debug, Default)]
 pub(crate) struct DeltaBuilder {
     positions: BTreeMap<Arc<ObjectId>, u32>,

@@ -16,7 +16,7 @@ use crate::shared::replicated::logic::versions::{Kind, ObjectId, ValueLocation};
 struct World {
     rng: SmallRng,
     nodes: Vec<ReplicatedState>,
-    /// Messages that arrive late, after their sender has stopped waiting.
+    /// Messages that arrive after their sender has timed out.
     late: Vec<(usize, usize, Message)>,
     runs: u64,
     /// The keys that are never removed.

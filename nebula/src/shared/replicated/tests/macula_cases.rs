@@ -22,10 +22,10 @@ const C: usize = 2;
 /// The orders in which the replicas are merged.
 const ORDERS: [[usize; 3]; 6] = [[A, B, C], [A, C, B], [B, A, C], [B, C, A], [C, A, B], [C, B, A]];
 
-/// What a node does. The node comes first.
+/// An operation. The first field is the node that performs it.
 #[derive(Debug)]
 enum Step {
-    /// Sets the register, when its clock shows this time.
+    /// Sets the register at this wall-clock time.
     Set(usize, u64, &'static str),
     /// Adds to the counter.
     Add(usize, i64),
@@ -39,7 +39,7 @@ enum Step {
     Send(usize, usize),
 }
 
-/// The number of the case, the steps, and what is shown afterwards.
+/// The case number, the steps, and the expected value.
 type Case = (u8, &'static [Step], &'static str);
 
 #[test]
@@ -112,7 +112,7 @@ fn maps_pass_the_cases_of_macula() {
         (13, &[], ""),
         (13, &[Put(A, "k", "1")], "k=1"),
         (13, &[Put(A, "k", "1"), Remove(A, "k")], ""),
-        // Different: a node that still has the key does not bring it back.
+        // Different: a node that still has the key does not resurrect it.
         (13, &[Put(A, "k", "1"), Send(A, B), Remove(A, "k")], ""),
         (13, &[Put(A, "k", "1"), Put(A, "l", "2")], "k=1 l=2"),
         (13, &[Put(A, "k", "1"), Put(A, "k", "2")], "k=2"),
@@ -125,7 +125,7 @@ fn check(kind: Kind, cases: &[Case]) {
     for (number, steps, expected) in cases {
         let mut merged = Vec::new();
         for [x, y, z] in ORDERS {
-            // Pairs of a node and the one that merges what it has. In the end, `x` has everything.
+            // Merges as `(from, to)` pairs. In the end, `x` has all changes.
             let one_by_one = vec![(y, x), (z, x)];
             let grouped = vec![(z, y), (y, x)];
             let repeated = vec![(y, x), (y, x), (z, x), (y, x), (x, x)];
@@ -135,7 +135,7 @@ fn check(kind: Kind, cases: &[Case]) {
                 merges.iter().for_each(|&(from, to)| merge(&mut nodes, from, to));
                 let shown = show(&mut nodes[x], &object);
                 assert_eq!(shown, *expected, "case {number}: {steps:?}, merged by {merges:?}");
-                // With its time.
+                // Compare the timestamps too.
                 merged.push(nodes[x].replica.delta(&Seen::default()).map(|all| all.values));
             }
         }
@@ -173,7 +173,7 @@ fn merge(nodes: &mut [ReplicatedState; 3], from: usize, to: usize) {
     }
 }
 
-/// What users see of an object.
+/// The user-visible value of an object.
 fn show(node: &mut ReplicatedState, object: &Arc<ObjectId>) -> String {
     let store = &node.replica.store;
     let entries = |show: fn((&Encoded, &Encoded)) -> String| {

@@ -18,14 +18,14 @@ use crate::shared::replicated::logic::versions::{
 
 const KINDS: [Kind; 4] = [Kind::COUNTER, Kind::REGISTER, Kind::SET, Kind::MAP];
 
-/// What a node has on its disk.
+/// A node's persisted state.
 type Stored = (Seen, Vec<(ValueLocation, Version)>);
 
 struct World {
     rng: SmallRng,
     nodes: Vec<(u64, Replica)>,
     stored: Vec<Stored>,
-    /// Deltas that were made for a node and have not arrived.
+    /// Deltas in flight, each with its destination node.
     delayed: Vec<(usize, Delta)>,
     writers: u64,
     /// All values that were ever written.
@@ -159,7 +159,7 @@ impl World {
     fn settle(&mut self) -> Seen {
         let mut all = Seen::default();
         self.nodes.iter().for_each(|(_, node)| all.add_all(node.seen()));
-        // First one node gets everything, then the others get it from there.
+        // First one node collects all changes, then the others sync from that node.
         let others = 1..self.nodes.len();
         for (from, to) in
             others.clone().map(|other| (other, 0)).chain(others.map(|other| (0, other)))

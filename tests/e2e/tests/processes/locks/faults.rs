@@ -10,7 +10,7 @@ use crate::locks::cluster::CLIENTS;
 /// The longest time for which a process is suspended, down or partitioned.
 const MAX_FAULT_DURATION: Duration = Duration::from_secs(10);
 
-/// What happens to a process.
+/// A fault of one process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProcessFault {
     /// SIGKILL, and a restart after this time.

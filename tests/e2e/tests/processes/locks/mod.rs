@@ -48,7 +48,7 @@ async fn locks_have_one_holder_when_processes_are_killed_suspended_and_partition
     let seed = env_number("LOCKS_SEED").unwrap_or(now.as_secs());
     let time = Duration::from_secs(env_number("LOCKS_SECONDS").unwrap_or(by_profile(20, 120, 120)));
     let mut dir = tempfile::tempdir().unwrap();
-    // The logs of a failure are kept.
+    // Keep the logs on failure.
     dir.disable_cleanup(true);
     println!("LOCKS_SEED={seed}, with logs in {}", dir.path().display());
 
@@ -60,7 +60,8 @@ async fn locks_have_one_holder_when_processes_are_killed_suspended_and_partition
     while start.elapsed() < time {
         cluster.inject_faults(&FaultRound::draw(&mut draw), &registers.last_client()).await;
         rounds += 1;
-        // Otherwise the next faults follow immediately.
+        // Half of the rounds wait for recovery; after the others, the next faults follow
+        // immediately.
         if draw.below(2) == 0 {
             recoveries.push(recover(&registers).await);
         }
