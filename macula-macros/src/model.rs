@@ -30,7 +30,7 @@ pub(crate) struct ServiceTrait {
     pub(crate) module: Ident,
     /// `::nebula`, or the path that the user has set.
     pub(crate) krate: Path,
-    /// The different paths by which the user wrote `api` in `#[api]`.
+    /// The distinct paths used for the `#[api]` attribute in the source.
     pub(crate) api_paths: Vec<Path>,
     /// Whether client and dispatch can be generated.
     pub(crate) usable: bool,
@@ -63,7 +63,7 @@ pub(crate) struct RejectedMethod {
 /// One `#[api]` method.
 pub(crate) struct ApiMethod {
     pub(crate) ident: Ident,
-    /// With the concrete types of the service.
+    /// The signature, with the service's concrete types substituted.
     pub(crate) sig: Signature,
     pub(crate) marker: Ident,
     pub(crate) wire_name: String,
@@ -94,7 +94,7 @@ impl ApiMethod {
         self.args.iter().find(|argument| argument.is_stream)
     }
 
-    /// The alias of its `ReplyForm`, unless its reply is plain.
+    /// The alias of the method's `ReplyForm`, or `None` for a plain reply.
     pub(crate) fn form(&self) -> Option<TokenStream> {
         let alias = format_ident!("__Form{}", self.index, span = at(self.reply.declared.span()));
         (!self.reply.is_plain()).then(|| quote!(#alias))
@@ -133,7 +133,7 @@ impl ServiceArgs {
 #[derive(Default)]
 pub(crate) struct ApiArgs {
     pub(crate) idempotent: bool,
-    /// For methods with streams.
+    /// The idle timeout of a streaming method.
     pub(crate) idle_ms: Option<u64>,
     pub(crate) calls: CallSettings,
     pub(crate) spawn: bool,
@@ -141,7 +141,7 @@ pub(crate) struct ApiArgs {
     pub(crate) version: Option<u32>,
 }
 
-/// The options that a service sets for all its methods, and a method for itself.
+/// Call options that can be set per service or per method.
 #[derive(Default)]
 pub(crate) struct CallSettings {
     pub(crate) timeout_ms: Option<u64>,
@@ -196,7 +196,7 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
 }
 
 impl CallSettings {
-    /// Parses `option` if it is a call setting. Returns whether it is.
+    /// Parses `option` and returns `true` if it is a call setting.
     fn take(&mut self, option: &AttrOption, errors: &mut CompileErrors) -> bool {
         match option.name.unraw().to_string().as_str() {
             "timeout" => self.timeout_ms = option.duration_ms("2s", errors),

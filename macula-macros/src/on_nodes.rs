@@ -109,7 +109,7 @@ impl RoleChoice {
         }
     }
 
-    /// For each branch, the condition under which a build contains it.
+    /// Returns the `cfg` predicate of each branch.
     fn predicates(&self) -> Vec<TokenStream> {
         let mut before = Vec::new();
         let mut predicates = Vec::new();

@@ -13,7 +13,7 @@ use syn::{Expr, ExprLit, Lit, LitStr, Member, Path, Token};
 use crate::recover::CompileErrors;
 use crate::signature::concrete::Binding;
 
-/// The policies without parameters, and the variants of nebula's `Policy`.
+/// Maps each parameterless policy name to its variant of nebula's `Policy`.
 const POLICIES: [(&str, &str); 5] = [
     ("local_first", "LocalFirst"),
     ("round_robin", "RoundRobin"),
@@ -51,7 +51,7 @@ pub(crate) fn options(tokens: TokenStream, errors: &mut CompileErrors) -> Vec<At
                     reported = true;
                 }
             }
-            // The tokens before the next comma are reported once at most.
+            // Report at most one error for the tokens up to the next comma.
             while !input.is_empty() && !input.peek(Token![,]) {
                 let token: TokenTree = input.parse()?;
                 if !std::mem::replace(&mut reported, true) {
@@ -222,7 +222,7 @@ impl AttrOption {
         self.parsed(EXAMPLE, parse, errors)
     }
 
-    /// The name of the builder method on nebula's descriptions that sets this choice.
+    /// The name of the descriptor builder method that sets this `stragglers` value.
     pub(crate) fn stragglers(&self, errors: &mut CompileErrors) -> Option<Ident> {
         let parse = |text: &LitStr| match text.value().as_str() {
             choice @ ("cancel" | "finish") => Ok(format_ident!("stragglers_{choice}")),
@@ -231,8 +231,8 @@ impl AttrOption {
         self.parsed("finish", parse, errors)
     }
 
-    /// The name of the builder method on nebula's descriptions that sets this flag, which is also
-    /// the flag's name. Reports an error if the opposite flag was already set (`said`).
+    /// The name of the descriptor builder method that sets this flag, which is also the flag's
+    /// name. Reports an error if the opposite flag was already set (`said`).
     pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut CompileErrors) -> Option<Ident> {
         self.flag(errors);
         if said.is_some() {

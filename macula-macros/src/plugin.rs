@@ -45,7 +45,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
 
 const NOT_AN_IMPL: &str = "`#[plugin]` can only be applied to `impl Plugin for ..`";
 
-/// The path of nebula.
+/// The path to the `nebula` crate.
 fn krate(args: TokenStream, errors: &mut CompileErrors) -> TokenStream {
     let mut krate = None;
     for option in options::options(args, errors) {

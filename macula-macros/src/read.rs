@@ -121,7 +121,7 @@ fn take_api(
     apis
 }
 
-/// What identifies a method in the generated code.
+/// Identifies a method in the generated code.
 struct Position {
     index: u16,
     marker: Ident,

@@ -140,7 +140,7 @@ pub(crate) fn at(place: Span) -> Span {
     Span::call_site().located_at(place)
 }
 
-/// Moves all tokens to [`at`] of `place`.
+/// Respans all tokens to [`at`] of `place`.
 pub(crate) fn moved_to(place: Span, tokens: impl ToTokens) -> TokenStream {
     let moved = tokens.into_token_stream().into_iter().map(|mut token| {
         if let TokenTree::Group(group) = &token {

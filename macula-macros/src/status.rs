@@ -50,7 +50,7 @@ struct DataField {
     ty: Type,
 }
 
-/// Parses the variants and the path of nebula; `None` if the status cannot be derived.
+/// Parses the variants and the path to the `nebula` crate; `None` if the status cannot be derived.
 fn read(
     input: &DeriveInput,
     errors: &mut CompileErrors,
@@ -184,7 +184,7 @@ fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> To
     }
 }
 
-/// A `match` with these arms, or without arms for a type without values.
+/// A `match` with these arms, or an empty `match` for an uninhabited type.
 fn matched(cases: &[StatusCase], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
     match cases {
         [] => quote!(match *self {}),
@@ -242,8 +242,8 @@ fn shown(cases: &[StatusCase]) -> Option<TokenStream> {
     })
 }
 
-/// The `where` clauses of the two `impl`s. With type parameters, they require what the variants
-/// use; otherwise the concrete types are checked.
+/// The `where` clauses of the two `impl`s. A generic type gets the bounds that its variants need;
+/// otherwise the concrete types are checked.
 fn clauses(
     input: &DeriveInput,
     cases: &[StatusCase],

@@ -22,7 +22,7 @@ pub(crate) fn client(service: &Ident) -> Ident {
     Ident::new(&format!("{}Client", service.unraw()), at(service.span()))
 }
 
-/// `Users` → `__users`, the hidden module of the markers.
+/// `Users` → `__users`, the hidden module that holds the marker types.
 pub(crate) fn module(service: &Ident) -> Ident {
     Ident::new(&format!("__{}", snake(service)), at(service.span()))
 }
@@ -208,7 +208,7 @@ pub(crate) fn type_arguments(segment: &PathSegment) -> Vec<&Type> {
     types.collect()
 }
 
-/// Splits the input into the path of nebula and the rest.
+/// Splits the input into the path to the `nebula` crate and the remaining tokens.
 ///
 /// # Errors
 ///

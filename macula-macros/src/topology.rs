@@ -113,7 +113,7 @@ impl Parse for TopologyInput {
             false => format_ident!("topology"),
         };
         let path = input.parse().map_err(|error: Error| Error::new(error.span(), FORM))?;
-        // Accepts the `;` of an item, in addition to the one after the macro.
+        // Accept a trailing `;` inside the macro call, as well as after it.
         input.parse::<Option<Token![;]>>()?;
         match input.is_empty() {
             true => Ok(Self { attrs, vis, name, path }),
@@ -122,7 +122,7 @@ impl Parse for TopologyInput {
     }
 }
 
-/// Checks that the path of nebula is absolute, since it is used one module deeper.
+/// Checks that the path to the `nebula` crate is absolute, because it is used in a nested module.
 fn absolute(krate: &TokenStream) -> syn::Result<()> {
     match krate.clone().into_iter().next() {
         Some(TokenTree::Ident(first)) if first != "crate" => Err(Error::new(
@@ -147,7 +147,7 @@ fn nodes(path: &str) -> Result<NodeTags, String> {
     };
     let read = || -> io::Result<String> {
         let mut text = String::new();
-        // One byte more than the limit detects larger files.
+        // Read one byte past the limit to detect an oversized file.
         let file = File::open(Path::new(&base).join(path))?;
         file.take(MAX_FILE + 1).read_to_string(&mut text)?;
         Ok(text)

@@ -294,7 +294,8 @@ impl<'a> SelectorParser<'a> {
         if name.is_empty() {
             return Err((start, SelectorFault::NameExpected { sigil }));
         }
-        // As two clauses, `@db@host` would require two names of one node and so never match.
+        // Parsed as two clauses, `@db@host` would require a node to have two names, and never
+        // match.
         if sigil == '@' && self.rest().starts_with('@') {
             let whole = self.rest().find(|c| c != '@' && !is_bare(c));
             let host = self.rest().get(..whole.unwrap_or(self.rest().len())).unwrap_or_default();
@@ -415,8 +416,8 @@ mod tests {
         }
     }
 
-    /// The other cases of the list (functions, variables and lists in place of a selector) are
-    /// covered by types here, or when the attribute is compiled.
+    /// The remaining conformance cases (functions, variables and lists in place of a selector) are
+    /// covered by the type system, or when the attribute is compiled.
     #[test]
     fn parse_follows_the_conformance_list() {
         for (case, text, expected) in [

@@ -95,7 +95,7 @@ mod tests {
 
     use super::*;
 
-    /// The definition of the distance, which takes exponential time.
+    /// Naive reference implementation of the edit distance, in exponential time.
     fn slow(a: &[char], b: &[char]) -> usize {
         match (a, b) {
             ([], rest) | (rest, []) => rest.len(),

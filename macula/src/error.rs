@@ -15,7 +15,7 @@ pub enum StartError {
     Bind {
         /// The address.
         addr: SocketAddr,
-        /// The error of the operating system.
+        /// The underlying OS error.
         source: io::Error,
     },
     /// The [TCP port of a relay](crate::MeshBuilder::relay_tcp) is in use, not permitted or not
@@ -24,7 +24,7 @@ pub enum StartError {
     BindTcp {
         /// The address.
         addr: SocketAddr,
-        /// The error of the operating system.
+        /// The underlying OS error.
         source: io::Error,
     },
     /// The advertised address is not a valid node address.
@@ -66,7 +66,7 @@ pub enum StartError {
          shared runtime"
     )]
     Thread {
-        /// The error of the operating system.
+        /// The underlying OS error.
         source: io::Error,
     },
     /// The seeds cannot be read or are invalid.

@@ -286,7 +286,7 @@ fn records() -> Vec<Vec<u8>> {
         let sealed = SignedRecord::seal(record, REALM, |bytes| key().sign(bytes));
         sealed.map(|sealed| sealed.bytes().to_vec()).unwrap_or_default()
     };
-    // The maximum number of entries in a small encoding.
+    // The maximum number of entries, each with a short encoding.
     let pair = |n: u8| (char::from(b'a' + n).to_string(), "");
     let terse = ServiceRecord {
         name: "s".into(),

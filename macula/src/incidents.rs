@@ -100,9 +100,9 @@ incident_kinds! {
     ServiceFailed = "service_failed",
     /// This node's Raft voter has stopped voting.
     VoterStopped = "voter_stopped",
-    /// This node's Raft voter grants no locks until an obstacle clears.
+    /// This node's Raft voter is temporarily blocked from granting locks.
     VoterWaits = "voter_waits",
-    /// The bridge of this node cannot offer this import, such as `Stock@hq`, or this export.
+    /// This node's bridge cannot offer the named import, such as `Stock@hq`, or export.
     MissingImport = "missing_import",
     /// A kind introduced by a later release.
     Other = "other",

@@ -30,8 +30,8 @@ pub struct Limits {
     /// Connections with calls count towards the limit, but are never closed because of it.
     pub kept_connections: usize,
     /// Time without calls in either direction after which a surplus connection may be closed: 20 s,
-    /// and at least 3 s. A value below the SWIM suspicion timeout, about ten seconds, closes the
-    /// connection on which a wrongly suspected node would be pinged.
+    /// and at least 3 s. With a value below the SWIM suspicion timeout, about ten seconds, the
+    /// connection to a wrongly suspected node closes before that node can be pinged on it.
     pub unused_connection_time: Duration,
     /// Maximum number of running or queued calls from one peer: 8192.
     pub max_calls_per_peer: usize,
@@ -87,7 +87,7 @@ pub(crate) const DIRECTORY_BODY: usize = 4 << 20;
 /// Backpressure threshold: callers wait while the lane has more unsent bytes than this, excluding
 /// the batch being written: 1 MiB.
 pub(crate) const LANE_HIGH_WATER: usize = 1 << 20;
-/// A peer counts as not reading if its lane has more unsent bytes than this, excluding the batch
+/// A peer is considered stalled if its lane has more unsent bytes than this, excluding the batch
 /// being written: 64 MiB.
 pub(crate) const LANE_CAPACITY: usize = 64 << 20;
 /// Maximum number of in-flight body streams per peer: 64.

@@ -79,14 +79,15 @@ pub(crate) struct MeshInner {
     pub(crate) is_hidden: bool,
     /// Permits for hidden nodes that connect to this node.
     hidden_peers: Arc<Semaphore>,
-    /// Locked as long as the node runs.
+    /// The key file lock, held while the node runs.
     key_lock: Mutex<Option<File>>,
     pub(crate) realm: Realm,
     pub(crate) limits: Limits,
     /// None if the I/O runs on the caller's runtime.
     pub(crate) io: Option<IoThread>,
     pub(crate) endpoint: Endpoint,
-    /// The node listens on all addresses, and did not know at the start which one its peers can reach.
+    /// The node listens on all addresses, and did not know at startup which one is reachable by
+    /// peers.
     is_addr_guess: AtomicBool,
     /// Locked while the advertised address is being determined.
     settling_addr: tokio::sync::Mutex<()>,
@@ -94,11 +95,11 @@ pub(crate) struct MeshInner {
     shared_key: Mutex<SharedKeyDetector>,
     pub(crate) admissions: Arc<Semaphore>,
     pub(crate) membership: MembershipHandle,
-    /// Runs the calls of other nodes.
+    /// Serves incoming calls.
     pub(crate) server: Arc<RpcServer>,
     /// Held across each read-modify-write of the service table.
     changing_services: Mutex<()>,
-    /// While this is not zero, changes of the services are not published to other nodes.
+    /// While nonzero, service changes are not published to other nodes.
     service_holds: AtomicUsize,
     me: Mutex<Member>,
     pub(crate) pool: Mutex<ConnectionPool>,
@@ -319,7 +320,7 @@ pub(crate) struct ClusterState {
 }
 
 impl ClusterState {
-    /// Creates the state of a node that knows no other one. A hidden node is in no directory.
+    /// Creates the initial state, with no peers. A hidden node is not listed in any directory.
     fn new(own: SignedRecord, is_hidden: bool) -> Self {
         let (me, now) = (own.record().node, Instant::now());
         let mut replica = DirectoryReplica::default();

@@ -24,9 +24,9 @@ pub struct PeerState {
     pub connected: bool,
     /// The peer is unresponsive, or the last dials failed. It should be chosen last.
     pub suspect: bool,
-    /// This node's calls that are waiting for a reply from the peer.
+    /// The number of in-flight calls from this node to the peer.
     pub in_flight: usize,
-    /// Replies and deadline extensions that arrived after their callers had gone.
+    /// Replies and deadline extensions that arrived after the caller abandoned the call.
     pub late_replies: u64,
     /// The load that the peer reported with a reply in the last two seconds, else 0: its running or
     /// queued remote calls, excluding the answered call.

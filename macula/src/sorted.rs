@@ -1,4 +1,4 @@
-//! Former replacements for the sorted collections and the sort of `std`.
+//! Deprecated replacements for the sorted collections and sort functions of `std`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, btree_map};

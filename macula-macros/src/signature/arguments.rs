@@ -15,15 +15,15 @@ const WHAT: &str = "an argument";
 /// An argument other than `self` and the context.
 pub(crate) struct Argument {
     pub(crate) name: Ident,
-    /// Without named lifetimes.
+    /// The declared type, with named lifetimes erased.
     pub(crate) declared: Type,
     pub(crate) spelling: Type,
     /// For a stream, the type of its items.
     pub(crate) sent: Type,
     pub(crate) is_stream: bool,
-    /// The expression with which the client turns the declared value into the sent one.
+    /// The client-side expression that converts the declared value to the sent type.
     pub(crate) send: TokenStream,
-    /// The statements with which the server turns the sent variable into the declared one.
+    /// The server-side statements that convert the sent variable to the declared type.
     pub(crate) receive: TokenStream,
 }
 

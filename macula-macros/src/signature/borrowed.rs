@@ -30,7 +30,7 @@ pub(super) fn spelling(ty: &Type) -> Type {
     rewrite(ty, &mut |ty| target(ty).map(owned_spelling))
 }
 
-/// The same for the type behind a reference: `String` for `str`.
+/// Like [`spelling`], but takes the referent type: `String` for `str`.
 pub(super) fn owned_spelling(target: &Type) -> Type {
     match spelling(bare(target)) {
         Type::Slice(slice) => {
@@ -68,7 +68,7 @@ pub(super) fn owned_sent(target: &Type) -> Type {
     }
 }
 
-/// The implementation that copies and lends the type behind a reference.
+/// The `Lends` implementation that converts the referent type to and from its owned form.
 pub(super) fn as_borrowed(target: &Type) -> TokenStream {
     let is_cloned = match bare(target) {
         Type::Slice(slice) => is_primitive(&slice.elem),
@@ -97,8 +97,8 @@ pub(super) fn copy(ty: &Type, name: &Ident) -> Option<TokenStream> {
     convert(ty, &quote!(&#name), Direction::Copy)
 }
 
-/// The statements that shadow the sent variable `name` by one of the declared type. `None` also if
-/// references nest deeper than in `Option<&[&str]>`.
+/// The statements that shadow the sent variable `name` with a variable of the declared type.
+/// Returns `None` as [`copy`] does, and also if references nest deeper than in `Option<&[&str]>`.
 pub(super) fn lend(ty: &Type, name: &Ident) -> Option<TokenStream> {
     let lent = |ty, value| convert(ty, &value, Direction::Lend);
     let option = quote!(::core::option::Option);

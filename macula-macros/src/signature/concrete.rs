@@ -30,7 +30,7 @@ impl Parse for Binding {
 /// A trait with concrete types.
 #[derive(Default)]
 pub(crate) struct Concrete {
-    /// In the order of the trait, each with its first bound.
+    /// The type parameters in declaration order, each with its first bound.
     parameters: Vec<(Binding, Option<syn::Path>)>,
     pub(crate) associated: Vec<Binding>,
 }
@@ -84,7 +84,7 @@ impl Concrete {
         self.with_arguments(name, &[])
     }
 
-    /// The same as a bound: `Store<u64, Error = String>`.
+    /// The trait as a bound: `Store<u64, Error = String>`.
     pub(crate) fn bound(&self, name: &Ident) -> TokenStream {
         self.with_arguments(name, &self.associated)
     }
@@ -137,7 +137,8 @@ impl Concrete {
     }
 }
 
-/// The trait that `T::Name` is taken to mean: the first bound of `T` that is not a common marker.
+/// The trait that `T::Name` is assumed to refer to: the first bound of `T` that is not a common
+/// marker trait.
 fn first_bound(item: &ItemTrait, name: &Ident) -> Option<syn::Path> {
     let own = item.generics.type_params().filter(|it| it.ident == *name).flat_map(|it| &it.bounds);
     let predicates = item.generics.where_clause.iter().flat_map(|clause| &clause.predicates);

@@ -11,26 +11,26 @@ use super::{borrowed, sendable, streams};
 use crate::recover::CompileErrors;
 use crate::syntax::{self, bare, last_segment, reply_type};
 
-/// How a method is asynchronous.
+/// The async form of a method.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Style {
     AsyncFn,
-    /// It returns `impl Future`.
+    /// The method returns `impl Future`.
     Future,
-    /// It returns a boxed future, as after `#[async_trait]`.
+    /// The method returns a boxed future, as `#[async_trait]` generates.
     BoxedFuture,
-    /// It returns a stream directly.
+    /// The method returns a stream directly.
     Stream,
 }
 
-/// What a method returns when it is awaited.
+/// The output type of an awaited method.
 pub(crate) struct Reply {
     pub(crate) style: Style,
-    /// Without named lifetimes.
+    /// The declared type, with named lifetimes erased.
     pub(crate) declared: Type,
     pub(crate) spelling: Type,
-    /// With any stream replaced by a nameable type. The compiler decides how errors and items are
-    /// sent.
+    /// The reply type with any stream replaced by a nameable type. The compiler decides how errors
+    /// and items are sent.
     pub(crate) sent: Type,
     /// For a borrowed reply, the expression that copies the [variable](Self::variable).
     pub(crate) copy: Option<TokenStream>,
@@ -78,7 +78,7 @@ impl Reply {
         (self.is_plain() || result.is_some_and(|(value, _)| is_plain(value))).then_some(false)
     }
 
-    /// Whether it is spelled `Result<T, E>`.
+    /// Whether the reply is written as `Result<T, E>`.
     pub(crate) fn is_result(&self) -> bool {
         self.error().is_some()
     }
@@ -89,7 +89,7 @@ impl Reply {
         result_arguments(&self.spelling)?.1
     }
 
-    /// Whether it may be a stream that borrows from the service or the arguments.
+    /// Whether the reply may be a stream that borrows from the service or the arguments.
     pub(crate) fn may_borrow(&self) -> bool {
         let declared = &self.declared;
         streams::reply_item(declared).is_some()
@@ -137,7 +137,7 @@ fn check_item(item: &Type, errors: &mut CompileErrors) {
     error.inspect(|error| check_error(error, errors));
 }
 
-/// An error may be any `'static` type that both nodes know.
+/// Validates an error type, which may be any `'static` type known to both nodes.
 fn check_error(error: &Type, errors: &mut CompileErrors) {
     rewrite(error, &mut |ty| {
         let is_rejected = match ty {
@@ -171,7 +171,7 @@ fn copy_value(declared: &Type, value: &Type, errors: &mut CompileErrors) -> Opti
     })
 }
 
-/// Replaces the value of a `Result`, or the whole of any other type.
+/// Replaces the `Ok` type of a `Result`, or the whole type if it is not a `Result`.
 fn with_value(ty: &Type, value: &Type) -> Type {
     if result_arguments(ty).is_none() {
         return value.clone();

@@ -10,7 +10,7 @@ use crate::syntax::{bare, last_segment, type_arguments};
 pub(crate) type Bounds = Punctuated<TypeParamBound, Token![+]>;
 type Replace<'f> = dyn FnMut(&Type) -> Option<Type> + 'f;
 
-/// Replaces the outermost types for which `replace` returns another one.
+/// Rewrites the outermost types for which `replace` returns a replacement.
 pub(crate) fn rewrite(ty: &Type, replace: &mut Replace<'_>) -> Type {
     let mut ty = ty.clone();
     in_type(&mut ty, replace);
@@ -60,7 +60,7 @@ fn in_path(path: &mut Path, replace: &mut Replace<'_>) {
     }
 }
 
-/// Whether the type or one inside it matches.
+/// Whether the type or any nested type matches.
 pub(crate) fn any(ty: &Type, matches: impl Fn(&Type) -> bool) -> bool {
     let mut found = false;
     rewrite(ty, &mut |ty| {
@@ -109,7 +109,7 @@ pub(crate) fn bound<'b>(bounds: &'b Bounds, name: &str) -> Option<&'b PathSegmen
     })
 }
 
-/// The bound with this name of `impl Trait`.
+/// The named bound of an `impl Trait` type.
 pub(crate) fn impl_bound<'t>(ty: &'t Type, name: &str) -> Option<&'t PathSegment> {
     let Type::ImplTrait(opaque) = bare(ty) else { return None };
     bound(&opaque.bounds, name)
@@ -142,8 +142,8 @@ pub(crate) fn boxed<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
     })
 }
 
-/// The arguments of a type whose name ends in `Result`: its value, and its error unless an alias
-/// fixes that.
+/// The arguments of a type whose name ends in `Result`: the `Ok` type, and the error type unless an
+/// alias fixes it.
 pub(crate) fn result_arguments(ty: &Type) -> Option<(&Type, Option<&Type>)> {
     let last = last_segment(ty).filter(|last| last.ident.to_string().ends_with("Result"))?;
     let arguments = type_arguments(last);

@@ -10,7 +10,7 @@ fn derived(item: TokenStream) -> String {
     }
 }
 
-/// The errors about `item`, for which the `impl` must still be generated.
+/// Returns the compile errors for `item`, whose `impl` must still be generated.
 fn faults(item: TokenStream) -> Vec<String> {
     let text = derived(item);
     assert!(text.contains("IntoStatus for"), "{text}");

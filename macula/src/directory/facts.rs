@@ -430,14 +430,14 @@ mod tests {
         let one = one.prop_map(|(n, wide, incarnation, seq, age_ms, len)| {
             let high = if wide { u64::MAX - 10 } else { 0 };
             let (incarnation, seq) = (incarnation + high, seq + high);
-            // As with a correct node, equal stamps have equal bytes.
+            // Equal stamps imply equal bytes, as for a well-behaved node.
             let bytes = vec![incarnation.wrapping_mul(5).wrapping_add(seq) as u8; len].into();
             LoadReportBatchEntry { node: id(n), incarnation, seq, age_ms, bytes }
         });
         prop::collection::vec(one, 0..60)
     }
 
-    /// Returns entries of correct nodes: those with equal stamps are equal.
+    /// Generates entries of well-behaved nodes: equal stamps imply equal entries.
     fn distinct() -> impl Strategy<Value = Vec<LoadReportBatchEntry>> {
         entries().prop_map(|mut entries| {
             entries.sort_by_key(|entry| (entry.node, entry.incarnation, entry.seq));

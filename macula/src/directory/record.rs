@@ -124,7 +124,7 @@ pub struct MethodRecord {
 }
 
 impl NodeRecord {
-    /// Returns the pair that decides which of two records of one node is newer.
+    /// Returns the `(incarnation, version)` pair that orders a node's records.
     pub(crate) fn stamp(&self) -> (u64, u64) {
         (self.incarnation, self.version)
     }

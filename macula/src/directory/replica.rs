@@ -61,7 +61,7 @@ pub(crate) enum RecordInsertResult {
     Full,
 }
 
-/// The version of the record of a node in a replica.
+/// A digest entry: the version of one node's record in a replica.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct NodeRecordVersion {
     pub(crate) node: NodeId,
@@ -339,8 +339,8 @@ mod tests {
         NodeId::from_bytes(bytes)
     }
 
-    /// Returns the record of node `n` with that stamp. As with a correct node, equal stamps mean
-    /// equal records.
+    /// Returns the record of node `n` with that stamp. Equal stamps imply equal records, as for a
+    /// well-behaved node.
     fn sealed(n: u32, incarnation: u64, version: u64) -> SignedRecord {
         let record = NodeRecord {
             node: id(n),

@@ -199,7 +199,7 @@ mod tests {
         let more = first.after([(NodeId::from_bytes([4; 32]), Some(serving(4, &[9])))].into());
         assert_eq!(ids(&more, 9), [3, 4]);
         assert!(same(&more, 7) && same(&more, 8) && !same(&more, 9));
-        // The new record of a node with the same methods may have another name.
+        // A new record with the same methods still replaces the list: the node's name may differ.
         let anew = first.after([(NodeId::from_bytes([3; 32]), Some(serving(3, &[9])))].into());
         assert_eq!(ids(&anew, 9), [3]);
         assert!(!same(&anew, 9) && same(&anew, 8));

@@ -23,9 +23,9 @@ pub(crate) type KnownAddrs = BTreeMap<SocketAddr, Option<NodeId>>;
 #[derive(Debug)]
 pub(crate) struct JoinRetries {
     name: String,
-    /// The expected node, if its id is known. No other node counts.
+    /// The expected node, if its id is known. Other nodes are ignored.
     expected: Option<NodeId>,
-    /// The addresses may change.
+    /// The seed is a host name, so its addresses may change.
     is_name: bool,
     known_addrs: KnownAddrs,
     failures: u32,
@@ -123,8 +123,8 @@ impl JoinRetries {
         self.outcome.as_deref()
     }
 
-    /// Records that this node is part of a cluster, so a member was at this seed, whichever side
-    /// dialled.
+    /// Records that this node is part of a cluster, which implies that this seed had a member,
+    /// whichever side dialled.
     pub(crate) fn expect_member(&mut self) {
         self.was_member = true;
     }
@@ -311,7 +311,7 @@ mod tests {
         let later = now + SECOND * 2;
         assert_eq!(wait(&seed, &live_nodes(&[7], &[]), later), None);
         assert_eq!(wait(&seed, &live_nodes(&[8], &[]), later), Some(0));
-        // A node that did not answer there the last time has another address.
+        // The node did not answer the last attempt at this address, so it must have moved.
         seed.finish(result(&[1], &[], &[1]), &live_nodes(&[], &[]), later, 1.0);
         assert_eq!(wait(&seed, &live_nodes(&[7], &[]), later), Some(1));
     }

@@ -50,7 +50,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers on a socket: two records for one name, and no records for all others.
+    /// A mock DNS server that returns two records for one name, and none for any other.
     async fn server(socket: UdpSocket) {
         let mut buffer = [0; 1500];
         loop {

@@ -30,7 +30,7 @@ pub(crate) struct LanDiscovery {
     daemon: ServiceDaemon,
     realm: Realm,
     port: u16,
-    /// The random name of the announcement of this node.
+    /// This node's random mDNS instance name.
     name: String,
     announced_on: Option<u64>,
     found: FoundNodes,

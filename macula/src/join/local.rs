@@ -150,7 +150,7 @@ impl RealmDir {
         Ok(found.into_iter().copied().collect())
     }
 
-    /// Returns the known programs of the nodes in this directory.
+    /// Returns the program name of each node in this directory, where known.
     pub(crate) fn programs(&self) -> BTreeMap<NodeId, String> {
         program_file::list(&self.path)
     }
@@ -177,7 +177,7 @@ impl RealmDir {
         };
         match finished {
             Ok(true) => {
-                // In a realm that an operator configured, all nodes belong together.
+                // In an explicitly configured realm, all nodes are meant to form one cluster.
                 if self.path.ends_with(DEFAULT_REALM) {
                     program_file::write_sibling(&path);
                 }
@@ -196,7 +196,7 @@ impl RealmDir {
 }
 
 impl AddressFile {
-    /// Returns whether the file is still at the path where other nodes search for it.
+    /// Returns whether the file still exists at its published path.
     pub(crate) fn is_present(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok()
     }

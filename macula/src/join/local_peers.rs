@@ -36,7 +36,7 @@ impl OwnAddressFiles {
         self.published.lock().clear();
     }
 
-    /// Returns whether the file in this directory is in place.
+    /// Returns whether this node's address file exists in this directory.
     fn is_in(&self, base: &RuntimeDir) -> bool {
         self.published.lock().get(base).is_some_and(AddressFile::is_present)
     }
@@ -59,9 +59,9 @@ pub(crate) struct LocalDiscovery {
     itself: Option<(NodeId, SocketAddr)>,
     place: Arc<OwnAddressFiles>,
     directories: BTreeMap<RuntimeDir, RealmDir>,
-    /// Why no directory is usable, once that has been logged.
+    /// The error that makes all directories unusable, set once it has been logged.
     fault: Option<String>,
-    /// The realm is the default one, and no node of another program has been found in it yet.
+    /// True in the default realm until a node of another program is found.
     checks_programs: bool,
 }
 

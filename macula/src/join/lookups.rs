@@ -19,8 +19,8 @@ use tokio::time::Instant;
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::sync::Mutex;
 
-/// How long an unreceived result is cached. Longer than a seed's backoff and than the lookups of
-/// the seeds before it.
+/// How long an unclaimed result is cached. Longer than a seed's backoff, and than the lookups of
+/// the preceding seeds.
 const RESULT_LIFETIME: Duration = Duration::from_secs(60);
 /// A result is cached only if there are at most this many hosts.
 const MAX_HOSTS: usize = 1024;
@@ -296,7 +296,7 @@ mod tests {
             let open = lookups.hosts.lock().len();
             let _ = sender.send((looked.map(|looked| looked.is_err()), open));
         });
-        // Only a failure takes that long.
+        // The timeout is reached only if the test fails.
         assert_eq!(receiver.recv_timeout(10 * SECOND), Ok((Some(true), 0)));
     }
 
@@ -316,7 +316,7 @@ mod tests {
             let (lookups, name) = (&lookups, format!("h{host}"));
             async move { lookups.run(&name, looked).await }
         };
-        // Each host has three seeds, for example.
+        // Simulate three seeds per host.
         let hosts =
             (0..MAX_CONCURRENT_ATTEMPTS + 1).cycle().take(3 * (MAX_CONCURRENT_ATTEMPTS + 1));
         let all = join_all(hosts.clone().map(lookup)).await;

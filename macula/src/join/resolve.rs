@@ -237,7 +237,7 @@ mod tests {
         found.map(shown).map_err(|error| error.to_string())
     }
 
-    /// Knows one host. The lookups of all other hosts wait for the semaphore.
+    /// Resolves one host immediately. Lookups of all other hosts block on the semaphore.
     #[derive(Debug)]
     struct Queue(HostLookups<Vec<SocketAddr>>, Arc<Semaphore>);
 
@@ -362,7 +362,7 @@ mod tests {
         }
         assert_eq!(found(&table, "site").await.unwrap().len(), 64);
         assert_eq!(table.peak_concurrency(), 8);
-        // A host whose lookup hangs does not hide the others.
+        // A hanging lookup does not prevent the other hosts from being returned.
         let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 7, "silent.site")
             .srv("_macula._udp.site", 1, 0, 7, "b.site")

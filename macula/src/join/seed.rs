@@ -82,7 +82,7 @@ pub enum SeedError {
     File {
         /// The file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying OS error.
         source: io::Error,
     },
     /// A seed file is too large. This is fatal at startup. A running node keeps the seeds that it
@@ -137,7 +137,7 @@ impl Seed {
         }
     }
 
-    /// The port, unless DNS names another one.
+    /// The port to dial, unless an SRV record overrides it.
     pub(crate) const fn port(&self) -> u16 {
         match &self.place {
             SeedLocation::Address(addr) => addr.port(),
@@ -146,7 +146,7 @@ impl Seed {
         }
     }
 
-    /// Returns the address if the seed is written as one.
+    /// Returns the address if the seed is an IP literal.
     pub(crate) fn literal(&self) -> Option<SocketAddr> {
         match self.place {
             SeedLocation::Address(addr) => Some(addr),
@@ -290,7 +290,7 @@ pub(crate) struct SrvRecord {
 /// Sorts the records as RFC 2782 requires: lower priorities first, and in weighted random order
 /// within a priority. A record of weight 0 has a very small chance of preceding weighted ones.
 pub(crate) fn order_srv_records(mut records: Vec<SrvRecord>, rng: &mut impl Rng) -> Vec<SrvRecord> {
-    // Records without a weight come first, in random order, so that only the draw 0 selects them.
+    // Zero-weight records come first, in random order, so that only a draw of 0 selects them.
     let mut keyed: Vec<_> = records.drain(..).map(|record| (rng.random::<u64>(), record)).collect();
     keyed.sort_by_key(|(key, record)| (record.priority, record.weight != 0, *key));
     let mut rest: Vec<_> = keyed.into_iter().map(|(_, record)| record).collect();
@@ -466,7 +466,7 @@ mod tests {
         SrvRecord { priority, weight, port: 9443, target: target.into() }
     }
 
-    /// Returns how often each of these records is the first.
+    /// Counts how often each record is ordered first.
     fn first(records: &[SrvRecord], draws: u64) -> Vec<usize> {
         let mut times = vec![0; records.len()];
         for seed in 0..draws {
@@ -491,7 +491,7 @@ mod tests {
         let times = first(&[record(1, 1, "a"), record(1, 3, "b"), record(2, 100, "c")], 4000);
         assert!((900..1100).contains(&times[0]), "expected 25% of 4000: {times:?}");
         assert_eq!(times[2], 0);
-        // A record of weight 0 is selected by one number in 101.
+        // A zero-weight record is selected with probability 1/101.
         let times = first(&[record(1, 100, "a"), record(1, 0, "b")], 10_000);
         assert!((50..200).contains(&times[1]), "expected 1% of 10 000: {times:?}");
         // If no record has a weight, all have the same probability.

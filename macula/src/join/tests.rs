@@ -49,7 +49,7 @@ impl Site {
         seeds.iter().fold(self.node(host), |node, seed| node.seed(*seed)).start().await.unwrap()
     }
 
-    /// Cuts all links between the hosts `these` and the hosts `those`.
+    /// Partitions the hosts in `these` from the hosts in `those`.
     fn cut(&self, these: &[u8], those: &[u8]) {
         for (one, other) in these.iter().flat_map(|one| those.iter().map(move |other| (one, other)))
         {
@@ -62,7 +62,7 @@ fn size(mesh: &Mesh) -> usize {
     mesh.view().nodes().len()
 }
 
-/// Waits until each of the nodes knows `count` nodes. Returns the time that it took.
+/// Waits until each node sees `count` nodes, and returns the elapsed time.
 async fn reach(nodes: &[&Mesh], count: usize) -> Duration {
     let began = Instant::now();
     for node in nodes {
@@ -180,7 +180,7 @@ async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
         ["10.0.0.1:9443", "10.0.0.1", "10.0.0.2:9443", "site", "site:9443", "10.0.0.3:9443"];
     let c = site.start(3, &seeds).await;
     reach(&[&a, &b, &c], 3).await;
-    // In the second round each name has an address that belongs to the node itself.
+    // By the second round, each name is known to include one of the node's own addresses.
     tokio::time::sleep(60 * SECOND).await;
     let (before, asked) = (dials(&c), site.names.asked("site"));
     tokio::time::sleep(600 * SECOND).await;
@@ -200,9 +200,8 @@ async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
     assert_eq!(targets, ["10.0.0.99:9443", "nowhere"], "{tried:?}");
 }
 
-/// CL-4: two halves without knowledge of each other, as after a partition that lasted longer than
-/// lost members are remembered, find each other through a name at which each half already has a
-/// member.
+/// CL-4: two halves of a cluster that do not know each other, as after a partition that outlasted
+/// the retention of lost members, merge through a name that resolves to members of both.
 #[tokio::test(start_paused = true)]
 async fn partitions_without_shared_members_merge_through_a_name() {
     let all = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
@@ -214,7 +213,7 @@ async fn partitions_without_shared_members_merge_through_a_name() {
     reach(&nodes, 2).await;
     tokio::time::sleep(HOUR / 12).await;
     assert_eq!(nodes.map(size), [2; 4]);
-    // An unreachable half of a seed is not a failure to join.
+    // A partially unreachable seed is not a join failure.
     assert!(nodes.iter().all(|node| tried(node).is_empty()));
     site.network.heal();
     let took = reach(&nodes, 4).await;
@@ -223,8 +222,8 @@ async fn partitions_without_shared_members_merge_through_a_name() {
     assert_eq!(nodes.map(size), [4; 4]);
 }
 
-/// A member that answers at an address that its record does not contain does not end the attempt.
-/// The node at the next address may not know the cluster.
+/// A member answering at an address that its record does not list does not finish the attempt,
+/// because the node at the next address may not know the cluster.
 #[tokio::test(start_paused = true)]
 async fn join_attempt_continues_to_the_next_address_when_a_known_member_answers() {
     let site = Site::new(FakeResolver::default());
@@ -266,7 +265,7 @@ async fn seed_file_changes_apply_while_the_node_runs() {
     assert_eq!(tried(&b), []);
 }
 
-/// A node counts as met even if it joins and leaves between two checks of the members.
+/// `met` is set even if a peer joins and leaves between two membership checks.
 #[tokio::test(start_paused = true)]
 async fn member_that_joins_and_leaves_between_two_checks_counts_as_met() {
     let alone = Site::new(FakeResolver::default()).start(1, &[]).await;

@@ -48,7 +48,7 @@ pub(crate) struct Packet<'p> {
     header: &'p [u8],
     /// The sender.
     pub(super) from: Member,
-    /// The receiver, if the packet tells it that it was declared dead.
+    /// The recipient, if the packet notifies it that it was declared dead.
     pub(super) accused: Option<Member>,
     counted: bool,
     /// The claims of the sender about other nodes.
@@ -61,7 +61,7 @@ pub(crate) struct Packet<'p> {
 pub(super) struct ClaimFilter {
     /// Claims that are being verified, at most one per node.
     pending: BTreeMap<NodeId, MemberClaim>,
-    /// Members that were unknown until another member mentioned them.
+    /// Members known only from third-party claims.
     unconfirmed: BTreeSet<NodeId>,
     /// Maximum number of known nodes, including dead ones.
     limit: usize,
@@ -73,8 +73,8 @@ impl ClaimFilter {
         Self { pending: BTreeMap::new(), unconfirmed: BTreeSet::new(), limit, renewed_at: None }
     }
 
-    /// Judges a claim of `from`, or of a member table if `from` is `None`. `known` is the known
-    /// state of the node in question, and `nodes` is the number of known nodes.
+    /// Evaluates a claim sent by `from`, or taken from a member table if `from` is `None`. `known`
+    /// is the local state of the claim's subject, and `nodes` is the number of known nodes.
     pub(super) fn judge(
         &mut self,
         claim: &MemberClaim,
@@ -158,7 +158,7 @@ impl ClaimFilter {
 }
 
 impl<'p> Packet<'p> {
-    /// Returns the sender that the packet names.
+    /// Returns the packet's claimed sender.
     pub(crate) fn sender(packet: &[u8]) -> Option<NodeId> {
         let header: Header<Member> = PostcardCodec.decode_header(packet).ok()?;
         Some(header.src.id)
@@ -308,7 +308,7 @@ impl BroadcastHandler<Member> for HintForwarder {
             return Ok(None);
         }
         if known.is_none() && self.newest.len() >= self.limit {
-            // Evicting the lowest id costs at most one more round of an old hint.
+            // Evicting the lowest id at worst makes an old hint circulate once more.
             self.newest.pop_first();
         }
         self.newest.insert(hint.node, version);
@@ -336,8 +336,8 @@ mod tests {
         Member { id: NodeId::from_bytes([n; 32]), addr, generation }
     }
 
-    /// Returns the decision of node 9 in generation 5 about a claim by node 1 about node `n`. Node
-    /// 9 knows that node 2 is alive in generation 5.
+    /// Returns the verdict of node 9 (generation 5) on node 1's claim about node `n`. Node 9 knows
+    /// that node 2 is alive in generation 5.
     fn verdict_for(n: u8, generation: u64, incarnation: u16, state: State) -> ClaimVerdict {
         let known = MemberClaim::alive(member_with_generation(2, 5));
         let known = (n == 2).then_some(&known);
@@ -366,7 +366,8 @@ mod tests {
                 verdict,
                 "{generation} {state:?}"
             );
-            // A node may claim all of this about itself, and most of it about an unknown node.
+            // All these claims are accepted about the sender itself, and most about an unknown
+            // node.
             assert_eq!(verdict_for(1, generation, incarnation, state), Accept);
             let unknown = if verdict == Drop { Drop } else { Accept };
             assert_eq!(verdict_for(3, generation, incarnation, state), unknown);

@@ -123,8 +123,8 @@ impl MembershipMachine {
         }
     }
 
-    /// Contacts a member that is down when no member is alive. foca sends nothing then, and other
-    /// nodes do not know an identity that it took in the meantime.
+    /// Contacts a down member when no member is alive. In that state foca sends nothing, so other
+    /// nodes would not learn of an identity that this node has taken since.
     fn contact_when_alone(&mut self, sought: Option<Member>, timer: Timer<Member>, now: Instant) {
         if let Some(sought) = sought
             && let Err(error) = self.foca.announce(sought, &mut self.outputs)
@@ -188,9 +188,9 @@ impl MembershipMachine {
         self.departed.get(&member.id) == Some(&member.generation)
     }
 
-    /// Selects a lost member to contact. Two nodes that declared each other dead meet again through
-    /// nodes that know both. If all of those have restarted since, no other node could reconnect
-    /// them. Nodes that left are not contacted.
+    /// Selects a lost member to contact. Two nodes that declared each other dead normally reconnect
+    /// through mutual peers, which is impossible if all those peers have restarted since. Nodes
+    /// that left are not contacted.
     fn seek(&mut self) -> Option<Member> {
         let known = self.foca.iter_membership_state();
         let down = known.filter(|known| known.state() == foca::State::Down);
@@ -234,8 +234,8 @@ impl MembershipMachine {
                 let alive = [foca::Member::alive(member)].into_iter();
                 let applied = self.foca.apply_many(alive, true, &mut self.outputs);
                 if !self.foca.iter_members().any(|known| *known.id() == member) {
-                    // The member was declared dead in this generation. The announcement informs it,
-                    // so that it takes a new one.
+                    // The member was declared dead in this generation. The announcement notifies
+                    // the member, so that it starts a new generation.
                     self.foca.announce(member, &mut self.outputs)
                 } else {
                     applied
@@ -248,7 +248,7 @@ impl MembershipMachine {
                 self.foca.apply_many([down].into_iter(), true, &mut self.outputs)
             }
             MembershipInput::Dead(member) => {
-                // Other members have known this for a while.
+                // Other members learned of this death a while ago.
                 let down = [foca::Member::down(member)].into_iter();
                 self.foca.apply_many(down, false, &mut self.outputs)
             }
@@ -263,18 +263,18 @@ impl MembershipMachine {
             }
             MembershipInput::ChangeAddr(addr, done) => {
                 let me = *self.foca.identity();
-                // With one generation for two addresses, other nodes could not know which address
-                // is newer.
+                // Increment the generation, or other nodes could not tell which of the two
+                // addresses is newer.
                 let generation = me.generation.saturating_add(1);
                 let moved = self.renew(Member { addr, generation, ..me }, news);
-                // The caller may have stopped waiting.
+                // The caller may have dropped the receiver.
                 let _ = done.send(());
                 moved
             }
             MembershipInput::GetTable(answer) => {
                 let mut table: Vec<_> = self.foca.iter_members().cloned().collect();
                 table.push(foca::Member::alive(*self.foca.identity()));
-                // After the link has closed, no receiver waits for the table.
+                // The receiver is gone if the link has closed.
                 let _ = answer.send(postcard::to_allocvec(&table).unwrap_or_default().into());
                 return;
             }
@@ -345,7 +345,7 @@ impl MembershipMachine {
             match notification {
                 OwnedNotification::MemberUp(member) => news(MembershipOutput::Up(member)),
                 OwnedNotification::MemberDown(member) => news(MembershipOutput::Down(member)),
-                // The new generation of a node may have ended before it replaces the old one.
+                // A node's new generation may already be down when it replaces the old one.
                 OwnedNotification::Rename(_, after) => {
                     if self.foca.iter_members().any(|member| *member.id() == after) {
                         news(MembershipOutput::Up(after));

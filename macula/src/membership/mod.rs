@@ -53,7 +53,7 @@ pub(crate) enum MembershipInput {
     GetTable(oneshot::Sender<Bytes>),
     /// The record of this node has a new version.
     Announce(RecordVersionHint),
-    /// Leave the cluster. The sender is notified when the events for that have been emitted.
+    /// Leave the cluster. The sender is notified once the resulting events have been emitted.
     Leave(oneshot::Sender<()>),
 }
 
@@ -66,8 +66,8 @@ pub(crate) enum MembershipOutput {
     },
     Up(Member),
     Down(Member),
-    /// This member has been down for a while and must be dialled, because perhaps no other node can
-    /// report that it is alive.
+    /// This member has been down for a while and must be dialled, because there may be no other
+    /// node that can report it alive.
     Seek(Member),
     /// This node was declared dead, or has a new address, and continues under this identity.
     Renewed(Member),
@@ -103,7 +103,7 @@ pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_millis(400);
 const PING_TIME: Duration = SUSPECT_TIMEOUT.saturating_add(CLAIM_TIMEOUT.saturating_mul(2));
 /// The interval at which a random node is asked for all members that it knows.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
-/// The interval at which one of the members that are down is contacted.
+/// Interval between attempts to contact a down member.
 const SEEK_INTERVAL: Duration = Duration::from_secs(15);
 
 fn config_for(size: u32) -> Config {
@@ -124,7 +124,7 @@ fn config_for(size: u32) -> Config {
     config
 }
 
-/// One byte of each datagram contains its kind.
+/// The maximum packet size. One byte of each datagram is reserved for its kind.
 fn packet_size() -> NonZeroUsize {
     NonZeroUsize::new(limits::DATAGRAM - 1).unwrap_or(NonZeroUsize::MIN)
 }

@@ -279,9 +279,9 @@ impl MeshBuilder {
     /// Sets whether the node is hidden, which is meant for tools. The default is false.
     ///
     /// A hidden node observes and calls the cluster, but no node lists it, calls it, or logs its
-    /// arrival and departure. It serves nothing, and creates neither a cluster secret nor a key
-    /// file. It accepts no connections, and dials from all addresses of the machine, wherever its
-    /// seeds are.
+    /// arrival and departure. It exposes no services, and creates neither a cluster secret nor a
+    /// key file. It accepts no connections, and dials from the wildcard address, wherever its seeds
+    /// are.
     pub fn hidden(mut self, on: bool) -> Self {
         self.hidden = on;
         self

@@ -68,9 +68,10 @@ impl Mesh {
         ResponseFuture::opening(self.0.clone(), node, request, input)
     }
 
-    /// Pings those of `nodes` that are connected, or dials the first if none is, and returns the
-    /// nodes that respond. Waits up to `within` for the first node in the list. Once another node
-    /// has responded, waits only as long again, plus 50 ms.
+    /// Pings the connected nodes among `nodes`, or dials the first if none is connected, and
+    /// returns the nodes that respond. Waits up to `within` for the first node in the list. Once
+    /// another node has responded, the remaining wait is capped at that response's latency plus 50
+    /// ms.
     pub async fn answering(&self, nodes: &[NodeId], within: Duration) -> Vec<NodeId> {
         let answer = |node: &NodeId| {
             let (inner, node) = (self.0.clone(), *node);
@@ -102,7 +103,7 @@ impl Mesh {
     pub async fn probe(&self, node: NodeId) {
         match self.0.channel(&node) {
             Some(channel) => channel.check_peer(),
-            // The state shows a failed dial too.
+            // A failed dial is also reflected in the peer state.
             None => drop(self.0.clone().connect(node).await),
         }
     }

@@ -135,7 +135,7 @@ impl MeshInner {
             tokio::select! {
                 biased;
                 made = dialled => made,
-                // A NAT may reject some packets and still let others in.
+                // A NAT may reject some packets while forwarding others.
                 () = self.endpoint.refused_at(addr), if !needs_relay => {
                     Err(DialError::NotListening)
                 }
@@ -233,7 +233,7 @@ impl MeshInner {
         self.membership.send(MembershipInput::Alive(peer)).await;
         if joining && let Some(table) = self.membership.ask(MembershipInput::GetTable).await {
             self.traffic.membership.add(table.len());
-            // If the peer has gone in the meantime, it joins again by itself.
+            // If the peer has disconnected in the meantime, it rejoins on its own.
             let _ = channel.link.send(Message::Members(table));
         }
         // The pool may have kept another connection to the same peer.
@@ -286,8 +286,8 @@ impl MeshInner {
             MembershipOutput::Seek(member) => {
                 let inner = self.clone();
                 self.spawn(async move {
-                    // If the node is alive, the new connection reports it to the membership.
-                    // Usually it is not.
+                    // If the node is alive, which is rare, the new connection reports that to the
+                    // membership task.
                     let _ = inner.channel_to(member.id, member.addr).await;
                 });
             }
@@ -327,8 +327,8 @@ impl MeshInner {
         }
     }
 
-    /// Returns the remote member of a connection: its current identity, unless that identity has
-    /// another connection.
+    /// Returns the peer's current identity, unless another connection is now active for the peer.
+    /// In that case, returns the identity that opened this connection.
     fn member_behind(&self, channel: &Arc<Channel>) -> Member {
         let peer = channel.link.peer;
         let known = self.state().alive.get(&peer.id).copied();

@@ -31,8 +31,8 @@ const FANOUT: usize = 2;
 /// A directory with up to this number of nodes is compared in each round, because its digest is
 /// short.
 const SMALL_DIRECTORY: usize = 32;
-/// A larger directory is compared in each round if no record has changed for this time, so that all
-/// nodes have received the last change.
+/// A larger directory is compared in each round once no record has changed for this long, by which
+/// time all nodes have received the last change.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Until then, the directory is compared once per this many rounds.
 const UNSETTLED_ROUNDS: u32 = 8;
@@ -202,8 +202,8 @@ impl MeshInner {
         if records.is_empty() {
             return;
         }
-        // A peer that requests more records before it has read the previous ones compares again
-        // later.
+        // Ignore the request if the previous records are still being sent. The peer compares
+        // digests again later.
         let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
         let bytes = |record: &Bytes| self.traffic.directory.add(HEADER_BYTES + record.len());
         records.iter().for_each(bytes);
@@ -312,8 +312,7 @@ impl MeshInner {
 }
 
 impl ClusterState {
-    /// Returns whether no record has changed for so long that all nodes have received the last
-    /// change.
+    /// Returns whether the last record change is old enough to have reached all nodes.
     fn has_settled(&self) -> bool {
         self.changed.elapsed() >= SETTLE_TIME
     }

@@ -115,8 +115,7 @@ impl MeshInner {
     }
 
     /// Whether a member responds on its connection, or on a replaced one that still has calls. Also
-    /// pings the member, because without calls nothing else would detect by the next round that it
-    /// is unresponsive.
+    /// pings the member, so that the next round detects an unresponsive member even without calls.
     fn is_responsive(&self, member: &NodeId) -> bool {
         if let Some(channel) = self.channel(member).filter(|channel| !channel.is_silent()) {
             channel.check_peer();

@@ -131,8 +131,8 @@ impl MeshInner {
 }
 
 /// Waits for `pause`, and then until the connection has carried a call or the maximum backoff has
-/// elapsed. An attempt costs the relay about 200 packets, which a gossip-only connection is not
-/// worth.
+/// elapsed. An attempt costs the relay about 200 packets, which is too expensive for a gossip-only
+/// connection.
 async fn wait_for_next_attempt(channel: &Channel, pause: Duration) {
     let began = Instant::now();
     sleep(pause).await;

@@ -43,7 +43,7 @@ const FIRST_ATTEMPTS_TIME: Duration = Duration::from_millis(250);
 /// Maximum number of unresponsive seeds reported to operators.
 const MAX_REPORTED_SEEDS: usize = 8;
 
-/// The sources of addresses at which a node may find others.
+/// The sources of peer addresses.
 #[derive(Debug)]
 pub(crate) struct DiscoverySources {
     pub(crate) seeds: SeedLists,
@@ -116,7 +116,7 @@ impl JoinTask {
         let mut members = self.inner.events.subscribe();
         let mut introduced: watch::Receiver<bool> = self.inner.introduced.subscribe();
         let mut asking = FuturesUnordered::new();
-        // The number of first attempts that are left; `None` when all may begin.
+        // Remaining attempts in the initial batch; `None` once the limit is lifted.
         let mut first = Some(FIRST_ATTEMPTS);
         let mut first_over = pin!(tokio::time::sleep(FIRST_ATTEMPTS_TIME));
         loop {
@@ -295,8 +295,8 @@ impl JoinTask {
             // A local node that does not answer is ignored.
             JoinTarget::LocalNode(_) => attempts.outcome().is_some(),
         });
-        // Once the node has joined, calls that find no node also report in-flight attempts, without
-        // waiting for them to fail.
+        // Once the node has joined, the error of a call that finds no node also lists in-flight
+        // attempts, not only failed ones.
         let (was_joined, live_nodes) = (self.inner.joining.borrow().joined, self.live_nodes());
         let failed = self.attempts.values().filter_map(|attempts| {
             let outcome = match was_joined {
@@ -312,7 +312,7 @@ impl JoinTask {
             });
         let tried: Vec<_> = failed.chain(unseen).collect();
         self.inner.joining.send_if_modified(|joining| {
-            // A node that was part of a cluster and is now alone is a cluster of one node.
+            // A node that has lost all its peers stays joined, as a single-node cluster.
             let joined = joining.joined || met || alone;
             let now = Joining { joined, met: joining.met || self.met || others, tried };
             let modified = *joining != now;

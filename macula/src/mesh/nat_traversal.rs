@@ -219,8 +219,8 @@ impl MeshInner {
             .retain(|(relay, _)| NodeIdPrefix::new(relay) != prefix && self.may_reach_relay(relay));
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(MAX_RELAY_ATTEMPTS);
-        // A connected relay reports immediately if it lacks the node, while the path to another
-        // relay may be filtered too.
+        // Prefer connected relays: they report immediately if the node is not connected to them,
+        // while the path to another relay may be filtered too.
         relays.sort_by_cached_key(|(relay, _)| {
             let (doubt, _, is_unconnected, _) = rank(relay);
             (doubt, is_unconnected)

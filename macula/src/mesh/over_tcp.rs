@@ -249,7 +249,7 @@ impl MeshInner {
         {
             return;
         }
-        // The pool stays locked, so that an older result cannot replace a newer one.
+        // Hold the pool lock, so that a stale result cannot overwrite a newer one.
         let pool = self.pool();
         let uses_tcp = pool.channels().any(|channel| channel.link.is_tunnelled);
         if !self.reach.set_uses_tcp(uses_tcp) {

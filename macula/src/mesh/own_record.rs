@@ -90,9 +90,9 @@ impl MeshInner {
         self.membership.send_detached(MembershipInput::Announce(hint));
     }
 
-    /// Handles a record of an earlier run of this node, or of the end of this one, that looks newer
-    /// than the current record, for example after the clock was set back. The node continues with a
-    /// higher incarnation.
+    /// Handles a record from an earlier run of this node, or the final record of this run, that
+    /// appears newer than the current record, for example after the clock was set back. The node
+    /// continues with a higher incarnation.
     pub(super) fn raise_incarnation(&self, theirs: &NodeRecord) {
         let ours = self.state().own.record().clone();
         if theirs.stamp() > ours.stamp() {
@@ -134,7 +134,7 @@ impl MeshInner {
             }
             let incarnation = theirs.incarnation.saturating_add(1);
             self.update_record(|record| record.incarnation = incarnation);
-            // Other nodes use the record, so it and the membership must have the same generation.
+            // Other nodes rely on the record, so the membership generation must match it.
             self.membership.send_detached(MembershipInput::RaiseGeneration(incarnation));
         }
     }
@@ -201,8 +201,8 @@ impl MeshInner {
         &self,
         change: impl FnOnce(&mut Vec<Arc<Service>>) -> Result<(), ServeError>,
     ) -> Result<(), ServeError> {
-        // The handler of a removed service belongs to the application, and may call this function
-        // when it is dropped. So values that contain handlers are dropped after the lock.
+        // The handler of a removed service is application code, and may re-enter this function when
+        // dropped. So values that contain handlers are dropped after the lock is released.
         let (mut services, old, next, mut before);
         let _turn = self.changing_services.lock();
         services = self.server.services.load().services().to_vec();

@@ -23,7 +23,7 @@ use crate::transport::tunnel::is_tunnel;
 
 /// The number of relays to which a node keeps connections.
 const OWN_RELAYS: usize = 2;
-/// NAT mappings expire after 30 s without packets, at the earliest.
+/// Keep-alive interval. An idle NAT mapping expires after 30 s at the earliest.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The number of address requests to a relay, and the delay between them. A response to any request
 /// is accepted until the last request times out.
@@ -150,8 +150,8 @@ impl MeshInner {
         relays.map(|node| (node.id, node.addr)).collect()
     }
 
-    /// Whether a relay is worth dialling. A relay without a TCP port is not, while this node needs
-    /// TCP.
+    /// Whether a relay is worth dialling. False for a relay without a TCP port while this node
+    /// needs TCP.
     pub(super) fn may_reach_relay(&self, relay: &NodeId) -> bool {
         !self.reach.uses_tcp() || self.tcp_port(relay).is_some() || self.answers_over_udp(relay)
     }
@@ -236,7 +236,7 @@ impl MeshInner {
     }
 
     /// The nodes whose connections must stay open even without calls: the relays and, on a relay,
-    /// the nodes that it serves, which it could not dial.
+    /// its clients, which it cannot dial.
     pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
         let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: Vec<_> = self.known_relays().into_keys().collect();
@@ -276,7 +276,7 @@ impl MeshInner {
             let moved = socket.table.lock().take_moved();
             let channels = if is_all || !moved.is_empty() { self.channels() } else { Vec::new() };
             for channel in channels.iter().filter(|it| is_all || moved.contains(&it.link.token)) {
-                // This locks the connection, whose packet processing needs the table.
+                // Lock order: this locks the connection, whose packet processing locks the table.
                 let addr = channel.link.peer_addr();
                 socket.table.lock().set_addr(channel.link.token, addr);
             }

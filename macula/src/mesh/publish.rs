@@ -9,8 +9,7 @@ use crate::directory::{Changes, NodeView};
 use crate::identity::NodeId;
 
 impl MeshInner {
-    /// Marks a node as changed. The next view contains the change, together with all others until
-    /// then.
+    /// Marks a node as changed. The next view includes all changes made until it is published.
     pub(crate) fn mark_changed(&self, state: &mut ClusterState, node: NodeId) {
         state.stale.insert(node);
         self.stale.notify_one();

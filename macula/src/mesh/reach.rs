@@ -69,7 +69,7 @@ pub(crate) struct Reachability {
     pub(super) uses_tcp: watch::Sender<bool>,
     /// Some relay has had a TCP port.
     pub(super) has_tcp_relays: AtomicBool,
-    /// A packet is being watched for its acknowledgement. One at a time is enough.
+    /// An acknowledgement check is in progress. One at a time is enough.
     pub(super) expects_acknowledgement: AtomicBool,
     /// The target of the last tunnel to each relay.
     pub(super) tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
@@ -96,7 +96,8 @@ impl ObservedAddr {
 }
 
 impl Reachability {
-    /// A node may need relays unless its address was configured, or it uses none.
+    /// `may_need_relay` is false if the node's address was configured, or if it does not use
+    /// relays.
     pub(super) fn new(may_need_relay: bool, is_relay: bool, tcp_port: Option<u16>) -> Self {
         Self { may_need_relay: may_need_relay && !is_relay, is_relay, tcp_port, ..Self::default() }
     }
@@ -226,9 +227,9 @@ impl MeshInner {
     }
 }
 
-/// Returns the default listen address. This is loopback, unless a seed is on another machine or may
-/// be later (as with a seed file), or `looks_further` says that the node has remote peers other
-/// than its seeds.
+/// Returns the default listen address. This is loopback, unless a seed is remote, a remote seed may
+/// be added later (as with a seed file), or `looks_further` says that the node has remote peers
+/// other than its seeds.
 pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {
     let any = |ip: IpAddr| SocketAddr::new(ip, 0);
     let (seeds, may_change) = (lists.seeds(), lists.has_files() || looks_further);
@@ -254,10 +255,10 @@ pub(super) fn without_ipv6(listen: SocketAddr) -> Option<SocketAddr> {
         .then(|| (Ipv4Addr::UNSPECIFIED, listen.port()).into())
 }
 
-/// Returns the address to advertise. A node that listens on all addresses advertises the one that
-/// the system would use towards its seeds, or else towards the internet. This lookup sends no
-/// packets. Unless the listen address is configured, some seed is on another machine or may be
-/// later, so a loopback address is only used if there is no other.
+/// Returns the address to advertise. A node that listens on all addresses advertises the source
+/// address of the route to its seeds, or else to the internet. This lookup sends no packets. Unless
+/// the listen address is configured, the node has or may later get a remote seed, so a loopback
+/// address is only a last resort.
 pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> SocketAddr {
     if !bound.ip().is_unspecified() {
         return bound;

@@ -65,10 +65,10 @@ pub(crate) async fn dial_seed_addrs(
     let live_nodes = inner.live_nodes(&known_addrs);
     let mut waiting = addrs.into_iter().filter(|addr| !live_nodes.is_at(*addr, answered(addr)));
 
-    // A successful dial makes the peer a member, so the members are recorded first.
+    // Snapshot the members first, because a successful dial makes the peer a member.
     let members: BTreeSet<_> = inner.state().alive.keys().copied().collect();
 
-    // Once a node answers, the attempt does not wait for programs to start at other addresses.
+    // Once a node answers, stop waiting for processes to start listening at the other addresses.
     let has_met = Arc::new(AtomicBool::new(false));
     let mut dials = FuturesUnordered::new();
     loop {

@@ -30,7 +30,7 @@ pub(super) struct SharedKeyDetector {
     pub(super) suspect: Option<SocketAddr>,
 }
 
-/// The result of the check of a newer record of this node.
+/// The verdict on a newer record signed with this node's key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum SharedKeyVerdict {
     /// The record comes from an earlier run. Continue with a higher incarnation.

@@ -13,9 +13,9 @@ use crate::wire::Message;
 /// Bounds of the time for which a leaving node keeps rejecting calls, which is two round trips.
 const REJECTION_PERIOD: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
-/// The time that shutdown waits for peers to receive the goodbye message.
+/// Timeout for peers to receive the goodbye message during shutdown.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time for the last packets of closed connections to be sent.
+/// Timeout for flushing the last packets of closed connections.
 pub(super) const LAST_PACKETS_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Mesh {

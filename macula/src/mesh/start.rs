@@ -216,7 +216,7 @@ pub(crate) fn start(
     })
 }
 
-/// Whether the address can belong to a node, regardless of where its peers are.
+/// Whether this is a valid node address, regardless of where the peers are.
 fn can_be_reached(addr: SocketAddr) -> bool {
     let ip = addr.ip().to_canonical();
     addr.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST

@@ -44,8 +44,8 @@ pub enum StopReason {
     Closing,
     /// An item of the input stream could not be read, for the given reason.
     Input(String),
-    /// For too long, the caller has not read the output stream or the handler has not read the
-    /// input stream.
+    /// The idle timeout expired: the caller stopped reading the output stream, or the handler
+    /// stopped reading the input stream.
     Idle,
     /// The handler forwarded the call to another node, where it failed with this error.
     ///
@@ -112,7 +112,7 @@ impl CallControl {
         self.0.state.lock().term
     }
 
-    /// Cancelled when the caller stops waiting.
+    /// A token that is cancelled when the caller abandons the call.
     pub fn cancelled(&self) -> &CancellationToken {
         if let Some(token) = self.0.token.get() {
             return token;
@@ -126,7 +126,7 @@ impl CallControl {
         token
     }
 
-    /// Cancelled when the call ends, whether its handler has returned or its caller stops waiting.
+    /// A token that is cancelled when the handler returns or the caller abandons the call.
     pub fn over(&self) -> &CancellationToken {
         if let Some(over) = self.0.over.get() {
             return over;
@@ -141,7 +141,7 @@ impl CallControl {
         over
     }
 
-    /// Cancels the call, because the caller has stopped waiting or work on the call must stop.
+    /// Cancels the call, because the caller has abandoned it or work on it must stop.
     pub fn cancel(&self) {
         let token = {
             self.0.state.lock().cancelled = true;
@@ -152,7 +152,7 @@ impl CallControl {
         }
     }
 
-    /// Whether the caller has stopped waiting.
+    /// Whether the call has been cancelled.
     pub fn is_cancelled(&self) -> bool {
         match self.0.token.get() {
             Some(token) => token.is_cancelled(),

@@ -34,7 +34,7 @@ use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolatio
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{FrameDecoder, Message, ReplyStatus};
 
-/// The calls of one connection.
+/// Multiplexes the calls of one connection.
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) link: Arc<PeerLink>,

@@ -1,8 +1,8 @@
 //! Request/reply RPC between nodes, with deadlines.
 //!
 //! Guarantee: a call completes by its deadline, with either the reply or an [`RpcError`] that says
-//! whether the handler ran: `No`, `Yes` or `Unknown`, never a guess. A caller that stops waiting
-//! cancels the handler at its next await point. A handler runs at most once per request.
+//! whether the handler ran: `No`, `Yes` or `Unknown`, never a guess. If the caller abandons the
+//! call, the handler is cancelled at its next await point. A handler runs at most once per request.
 //!
 //! Protocol: a request carries a relative timeout, never a timestamp, so clocks need not be
 //! synchronized. The server admits the request through the method's [`Gate`](admission::Gate),
@@ -99,7 +99,7 @@ pub struct Response {
     pub result: Result<Bytes, RpcError>,
     /// The headers of the reply; empty if the node did not reply.
     pub headers: Headers,
-    /// The number of calls that the node was running and queueing when it replied.
+    /// The number of running and queued calls on the node when it replied.
     pub load: Option<u16>,
     /// The request's deadline budget at completion, which is the time left for a retry.
     pub term: DeadlineBudget,

@@ -201,7 +201,7 @@ impl std::fmt::Debug for Handled {
 
 /// Runs the calls of one service.
 pub trait Handler: Send + Sync + 'static {
-    /// Starts a call. The future is dropped when the caller stops waiting.
+    /// Starts a call. The future is dropped when the caller abandons the call.
     fn handle(&self, call: Incoming) -> HandlerFuture;
 
     /// Starts a call and polls it once.

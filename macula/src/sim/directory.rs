@@ -1,9 +1,9 @@
 //! Simulates directory replicas on nodes that start and stop. The network loses, duplicates and
 //! reorders messages, and one node forges records.
 //!
-//! The simulation processes messages as `mesh/directory_sync.rs` does. Nodes learn from the
-//! simulation which nodes are alive, each at a different time. Messages that are sent on streams in
-//! reality are lost here, too.
+//! The simulation processes messages as `mesh/directory_sync.rs` does. It tells each node which
+//! nodes are alive, with a different delay per node. Even messages that production sends on
+//! reliable streams can be lost here.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -26,7 +26,7 @@ use crate::directory::replica::{
 use crate::identity::{NodeId, SecretKey};
 
 const REALM: [u8; 8] = [3; 8];
-/// The shortest and the longest delay until a node learns that another one is up or down.
+/// Minimum and maximum delay before a node learns that a peer is up or down.
 const MEMBERSHIP_DELAY: (Time, Time) = (SECOND, 10 * SECOND);
 
 #[derive(Clone, Debug)]
@@ -225,7 +225,7 @@ impl Directory {
         }
     }
 
-    /// Runs a round as `MeshInner::keep_directory` does.
+    /// Runs a round as `MeshInner::run_directory_sync` does.
     fn round(&mut self, index: usize) {
         let now = self.world.instant().into_std();
         let node = &mut self.nodes[index];

@@ -14,7 +14,7 @@ use super::world::{MS, Time};
 pub(super) struct Conditions {
     /// The independent packet loss, per thousand.
     pub(super) loss: u32,
-    /// Periods in which all packets are lost.
+    /// Loss bursts, during which all packets are dropped.
     pub(super) bursts: Option<Bursts>,
     /// The smallest delay of a packet, and the largest additional random delay, which reorders
     /// packets.
@@ -28,14 +28,14 @@ pub(super) struct Conditions {
     pub(super) kept_links: usize,
 }
 
-/// Periods in which all packets are lost.
+/// Loss bursts, during which all packets are dropped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bursts {
-    /// The share of these periods in the total time, per thousand.
+    /// The fraction of time spent in bursts, per thousand.
     pub(super) share: u32,
-    /// The maximum length of a period. Lengths are random, starting from zero.
+    /// The maximum burst length. Lengths are random, from zero up to this value.
     pub(super) longest: Time,
-    /// Whether a period affects all paths of one node, instead of a single path.
+    /// Whether a burst affects all paths of one node, instead of a single path.
     pub(super) of_nodes: bool,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Network {
     pub(super) conditions: Conditions,
     /// Ordered pairs of nodes between which no packets are delivered.
     cuts: BTreeSet<(usize, usize)>,
-    /// The end of the current period of each path or node, and whether packets are lost in it.
+    /// Per path or node: when the current period ends, and whether it is a loss burst.
     bursts: BTreeMap<(usize, usize), (Time, bool)>,
 }
 
@@ -91,7 +91,7 @@ impl Network {
         self.cuts.insert((from, to));
     }
 
-    /// Removes all cuts.
+    /// Heals all partitions.
     pub(super) fn repair(&mut self) {
         self.cuts.clear();
     }
@@ -100,7 +100,7 @@ impl Network {
         self.cuts.contains(&(from, to))
     }
 
-    /// Returns the delays after which the packet arrives: none, one or two.
+    /// Returns the delay of each delivered copy of a packet: zero, one or two copies.
     pub(super) fn packet_delays(
         &mut self,
         from: usize,
@@ -139,7 +139,7 @@ impl Network {
         }
         let Some(bursts) = self.conditions.bursts else { return false };
         if bursts.of_nodes {
-            // The periods of a node use a pair that contains it twice.
+            // A node's bursts are keyed by `(node, node)`.
             self.in_burst((from, from), bursts, now, rng)
                 || self.in_burst((to, to), bursts, now, rng)
         } else {

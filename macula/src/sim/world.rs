@@ -47,12 +47,12 @@ impl<E> World<E> {
         self.now
     }
 
-    /// Returns the current time as the machines receive it.
+    /// Returns the current virtual time as an `Instant` for the state machines.
     pub(super) fn instant(&self) -> Instant {
         self.origin + Duration::from_micros(self.now)
     }
 
-    /// Converts a time from a machine, rounded up.
+    /// Converts a state machine's `Instant` to simulation time, rounding up.
     pub(super) fn time_of(&self, moment: Instant) -> Time {
         let after = moment.saturating_duration_since(self.origin);
         Time::try_from(after.as_nanos().div_ceil(1000)).unwrap()

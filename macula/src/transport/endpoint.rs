@@ -183,8 +183,8 @@ impl Endpoint {
         Ok(SocketAddr::new(addr.ip().to_canonical(), addr.port()))
     }
 
-    /// Explains why this node cannot reach the address and how to fix that, or returns `None` if
-    /// there is no such reason.
+    /// Explains why this node cannot reach the address and how to fix that, or returns `None` if no
+    /// such problem is known.
     pub(crate) fn unreachable_reason(&self, addr: SocketAddr) -> Option<String> {
         if NodeIdPrefix::at(&addr).is_some() {
             let is_off = self.relays.is_none();

@@ -31,13 +31,12 @@ pub(crate) fn read_members(
 pub(super) enum ClaimSource {
     /// A packet of this member.
     Packet(NodeId),
-    /// The member table of this member. Its entries never count as claims of a node about itself.
+    /// This member's member table. Its entries are always treated as third-party claims.
     Table(NodeId),
 }
 
 impl MembershipMachine {
-    /// Removes the claims that are not accepted from a packet. Returns `None` if the whole packet
-    /// is dropped.
+    /// Strips unaccepted claims from a packet. Returns `None` if the whole packet is dropped.
     pub(super) fn screen(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
         let mut read = Packet::read(&packet)?;
         if !self.has_capacity_for(&read.from) {
@@ -154,8 +153,8 @@ impl MembershipMachine {
         }
     }
 
-    /// Removes a later generation of a member that only other nodes claimed. The member itself has
-    /// just used this one.
+    /// Discards a later generation of `member` that is known only from third-party claims, because
+    /// the member itself has just used the given generation.
     pub(super) fn forget_unconfirmed_generation(&mut self, member: &Member) {
         if !self.claims.confirm(&member.id) {
             return;

@@ -9,8 +9,8 @@ use super::{Member, MembershipMachine};
 use crate::identity::NodeId;
 use crate::membership::claims::Packet;
 
-/// Every 32nd probe may go to any member, so that the connections of a large cluster keep changing,
-/// and a member that has none is probed too.
+/// Every 32nd probe may target any member, so that the connections of a large cluster rotate, and
+/// members without connections are probed too.
 const ANY_MEMBER_INTERVAL: usize = 32;
 /// Maximum number of members skipped for one probe.
 const MAX_SKIPPED_MEMBERS: usize = 256;
@@ -41,7 +41,8 @@ impl MembershipMachine {
             }
             match &probe.ping {
                 Some((to, packet)) if passed_over < most && !is_preferred(&to.id) => {
-                    // Each update is sent a limited number of times, and this ping has used up one.
+                    // Each update has a limited number of transmissions, and this ping has consumed
+                    // one.
                     if let Some(gossip) = Packet::ping_to_gossip(packet) {
                         probe.outputs.send_to(*to, &gossip);
                     }
@@ -52,7 +53,7 @@ impl MembershipMachine {
     }
 }
 
-/// Holds back a probe that foca has begun: its ping and the timers for its next steps.
+/// Buffers a probe that foca has started: its ping and the timers for its next steps.
 struct HeldProbe<'o> {
     outputs: &'o mut AccumulatingRuntime<Member>,
     ping: Option<(Member, Bytes)>,

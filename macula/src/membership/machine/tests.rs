@@ -210,8 +210,8 @@ fn suspect_is_pinged_before_it_is_declared_dead() {
     }
 }
 
-/// Down nodes are contacted round-robin, because no other node may be able to report that one of
-/// them is alive. Nodes that left are not contacted.
+/// Down nodes are contacted round-robin, because there may be no other node that can report them
+/// alive. Nodes that left are not contacted.
 #[test]
 fn lost_members_are_contacted_again_but_those_that_left_are_not() {
     let (now, mut one) = (start(), machine(1));
@@ -267,8 +267,8 @@ fn verification_of_one_claim_does_not_settle_another() {
     assert!(!news.iter().any(up), "a forged generation was accepted unverified");
 }
 
-/// The claims in a member table are attributed to the member that sent the table. Only the
-/// suspicions of this node count as its own.
+/// Claims in a member table are attributed to the table's sender. Only suspicions raised by this
+/// node count as local.
 #[test]
 fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     let (now, mut one) = (start(), machine(1));
@@ -283,7 +283,7 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
         panic!("{doubts:?}");
     };
     assert_eq!((*claimed, *from), (member(2), Some(member(3).id)));
-    // An entry of a table does not count as a claim of a node about itself.
+    // A table entry is treated as a third-party claim.
     let later = Member { generation: 7, ..member(3) };
     let table = postcard::to_allocvec([foca::Member::alive(later)].as_slice()).unwrap();
     let input = MembershipInput::Table(member(3).id, table.into());
@@ -291,8 +291,8 @@ fn claims_in_a_member_table_are_attributed_to_its_sender_and_verified() {
     assert!(!news.iter().any(|news| matches!(news, MembershipOutput::Up(_))), "{news:?}");
 }
 
-/// A node that claims that it has left in one generation after another does not displace other
-/// nodes from the list of those that left.
+/// A node that announces its departure in many successive generations does not evict other nodes
+/// from the departed list.
 #[test]
 fn departed_member_is_not_contacted_after_another_sends_many_down_claims() {
     let (now, mut one) = (start(), machine(1));

@@ -29,9 +29,9 @@ impl PeerMessageHandler {
         Self { node, table_due: AtomicBool::new(table_due), has_left: AtomicBool::new(false) }
     }
 
-    /// Handles a goodbye message. On the connection of an earlier generation of the peer, that
-    /// generation leaves. On the current connection, the peer may have changed its generation
-    /// since.
+    /// Handles a goodbye message. On a connection to an earlier generation of the peer, it applies
+    /// to that generation. On the current connection, it applies to the peer's current generation,
+    /// which may have changed since the connection opened.
     fn on_goodbye(&self, channel: &Arc<Channel>) {
         let node = &self.node;
         let is_member = node.state().alive.contains_key(&channel.link.peer.id);
@@ -81,7 +81,7 @@ impl ControlMessageHandler for PeerMessageHandler {
 
     fn datagram(&self, channel: &Arc<Channel>, datagram: Bytes) {
         match datagram.split_first() {
-            // A packet is only accepted from the node that it names as its sender.
+            // Accept a packet only if its claimed sender is the connected peer.
             Some((&MEMBERSHIP, packet)) if Packet::sender(packet) == Some(channel.link.peer.id) => {
                 self.node.membership.try_send(MembershipInput::Datagram(datagram.slice(1..)));
             }

@@ -40,7 +40,7 @@ struct PooledPeer {
     dial: Option<PendingDial>,
     failures: u32,
     not_before: Option<Instant>,
-    /// The address to which `dial`, `failures` and `not_before` belong.
+    /// The address that `dial`, `failures` and `not_before` refer to.
     dialled: Option<SocketAddr>,
 }
 
@@ -123,7 +123,7 @@ impl ConnectionPool {
 
     /// Keeps a channel that must not be used for new calls, until it closes.
     pub(crate) fn retire(&mut self, channel: Arc<Channel>) {
-        // A closed channel has already been removed, and would never be removed again.
+        // A closed channel has already been removed, so adding it now would leak it.
         if !channel.link.is_closed() {
             self.retired.push(channel);
         }
@@ -200,7 +200,7 @@ impl ConnectionPool {
     pub(crate) fn begin_dial(&mut self, peer: NodeId, addr: SocketAddr, dial: PendingDial) {
         let peer = self.peers.entry(peer).or_default();
         if peer.dialled != Some(addr) {
-            // The state of another address does not apply to this one.
+            // Dial state for a previous address does not carry over.
             *peer = PooledPeer {
                 channel: peer.channel.take(),
                 dialled: Some(addr),

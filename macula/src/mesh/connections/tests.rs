@@ -19,7 +19,7 @@ const KEY: [u8; 8] = *b"a shape!";
 /// The one-way delay of a datagram.
 const ONE_WAY_DELAY: Duration = Duration::from_millis(20);
 
-/// Counts the calls, and returns their bodies.
+/// An echo handler that counts its calls.
 #[derive(Default)]
 struct Echo(AtomicU64);
 
@@ -84,7 +84,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
         }
     };
     let (mut ran, mut refused) = (0, 0);
-    // Calls are sent before and after the update, both short ones and those with their own stream.
+    // Send calls before and after the update, both on the lane and on dedicated streams.
     for round in 0..40_u32 {
         let length = if round % 2 == 0 { 10 } else { 50_000 };
         let first = [0, 0, 30, 200][round as usize / 2 % 4];
@@ -173,8 +173,8 @@ async fn connection_with_an_unanswered_call_closes_without_the_done_message() {
     assert!(!theirs.is_done());
 }
 
-/// Two nodes joined through a third one, which has gone, and were then disconnected for a while. No
-/// other node can report to either that the other is alive.
+/// Two nodes joined through a third node that has since gone, and were then partitioned for a
+/// while. No other node can tell either one that its peer is alive.
 #[tokio::test(start_paused = true)]
 async fn last_two_nodes_reconnect_after_a_partition_without_a_third_node() {
     let network = MemoryNetwork::new(1);
@@ -223,15 +223,15 @@ async fn connection_is_not_closed_as_unused_while_a_long_request_arrives() {
     while call_echo(&client, server.id(), vec![0]).await.is_err() {
         tokio::time::sleep(MS).await;
     }
-    // The transfer takes some eight seconds of the twenty that the call has.
+    // The transfer takes about 8 s of the call's 20 s timeout.
     network.faults(|_| crate::Faults::none().delay(10 * MS).bandwidth(125_000));
     let began = Instant::now();
     let result = call_echo(&client, server.id(), vec![0; 1_000_000]).await;
     assert!(result.is_ok(), "after {:?}: {:?}", began.elapsed(), result.map(|body| body.len()));
 }
 
-/// The caller may have minutes left when the connection is no longer needed. If it received `Done`
-/// then, it would treat the call as not executed.
+/// The call's deadline may be minutes away when the connection is no longer needed. If the caller
+/// received `Done` then, it would treat the call as not executed.
 #[tokio::test(start_paused = true)]
 async fn call_whose_reply_arrived_only_in_part_is_not_reported_as_not_executed() {
     let network = MemoryNetwork::new(1);

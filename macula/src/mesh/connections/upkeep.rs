@@ -27,7 +27,7 @@ impl MeshInner {
         if let Some(socket) = &self.endpoint.relays
             && !link.0.is_relayed
         {
-            // This locks the connection, whose packet processing needs the table.
+            // Lock order: this locks the connection, whose packet processing locks the table.
             let addr = link.0.peer_addr();
             socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
         }
@@ -37,7 +37,7 @@ impl MeshInner {
         link
     }
 
-    /// Removes a closed link from the sockets.
+    /// Unregisters a closed link from the sockets.
     pub(in crate::mesh) fn unlink(&self, link: &PeerLink) {
         if let Some(socket) = &self.endpoint.relays {
             socket.table.lock().remove_link(link.token);

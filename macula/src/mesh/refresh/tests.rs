@@ -38,7 +38,7 @@ fn build(network: &MemoryNetwork, host: u8) -> MeshBuilder {
     builder.memory(network.clone(), addr).join_timeout(TEST_TIMEOUT)
 }
 
-/// Nodes that all know each other.
+/// Starts a converged cluster.
 async fn cluster(network: &MemoryNetwork, nodes: u8) -> Vec<Mesh> {
     let mut all: Vec<Mesh> = Vec::new();
     for host in 1..=nodes {
@@ -68,7 +68,7 @@ async fn refreshed_node_knows_what_each_member_had_published() {
     let network = MemoryNetwork::new(1);
     let nodes = cluster(&network, 6).await;
     let (first, others) = nodes.split_first().unwrap();
-    // New connections, old ones, and those that were closed because there are too many.
+    // Covers new connections, old connections, and connections closed as surplus.
     for (round, pause) in [0, 1, 30, 200].into_iter().enumerate() {
         sleep(Duration::from_secs(pause)).await;
         let name = format!("s{round}");

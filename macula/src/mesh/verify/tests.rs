@@ -55,8 +55,8 @@ async fn ping_answer_is_not_confused_with_that_of_the_health_check() {
     assert!(answers, "the node answered every ping");
 }
 
-/// A suspicion of this node and a claim of another one may be verified at the same time. Then the
-/// answers arrive together, and each ping is repeated only a few times.
+/// A local suspicion and a third-party claim may be verified concurrently. The answers then arrive
+/// together, and each ping is resent only a few times.
 #[tokio::test(start_paused = true)]
 async fn simultaneous_pings_each_get_their_answer() {
     let (one, other, _channel) = two().await;
@@ -75,8 +75,8 @@ async fn local_process_pause_does_not_make_the_pinged_node_unresponsive() {
     assert!(asking.await.unwrap(), "the answer is received after the pause");
 }
 
-/// This node does not close a connection with an open ping. If the other node closes it gracefully,
-/// that counts as an answer.
+/// This node does not close a connection with a pending ping. A graceful close by the peer counts
+/// as an answer.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn ping_succeeds_while_either_node_closes_the_unused_connection() {

@@ -14,7 +14,7 @@ use std::task::{Poll, Waker};
 pub(crate) struct CallTable<W, E> {
     next: u64,
     calls: CallMap<CallTableEntry<W, E>>,
-    /// The number of calls that wait for their reply.
+    /// The number of calls awaiting a reply.
     waiting: usize,
     unclaimed: u64,
     closed: bool,
@@ -100,7 +100,7 @@ impl<W, E> CallTable<W, E> {
         }
     }
 
-    /// Removes a call whose caller has stopped waiting. Returns `false` if the call has already
+    /// Removes a call that its caller has abandoned. Returns `false` if the call has already
     /// completed.
     pub(crate) fn forget(&mut self, id: u64) -> bool {
         let waited = matches!(self.remove(id), Some(CallTableEntry::Waiting(..)));

@@ -30,7 +30,7 @@ pub(super) struct GracefulClose {
     /// The latest time until which the caller of an unanswered request may still be waiting, in
     /// milliseconds since the link was created; zero if there is no such request.
     unanswered: AtomicU64,
-    /// The peer starts no more of this node's requests, and has answered all that it started.
+    /// The peer accepts no more requests from this node, and has answered all that it started.
     done: AtomicBool,
 }
 
@@ -126,7 +126,7 @@ impl Channel {
         self.usage.used.store(true, Ordering::Relaxed);
     }
 
-    /// The time since the last call. A call counts from the first check after it.
+    /// The time since the last call, measured from the first check after that call.
     pub(crate) fn unused(&self) -> Duration {
         if self.usage.used.swap(false, Ordering::Relaxed) || !self.is_idle() {
             self.usage.at.store(self.link.age_ms(), Ordering::Relaxed);

@@ -170,7 +170,8 @@ impl Channel {
     }
 
     /// The peer's last reported load, and the part that this node did not cause. A stale report is
-    /// ignored, because it would keep callers away and so prevent any reply from refreshing it.
+    /// ignored, because it would divert calls from the peer, so that no reply would ever refresh
+    /// it.
     pub(crate) fn recent_load(&self) -> (u16, u16) {
         let age = self.link.age_ms().saturating_sub(self.load.at.load(Ordering::Relaxed));
         if age >= LOAD_VALID_MS {

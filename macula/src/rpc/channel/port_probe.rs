@@ -6,7 +6,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-/// Ticks that a probe must go unrefused before refusals are trusted: 1 s.
+/// Ticks without a refusal after a probe, before later refusals are trusted: 1 s.
 const TEST_TICKS: u32 = 20;
 
 /// What is known about a peer's port.

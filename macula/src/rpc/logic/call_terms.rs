@@ -26,7 +26,7 @@ const UNLIMITED: Duration = Duration::from_secs(1_000_000_000);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct DeadlineBudget {
     deadline: Instant,
-    /// In microseconds, because a budget is copied with every call.
+    /// The remaining extension, in microseconds because a budget is copied with every call.
     room: u64,
     left: u32,
 }
@@ -34,7 +34,7 @@ pub struct DeadlineBudget {
 /// The reason why a deadline was not extended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum NotExtended {
-    /// The call has finished, or its caller has stopped waiting.
+    /// The call has finished or was cancelled.
     #[error("call has finished or was cancelled")]
     Over,
     /// The requested extension is less than a microsecond.
@@ -149,8 +149,8 @@ impl ReplyHeaderCollector {
         let mut all = self.all.clone();
         all.insert_for(self.takes_long, key, value)?;
         if let Some(others) = &mut self.others {
-            // This must also fit without the body's headers, where a longer previous value may
-            // apply.
+            // The header must also fit if the body's headers are removed, which may restore a
+            // longer previous value.
             others.insert_for(self.takes_long, key, value)?;
         }
         self.all = all;

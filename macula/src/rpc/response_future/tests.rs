@@ -46,8 +46,8 @@ fn node(network: &MemoryNetwork, name: &str, host: u8) -> crate::MeshBuilder {
     Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
-/// The deadline passes at the caller before the extension arrives, while the call is not polled;
-/// then the call is dropped.
+/// The caller's deadline expires before the extension arrives, while the future is not being
+/// polled. The future is then dropped.
 async fn stops_when_dropped_late(polls: bool) {
     let network = MemoryNetwork::new(1);
     let stopped = Arc::<Notify>::default();

@@ -82,7 +82,7 @@ impl BlockingHistory {
 /// it is likely to block.
 ///
 /// `blocks_first` marks the first poll as likely to block, because calls that start before that
-/// poll may use up the count of calls to treat as blocking.
+/// poll may exhaust the `blocking_next` count.
 pub(super) async fn time_polls(
     service: Arc<Service>,
     position: usize,
@@ -101,7 +101,7 @@ pub(super) async fn time_polls(
         let may_block = method.is_some_and(|method| method.spawn || blocks(method));
         let gives_way = may_block && is_multi_threaded();
         let mut took = Duration::ZERO;
-        // The time to get another thread does not count.
+        // Exclude the time spent acquiring another thread.
         let mut timed = poll_fn(|cx| {
             let began = Instant::now();
             let polled = task.as_mut().poll(cx);

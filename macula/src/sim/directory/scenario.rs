@@ -1,11 +1,11 @@
 use super::*;
 
-/// The time after the end of all faults within which all replicas must be correct. It includes the
-/// delay of membership updates, the time for which absent nodes are kept, the same time again on a
-/// node that has just started, and some rounds.
+/// Timeout for all replicas to converge after the faults are removed. It covers the membership
+/// update delay, the retention of absent nodes, that retention again on a freshly started node, and
+/// a few rounds.
 const CONVERGENCE_TIMEOUT: Time = MEMBERSHIP_DELAY.1 + 75 * SECOND;
-/// The number of rounds until all replicas have the latest record of each running node, once they
-/// know which nodes run.
+/// Rounds for all replicas to receive the latest record of each running node, once membership has
+/// converged.
 const ROUNDS: Time = 10;
 
 /// Runs 3 to 9 replicas with the faults that the seed selects.
@@ -43,7 +43,7 @@ fn run_with_faults(seed: u64, trace: Trace) -> Result<Directory, String> {
     Ok(all)
 }
 
-/// In one of four starts the clock is set back.
+/// Restarts a node. One restart in four sets the clock back.
 fn restart(all: &mut Directory, index: usize) {
     let life = all.nodes[index].life + 1;
     let back = if chance(&mut all.world.rng, 250) { 1500 } else { 0 };

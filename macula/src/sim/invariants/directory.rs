@@ -24,8 +24,8 @@ impl SignedRecords {
     }
 }
 
-/// The versions that one replica has had of each record. Versions never decrease. A removed record
-/// only returns if it is newer, or if its node is a member again.
+/// One replica's version history of each record. Versions never decrease. A removed record
+/// reappears only if it is newer, or if its node is a member again.
 #[derive(Debug, Default)]
 pub(in super::super) struct Stamps(BTreeMap<NodeId, ((u64, u64), bool)>);
 

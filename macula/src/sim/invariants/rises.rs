@@ -11,8 +11,7 @@ pub(in super::super) struct Highest {
     over: bool,
 }
 
-/// Checks that a generation that has ended or been replaced in the view of a node never returns
-/// there.
+/// Checks that a generation never reappears in a node's view once it is dead or superseded there.
 pub(in super::super) fn rises(
     seen: &mut BTreeMap<NodeId, Highest>,
     up: &Member,

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipMachine};
 
-/// Checks that the live nodes of the published view are those of the membership.
+/// Checks that the published view and the membership machine agree on the live nodes.
 pub(in super::super) fn views_agree<'a>(
     nodes: impl Iterator<Item = (&'a MembershipMachine, &'a BTreeMap<NodeId, Member>)>,
 ) -> Result<(), String> {

@@ -83,7 +83,7 @@ pub(super) enum Event {
         subject: usize,
         generation: u64,
     },
-    /// The wait for a record timed out.
+    /// A record request timed out.
     RecordTimeout {
         to: usize,
         life: u32,
@@ -151,7 +151,7 @@ impl Cluster {
                 return Err(format!("at {} ms: {reason}", self.world.now() / MS));
             }
         }
-        // In large clusters each step checks a few nodes, and other nodes each time.
+        // In large clusters, each step checks a rotating subset of the nodes.
         let apart = self.nodes.len().div_ceil(32);
         let first = (self.world.now() / MS) as usize % apart;
         let nodes = self.nodes.iter().skip(first).step_by(apart);
@@ -284,7 +284,7 @@ impl Cluster {
         self.take(to, MembershipInput::Datagram(packet));
     }
 
-    /// Informs a peer in that generation that the connection was closed here.
+    /// Notifies run `life` of node `there` that node `here` closed the connection.
     pub(super) fn close(&mut self, here: usize, there: usize, life: u32) {
         let (now, by_life) = (self.world.now(), self.nodes[here].life);
         if let Some(after) = self.network.packet_delays(here, there, now, &mut self.world.rng)[0] {
@@ -381,7 +381,7 @@ fn check(packet: &[u8]) -> u16 {
     packet.iter().fold(7, |sum: u16, byte| sum.wrapping_mul(31).wrapping_add(u16::from(*byte)))
 }
 
-/// Creates a machine. All machines are created here.
+/// Creates a membership machine. The simulation creates all its machines through this function.
 pub(super) fn machine(me: Member, seed: u64) -> MembershipMachine {
     MembershipMachine::new(me, seed, crate::Limits::default().max_members)
 }

@@ -21,7 +21,7 @@ impl TimingStats {
         periods(self.0.iter().sum::<Time>()) / self.0.len().max(1) as f64
     }
 
-    /// Returns the time that this percentage of the values do not exceed.
+    /// Returns the given percentile of the measured times.
     pub(super) fn percentile(&self, hundredths: usize) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();

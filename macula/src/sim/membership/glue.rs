@@ -135,7 +135,7 @@ impl Cluster {
         Some((member, Packet::redirected(packet, member)?.into()))
     }
 
-    /// Closes a connection if a node has more than it keeps.
+    /// Closes a connection if the node exceeds its connection limit.
     fn close_surplus(&mut self, index: usize) {
         let links = &self.nodes[index].links;
         if links.len() > self.network.conditions.kept_links {

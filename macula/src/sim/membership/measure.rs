@@ -17,11 +17,11 @@ const WARM_UP: Time = 20 * SECOND;
 /// Failure detection times.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Detection {
-    /// Until the first node suspected it.
+    /// Time until the first node suspected the stopped node.
     pub(super) suspected: TimingStats,
-    /// Until the first node declared it dead.
+    /// Time until the first node declared the stopped node dead.
     pub(super) declared: TimingStats,
-    /// Until all nodes considered it dead.
+    /// Time until all nodes considered the stopped node dead.
     pub(super) everywhere: TimingStats,
     /// The number of live nodes that were declared dead.
     pub(super) false_deaths: usize,
@@ -127,7 +127,7 @@ pub(super) struct IdleStats {
     /// Live nodes that were declared dead, without and with pauses.
     pub(super) false_deaths: usize,
     pub(super) slow_deaths: usize,
-    /// The number of times that a node without pauses changed its identity because it was declared
+    /// The number of times that a never-paused node changed its identity because it was declared
     /// dead.
     pub(super) renewals: u64,
     pub(super) packets: u64,

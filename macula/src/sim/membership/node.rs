@@ -50,7 +50,7 @@ pub(super) struct Node {
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
-    /// The run of the peer, and the generation in its introduction.
+    /// The peer's restart count, and the generation in its introduction.
     pub(super) life: u32,
     pub(super) generation: u64,
     /// The send time of the first packet since the last acknowledged one.
@@ -98,8 +98,8 @@ impl Node {
     }
 }
 
-/// Returns the identity of a node in this run. Each start increases the generation by a large
-/// number, as clocks do, so that the renewals of the previous run stay below it.
+/// Returns the identity of a node in this run. Each start raises the generation by a large step, as
+/// a clock would, so that it exceeds any renewal in the previous run.
 pub(super) fn member(index: usize, life: u32) -> Member {
     let port = u16::try_from(1000 + index).unwrap();
     let addr = ([127, 0, 0, 1], port).into();

@@ -46,7 +46,7 @@ impl Cluster {
         known.is_some_and(|known| *known >= claimed.generation)
     }
 
-    /// Handles the proof that the generation has begun. It may have ended since.
+    /// Handles proof that the claimed generation exists. It may have died since.
     fn has_begun(&mut self, index: usize, PendingClaim { claimed, dead, from }: PendingClaim) {
         if dead {
             let max_wait = from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT);

@@ -185,8 +185,8 @@ fn live_nodes_are_not_declared_dead_under_loss_or_with_paused_peers() {
     }
 }
 
-/// Nodes that keep few connections probe each other on these, and rarely dial. They detect crashes
-/// as quickly as other nodes.
+/// Nodes with a low connection limit probe over existing connections, and rarely dial. They detect
+/// crashes as quickly as other nodes.
 #[test]
 #[ignore = "slow"]
 fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {

@@ -94,7 +94,7 @@ impl ItemBuffer {
         taken
     }
 
-    /// Puts back what could not be written.
+    /// Returns an unwritten chunk to the buffer.
     pub(super) fn put_back(&mut self, chunk: Bytes) {
         if !chunk.is_empty() {
             self.len += chunk.len();
