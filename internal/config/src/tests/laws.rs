@@ -218,7 +218,7 @@ proptest! {
         let node = parse_environment("U", one).unwrap();
         let read: Result<(BTreeMap<String, String>, _), _> = reader::read(&node, &KeyPath::Top);
         let text = read.unwrap().0.remove("text").unwrap();
-        let quoted = raw.starts_with(['"', '\'']);
+        let quoted = raw.trim_start_matches('\u{feff}').starts_with(['"', '\'']);
         prop_assert!(text == raw || quoted, "{:?} {:?}", text, raw);
     }
 
