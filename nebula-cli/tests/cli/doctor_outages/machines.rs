@@ -40,6 +40,8 @@ impl Machines {
         command.args(["netns", "exec", machine]).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap());
         command.env("HOME", self.path(machine)).env("XDG_RUNTIME_DIR", self.path(machine));
+        // In the shared temporary directory, the CLI would find the realms of other tests.
+        command.env("TMPDIR", self.path(machine));
         fs::create_dir_all(self.path(machine)).unwrap();
         command
     }
