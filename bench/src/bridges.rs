@@ -1,7 +1,7 @@
 //! `-- bridges`: compares a call through two bridges with a call within a cluster.
 //!
-//! All nodes run on one thread and use UDP on loopback, so the time of a call is the CPU time that all of its nodes
-//! spend on it.
+//! All nodes run on one thread and use UDP on loopback, so a call's latency equals its total CPU
+//! time across all nodes.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};

@@ -19,7 +19,7 @@ pub struct Load {
     pub lasts: Duration,
 }
 
-/// The durations of all calls.
+/// The latencies of all calls.
 #[derive(Clone, Debug, Default)]
 pub struct Times(Vec<Duration>);
 

@@ -17,7 +17,7 @@ pub struct Process {
 /// A server that is ready.
 #[derive(Debug)]
 pub struct Server {
-    /// The address, in the format of its candidate.
+    /// The address, in the format used by the system under test.
     pub addr: String,
     /// The PIDs of the server's processes.
     pub pids: Vec<u32>,

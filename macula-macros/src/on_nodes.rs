@@ -62,7 +62,7 @@ struct RoleChoice {
 
 /// The code for the builds that a selector matches.
 struct RoleBranch {
-    /// `None` is `else`.
+    /// `None` for the `else` branch.
     selector: Option<SpannedSelector>,
     braces: Group,
 }

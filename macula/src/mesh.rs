@@ -86,8 +86,8 @@ pub(crate) struct MeshInner {
     /// None if the I/O runs on the caller's runtime.
     pub(crate) io: Option<IoThread>,
     pub(crate) endpoint: Endpoint,
-    /// The node listens on all addresses, and did not know at startup which one is reachable by
-    /// peers.
+    /// The node listens on the wildcard address, and did not know at startup which of its addresses
+    /// peers can reach.
     is_addr_guess: AtomicBool,
     /// Locked while the advertised address is being determined.
     settling_addr: tokio::sync::Mutex<()>,
@@ -115,7 +115,7 @@ pub(crate) struct MeshInner {
     pub(crate) changed_at: Mutex<Instant>,
     pub(crate) events: broadcast::Sender<MemberEvent>,
     pub(crate) joining: watch::Sender<Joining>,
-    /// A copy of `joined` that is read without a lock. It never becomes false again.
+    /// Caches the `joined` field of `joining` for lock-free reads. It never becomes false again.
     joined: AtomicBool,
     /// True once a peer has sent its member table.
     pub(crate) introduced: watch::Sender<bool>,
@@ -181,7 +181,7 @@ impl Mesh {
         self.0.state().replica.get(node).map(|sealed| sealed.record().clone())
     }
 
-    /// Returns a receiver that changes with each new [`view`](Self::view).
+    /// Returns a receiver that is notified of each new [`view`](Self::view).
     pub fn watch_view(&self) -> watch::Receiver<u64> {
         self.0.changed.subscribe()
     }

@@ -62,15 +62,15 @@ pub(crate) trait VoterExchange {
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
 }
 
-/// A voter's description of itself.
+/// A voter's self-reported state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct VoterInfo {
     pub(crate) id: u64,
-    /// The voter names that this voter was started with.
+    /// The bootstrap voter list that this voter was started with.
     pub(crate) among: Vec<String>,
     /// Voter names by id. Empty if this voter has never been a member.
     pub(crate) voters: BTreeMap<u64, String>,
-    /// The base above which this group's fencing tokens started, or 0 if not known yet.
+    /// The base value of this Raft group's fencing tokens, or 0 if not known yet.
     pub(crate) began: u64,
     /// Index of the log entry that established this membership, or 0 if it is not committed yet.
     /// Voters of older releases omit this field and the following ones.
@@ -186,8 +186,8 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
             RaftAnswer::Append(answer)
         }
         RaftRequest::Vote(request) => {
-            // Renew before the vote is persisted, so that this voter does not start an election
-            // itself.
+            // Renew the leader contact time before the vote is persisted, so that this voter does
+            // not start an election itself.
             if request.last_log_id >= raft.data_metrics().borrow().last_log {
                 contact.renew();
             }

@@ -33,8 +33,8 @@ pub(crate) struct LeaderId {
 /// them](crate::engine::VoterEngine::all_support_new_commands).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
-    /// The first command of every leader. The group's very first `Begin` makes fencing tokens start
-    /// above `token`.
+    /// The first command of every leader. The Raft group's very first `Begin` makes fencing tokens
+    /// start above `token`.
     Begin {
         /// The base for fencing tokens.
         token: u64,
@@ -144,7 +144,7 @@ struct OpenSession {
 /// All sessions and locks.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct LockTable {
-    /// The base above which fencing tokens started. Also identifies the Raft group.
+    /// The base value of the fencing tokens. Also identifies the Raft group.
     began: u64,
     /// The latest fencing token.
     token: u64,
@@ -264,7 +264,7 @@ impl LockTable {
         self.sessions.keys().copied()
     }
 
-    /// The base above which fencing tokens started, or 0 if not set yet. Unique to this Raft group.
+    /// The base value of the fencing tokens, or 0 if not set yet. Unique to this Raft group.
     pub(crate) fn began(&self) -> u64 {
         self.began
     }

@@ -71,8 +71,8 @@ pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
     wire::encode_to_bytes(|out| encode_into(value, format, out))
 }
 
-/// Encodes a value and verifies the round trip. Use it for data that you store: it costs one
-/// decoding more than [`encode`], and with [`Format::Postcard`] also a second encoding.
+/// Encodes a value and verifies the round trip. Use it for data that you store: compared to
+/// [`encode`], it costs an extra decode, and with [`Format::Postcard`] also a second encode.
 ///
 /// ```
 /// use nebula::codec::{self, Format};
@@ -132,7 +132,7 @@ pub fn encode_into<T: Wire>(
     encoded.map_err(|reason| CodecError { reason, needs_names, is_too_deep })
 }
 
-/// Checks that `bytes`, the encoding of `value`, can be read.
+/// Checks that `bytes`, the encoding of `value`, can be decoded.
 fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
     let unreadable = |error| format!("cannot decode the encoded value: {error}");
     if format == Format::Cbor {
@@ -158,8 +158,8 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
     Err(CodecError { reason, needs_names, is_too_deep: false })
 }
 
-/// Whether re-encoding the value in `bytes` yields the same bytes. Their order is ignored, since
-/// the iteration order of a `HashMap` varies.
+/// Whether re-encoding the value in `bytes` yields the same bytes, in any order, since the
+/// iteration order of a `HashMap` varies.
 fn round_trips<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
     let mut again = Vec::with_capacity(bytes.len());
     encode_into(&decode::<T>(bytes, format)?, format, &mut again)?;
@@ -183,9 +183,10 @@ pub fn decode<T: Wire>(bytes: &[u8], format: Format) -> Result<T, CodecError> {
 }
 
 /// A hash of the names, order and kinds of all fields and variants inside `T`. Two programs with
-/// equal keys can exchange values in [`Format::Postcard`]. `None` if values of `T` need names.
+/// equal keys can exchange values in [`Format::Postcard`]. `None` if `T` must be encoded with field
+/// names.
 ///
-/// Computing it takes up to some milliseconds, so do it once for each type.
+/// Computing it takes up to a few milliseconds, so do it once for each type.
 pub fn type_key<T: Wire>() -> Option<u64> {
     shape::shape_of::<T>().ok()
 }

@@ -42,9 +42,9 @@ pub struct Node {
 
 /// The state that all handles of a node share.
 pub(crate) struct SharedNodeState {
-    /// The state that the calls of this node share.
+    /// Client-side state, shared by this node's outgoing calls.
     pub(crate) calls: Arc<CallingNode>,
-    /// The state that the services of this node share.
+    /// Server-side state, shared by this node's services.
     pub(crate) server: Arc<ServingNode>,
     pub(crate) generic: bool,
     pub(crate) registry: Registry,
@@ -54,12 +54,12 @@ pub(crate) struct SharedNodeState {
 }
 
 impl Node {
-    /// The state that the calls of this node share.
+    /// Client-side state, shared by this node's outgoing calls.
     pub(crate) fn calls(&self) -> &Arc<CallingNode> {
         &self.shared.calls
     }
 
-    /// The state that the services of this node share.
+    /// Server-side state, shared by this node's services.
     pub(crate) fn server(&self) -> &Arc<ServingNode> {
         &self.shared.server
     }
@@ -91,7 +91,8 @@ impl Node {
         Events::new(&self.server().events, self.mesh().watch_members())
     }
 
-    /// Changes when the status of a service on this node changes, and when the node has stopped.
+    /// Returns a receiver that is notified when a local service changes status, and when the node
+    /// has stopped.
     pub(crate) fn watch_services_here(&self) -> watch::Receiver<()> {
         self.server().changes.subscribe()
     }

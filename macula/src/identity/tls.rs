@@ -44,7 +44,7 @@ pub(crate) struct TlsIdentity {
     is_hidden: bool,
 }
 
-/// The TLS library lacks a required feature. Nothing was started.
+/// The TLS library lacks a required feature, so startup failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {

@@ -31,7 +31,7 @@ use crate::sync::Mutex;
 
 /// Maximum number of files read.
 const ENTRY_LIMIT: usize = 4096;
-/// The longest address, with a scope of ten digits, has 59 characters.
+/// The longest address, with a ten-digit IPv6 scope id, has 59 characters.
 const FILE_LIMIT: u64 = 64;
 /// The number of attempts to create a file, because readers may remove it before it is locked.
 const ATTEMPTS: usize = 16;
@@ -534,7 +534,7 @@ mod tests {
         fs::write(&file.path, "unreadable").unwrap();
         assert_eq!(b.peers_skipping_members(|_, _| true).unwrap(), [(id(1), addr(1))]);
         assert_eq!(b.peers().unwrap(), []);
-        // The last node would remove the directory.
+        // Keeps the directory, which the last node to leave would otherwise remove.
         let _own = b.publish(id(2), addr(2)).unwrap();
         drop(file);
         assert_eq!(b.peers_skipping_members(|_, _| true).unwrap(), []);

@@ -36,10 +36,10 @@ const SMALL_DIRECTORY: usize = 32;
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Until then, the directory is compared once per this many rounds.
 const UNSETTLED_ROUNDS: u32 = 8;
-/// The size of a message on the lane without its body: its length, its kind and its fields.
+/// The per-message overhead on the lane: the length, the kind and the fields other than the body.
 const HEADER_BYTES: usize = 8;
-/// Delay before dialling a node whose record has arrived without a membership update that it is
-/// alive. Gossip misses a few nodes if many start concurrently.
+/// Delay before dialling a node whose record has arrived but that membership gossip has not
+/// reported alive. Gossip misses a few nodes if many start concurrently.
 const MISSED_NODE_DIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
 const MAX_MISSED: usize = 4;
@@ -172,7 +172,7 @@ impl MeshInner {
                 .collect();
             (compared.wanted, newer, state.has_settled())
         };
-        // A hidden node gets the members from its contact.
+        // A hidden node gets the member list from its contact node.
         if has_settled && !self.is_hidden {
             self.check_members_missing_in(&theirs);
         }

@@ -26,7 +26,7 @@ use crate::wire::Message;
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 /// If a connection is younger than this, the peer may have sent its record on another one.
 const NEW_CONNECTION_TIME: Duration = Duration::from_secs(5);
-/// Time from a node closing its connections until its peers know that it has left.
+/// Time for peers to learn that a node has left, after it closes its connections.
 const LEAVE_TIME: Duration = Duration::from_millis(50);
 
 /// Coalesces concurrent refreshes.
@@ -77,7 +77,8 @@ impl Mesh {
 }
 
 impl MeshInner {
-    /// Returns the members that did not answer, and whether there was time to ask all members.
+    /// Returns the members that did not answer, and whether all members were pinged before the
+    /// deadline.
     async fn refresh_all(self: &Arc<Self>, deadline: Instant) -> (Vec<NodeId>, bool) {
         let mut joining = self.joining.subscribe();
         let joined = joining.wait_for(|joining| joining.joined);
@@ -116,7 +117,7 @@ impl MeshInner {
             let has_record = self.state().replica.get(&node).is_some();
             if is_new || !has_record || self.is_hidden {
                 let _ = channel.link.lane.push(&Message::Pull(vec![node]));
-                // Older releases send the record shortly after their next answer.
+                // Older releases send the record shortly after their next ping response.
                 if !answers_ping(&channel).await {
                     break;
                 }
@@ -136,7 +137,7 @@ impl MeshInner {
 
 /// Whether the peer answers a new ping before it is found unresponsive.
 async fn answers_ping(channel: &Channel) -> bool {
-    // No other ping has this number.
+    // A unique nonce for this ping.
     let number = rand::rng().random_range(1..=u64::MAX);
     let ping = channel.link.pings.open(number);
     loop {

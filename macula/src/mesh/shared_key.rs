@@ -42,8 +42,8 @@ pub(super) enum SharedKeyVerdict {
 }
 
 impl SharedKeyDetector {
-    /// Checks a newer record of this node. `is_elsewhere` means that the record contains another
-    /// address.
+    /// Classifies a newer record signed with this node's key. `is_elsewhere` means that the record
+    /// contains a different address.
     pub(super) fn judge(&mut self, is_elsewhere: bool, now: Instant) -> SharedKeyVerdict {
         let is_recent =
             self.since.is_some_and(|then| now.saturating_duration_since(then) < RECLAIM_INTERVAL);

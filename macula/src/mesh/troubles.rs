@@ -157,8 +157,8 @@ impl MeshInner {
         }
     }
 
-    /// Of two nodes with the same identity key, only one is listed, and it may never learn of the
-    /// other. A dial reveals the duplicate to both.
+    /// Dials a suspected duplicate, which reveals the conflict to both nodes. If two nodes share an
+    /// identity key, only one is listed, and it may otherwise never learn of the other.
     async fn probe_duplicate_key(self: Arc<Self>, addr: SocketAddr) {
         let dialled = self.connect(addr, Some(self.me().id)).await;
         if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {

@@ -181,8 +181,8 @@ impl MemoryNetwork {
         self.state.lock().change((from, to), |faults| faults.delay(delay));
     }
 
-    /// Changes the faults of every direction, including later ones: `network.faults(|faults|
-    /// faults.loss(0.1))`.
+    /// Changes the faults of every direction, including directions first used later:
+    /// `network.faults(|faults| faults.loss(0.1))`.
     pub fn faults(&self, change: impl Fn(Faults) -> Faults) {
         self.state.lock().change_all(change);
     }

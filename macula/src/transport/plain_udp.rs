@@ -54,7 +54,7 @@ impl AsyncUdpSocket for PlainSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         match self.0.try_send_to(transmit.contents, transmit.destination) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Err(error),
-            // Any other error loses the packet, which QUIC detects.
+            // Any other error drops the packet, which QUIC detects as loss.
             _ => Ok(()),
         }
     }

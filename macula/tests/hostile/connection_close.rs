@@ -1,4 +1,5 @@
-//! Tests what a node reports about the calls of a connection when it closes that connection.
+//! Tests the execution status that a node reports for a connection's calls when it closes the
+//! connection.
 
 use bytes::BytesMut;
 use tokio::time::{sleep, timeout};
@@ -44,8 +45,8 @@ async fn receives_done(reads: bool) -> bool {
     false
 }
 
-/// A caller may stop reading because the body has stalled according to its own clock. The caller
-/// keeps waiting, and its call must not be reported as not run.
+/// A caller may stop reading a reply body after a local stall timeout. The caller keeps waiting,
+/// and its call must not be reported as not run.
 #[tokio::test(start_paused = true)]
 async fn call_with_an_unread_reply_is_not_reported_as_not_run() {
     assert!(receives_done(true).await);

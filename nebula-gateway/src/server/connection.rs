@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 /// Timeout for a request head, from its first byte to its last.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Write timeout: how long a client may read nothing of a pending response.
+/// Write timeout: how long a client may stall without reading a pending response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags shared between the parts of a connection.

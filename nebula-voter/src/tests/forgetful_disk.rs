@@ -11,7 +11,8 @@ use crate::disk::JournalDisk;
 pub(crate) struct SimulatedDisk(Arc<Mutex<(Vec<u8>, Vec<u8>)>>, Arc<AtomicBool>);
 
 impl SimulatedDisk {
-    /// The content after a crash in which `unsynced` bytes of the unsynced data reached the disk.
+    /// The content after a crash in which only `unsynced` bytes of the unsynced data reached the
+    /// disk.
     pub(crate) fn after_crash(&self, unsynced: usize) -> Vec<u8> {
         let (synced, pending) = &*self.0.lock().unwrap();
         [synced, &pending[..unsynced.min(pending.len())]].concat()

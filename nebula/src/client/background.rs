@@ -94,10 +94,10 @@ impl fmt::Debug for BackgroundCalls {
 pub struct CastCounts {
     /// Calls that were accepted, queued or handed to a connection.
     pub begun: u64,
-    /// Begun calls that the method answered, with a value or with its own error.
+    /// The subset of `begun` that the method answered, with a value or an application error.
     pub answered: u64,
-    /// Begun calls that got no answer: rejected, lost, panicked, timed out, or cancelled when the
-    /// node stopped.
+    /// The subset of `begun` that got no answer: rejected, lost, panicked, timed out, or cancelled
+    /// when the node stopped.
     pub failed: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Casts: fire-and-forget calls.
 //!
-//! Candidates are found first, as for any other call. A spawned task then makes the call, and
-//! reports after its first poll whether the call has begun.
+//! Candidate nodes are resolved first, as for any other call. A spawned task then makes the call,
+//! and reports after its first poll whether the call has started.
 
 use std::fmt;
 use std::future::poll_fn;

@@ -31,8 +31,8 @@ pub(crate) struct TopologyCell {
     current: ArcSwapOption<DeclaredTopology>,
     /// Held while the topology is replaced, so that the announced hash is that of the current one.
     replacing: Mutex<()>,
-    /// The services of clients whose attributes were checked, each with the hash of the topology
-    /// that was current at the time.
+    /// The services whose client attributes have been validated, each with the topology hash at
+    /// that time.
     clients: Mutex<BTreeSet<(TopologyHash, &'static str)>>,
     /// The runtime of the node. A reload may be called from any thread.
     runtime: Handle,
@@ -150,7 +150,7 @@ impl UncountedVotesWarning {
     }
 }
 
-/// Returns an error if a node with this name, tags and services does not fit the topology.
+/// Returns an error if the node's name, tags or services are inconsistent with the topology.
 pub(crate) fn check(
     name: &str,
     tags: &BTreeSet<String>,

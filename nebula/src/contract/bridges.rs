@@ -19,12 +19,12 @@ pub const HINTS_HEADER: &str = "nebula-bridge";
 
 const ANY_CLUSTER: &str = "nebula.bridged.";
 
-/// The name under which bridges offer a service of one cluster.
+/// The name under which bridges offer a specific cluster's service.
 pub fn in_cluster(service: &str, cluster: &str) -> String {
     format!("{service}@{cluster}")
 }
 
-/// The name under which bridges offer a service to calls that name no cluster.
+/// The name under which bridges offer a service to calls that do not specify a cluster.
 pub fn any_cluster(service: &str) -> String {
     format!("{ANY_CLUSTER}{service}")
 }
@@ -53,7 +53,7 @@ pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct CallHints {
-    /// The method may run twice.
+    /// The method is idempotent.
     pub is_idempotent: bool,
     /// The caller could retry the call elsewhere, so it does not wait for an unresponsive node.
     pub leaves_if_silent: bool,

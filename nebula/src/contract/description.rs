@@ -57,9 +57,9 @@ pub struct MethodDescription {
     pub returns: String,
     /// The method's error type, if it has one.
     pub error: Option<String>,
-    /// Whether the method can safely run twice.
+    /// Whether the method is idempotent.
     pub idempotent: bool,
-    /// The timeout of a call that sets none.
+    /// The default timeout of a call.
     pub timeout: Duration,
     /// The idle timeout of the method's stream, if set. Nodes of 0.1.0-beta do not report it.
     #[serde(default)]
@@ -79,7 +79,7 @@ pub struct MethodDescription {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ArgumentDescription {
-    /// The name of the argument, which a call by name can use.
+    /// The name of the argument, for calls with named arguments.
     pub name: String,
     /// The type of the argument.
     pub ty: String,

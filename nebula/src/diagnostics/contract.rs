@@ -97,7 +97,7 @@ pub struct NodeReport {
     /// Problems that need fixing, such as a full disk. Not reported by older releases.
     #[serde(default)]
     pub problems: Vec<String>,
-    /// Names under which other nodes serve a different contract than this node has: at most 64. Not
+    /// Service names for which another node's contract differs from this node's: at most 64. Not
     /// reported by older releases.
     #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
@@ -183,7 +183,7 @@ pub struct PublishedEvents {
     pub name: String,
     /// The version of the type.
     pub version: u32,
-    /// The number of events since the node has started.
+    /// The number of events published since the node started.
     pub published: u64,
 }
 

@@ -80,7 +80,7 @@ impl<'n> Acquire<'n> {
         }
     }
 
-    /// Makes the request in a task of the node, since it may be awaited outside of the node's runtime.
+    /// Spawns the request on the node's runtime, since it may be awaited outside of that runtime.
     fn run(self, wait: bool) -> impl Future<Output = Result<Lock, LockError>> + Send + 'static {
         let Self { node, name, purpose, timeout } = self;
         let node = node.clone();

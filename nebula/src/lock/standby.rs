@@ -1,4 +1,4 @@
-//! How periodic jobs wait for their locks: [`Standby`].
+//! Lock waiting for periodic jobs on standby nodes: [`Standby`].
 //!
 //! For each job, all nodes but one wait for the lock indefinitely. To leave queue capacity for
 //! other locks, a node queues only a few requests at the voters. For its other jobs, it polls for
@@ -32,12 +32,12 @@ pub(super) struct Standby {
     added: Notify,
 }
 
-/// How a lock may be requested now.
+/// How a job may request its lock: by queueing, or by try-lock.
 pub(super) enum Turn<'s> {
     /// The request joins the lock's queue. It needs no permit if the voters cannot report which
     /// locks are free.
     Queue { _place: Option<SemaphorePermit<'s>> },
-    /// The lock was free a moment ago. The request does not wait if it is taken.
+    /// The lock was just reported free. The request does not queue if the lock is now held.
     Try,
 }
 
@@ -101,8 +101,8 @@ impl Standby {
         }
     }
 
-    /// Wakes the jobs whose locks the voters list for this node: an abandoned request has acquired
-    /// the lock.
+    /// Wakes the jobs whose locks the voters list among this node's claims, which means that an
+    /// abandoned request has acquired the lock.
     pub(super) fn note_claims(&self, claims: &[(String, u64)]) {
         self.wake_jobs(claims.iter().map(|(name, _)| name), || Turn::Try);
     }

@@ -39,8 +39,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// A layer that fails rejects the call: with the [`Refusal`] that it received or created, otherwise
 /// with [`Refusal::Failed`], unless [`refuse_with`](Self::refuse_with) maps the error.
 ///
-/// Each call needs additional channels in both directions. A custom plugin is cheaper where it is
-/// sufficient.
+/// Each call needs additional channels in both directions, so a custom plugin is cheaper if it
+/// covers your use case.
 ///
 /// ```
 /// use nebula::plugins::TowerPlugin;
@@ -74,9 +74,9 @@ type TowerReplySender = oneshot::Sender<Result<TowerReply, Refusal>>;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum TowerReply {
-    /// The reply of the inner service, in its own type.
+    /// The inner service's typed reply.
     FromBelow {
-        /// Whether the reply is the method's own `Err`.
+        /// Whether the reply is an application error.
         is_error: bool,
     },
     /// A replacement reply, in its wire encoding.
@@ -129,7 +129,7 @@ impl TowerCall {
         self.method
     }
 
-    /// Whether the method can safely run twice.
+    /// Whether the method is idempotent.
     pub fn is_idempotent(&self) -> bool {
         self.idempotent
     }

@@ -132,7 +132,8 @@ impl Plugin for RateLimit {
         let (rate, now) = (config.rate(), self.clock.nanos());
         let mut buckets = self.buckets.lock();
         buckets.take(caller, &rate, now).map_err(|wait| {
-            // The wire format has microseconds: rounded up, so that a retry is not too early.
+            // The wire format has microsecond resolution. Round up, so that a retry is not too
+            // early.
             let retry_after = Duration::from_micros(wait.div_ceil(1000));
             Refusal::Overloaded { retry_after }
         })

@@ -22,15 +22,15 @@ use crate::service::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Ref
 /// | `caller` | the self-reported name of the calling node; absent if the caller has no node |
 /// | `caller_id` | the first ten digits of the caller's authenticated node id |
 /// | `trace_id`, `span_id` | the ids of [`Context::trace`](crate::Context::trace), if the call belongs to a trace |
-/// | `outcome` | once the call has ended: `replied`, `failed` (the method's own `Err`), `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked`, `cancelled` |
+/// | `outcome` | once the call has ended: `replied`, `failed` (an application error), `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked`, `cancelled` |
 /// | `elapsed_us` | the duration of the call within this plugin, in microseconds |
 /// | `error` | the reason, if a plugin rejected the call |
 ///
 /// Even without a plugin, a node emits a `debug` span for each call, which links the call to the
 /// caller's span (`nebula.serve`, in the guide on traces). This plugin applies to one service, has
 /// a level that can be changed at run time, and records more about the outcome: how long the call
-/// ran, which plugin rejection ended it, and whether the reply is a method error. If both are
-/// enabled, this span is nested in `nebula.serve`, whose ids it contains.
+/// ran, which plugin rejection ended it, and whether the reply is an application error. If both are
+/// enabled, this span is nested in `nebula.serve` and carries its ids.
 ///
 /// The span never contains arguments or replies. A call that is rejected in a `before` hook, or by
 /// a plugin above this one, has no span. Each rejection also emits an event with the same target
@@ -111,8 +111,8 @@ macro_rules! at_level {
 
 const TARGET: &str = "nebula::call";
 
-/// Creates the span of a call. Its parent is the current span: the one in which this node serves
-/// the call, if that is enabled, otherwise none for calls of other nodes.
+/// Creates the span of a call. Its parent is the current span, which is `nebula.serve` if that is
+/// enabled. Otherwise the span of a remote call has no parent.
 fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
     let (service, method, caller) = (call.service(), call.method(), call.caller());
     let span = at_level!(

@@ -73,8 +73,8 @@ pub(super) trait EventWorker {
 
 /// What a worker did with an event.
 ///
-/// The type name is part of the key of the methods that return it, so renaming it would break calls
-/// from nodes of other releases.
+/// The type name is part of the signature key of the methods that return it, so renaming it would
+/// break calls from nodes of other releases.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum HandleReply {
     /// The event was handled.

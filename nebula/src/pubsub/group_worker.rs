@@ -98,7 +98,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
     }
 }
 
-/// What the handler of a worker may return: nothing, or a `Result<(), E>`.
+/// The return type of a worker's handler: `()` or a `Result<(), E>`.
 pub trait WorkerResult {
     /// Converts to a result that carries the error message, if any.
     fn into_result(self) -> Result<(), String>;

@@ -14,11 +14,11 @@ pub trait AsError<Kind> {
     fn as_error(&self) -> &(dyn Error + 'static);
 }
 
-/// The kind of types that implement [`Error`].
+/// The `Kind` marker for types that implement [`Error`].
 #[derive(Debug)]
 pub enum Plain {}
 
-/// The kind of types that hold a `dyn Error`.
+/// The `Kind` marker for types that hold a `dyn Error`.
 #[derive(Debug)]
 pub enum Boxed {}
 

@@ -1,8 +1,8 @@
 //! A slot holds the current service of one name on a node, while services start, change and stop.
 //!
-//! Every call of a client reads the slot. The first service in a slot is never replaced in memory,
-//! so it is found with one atomic load. Later ones can be replaced while they are in use, so
-//! reading them also costs a reference count.
+//! Every client call reads the slot. The first service in a slot is stored in a write-once cell, so
+//! it is found with one atomic load. Later services can be swapped while in use, so reading them
+//! also costs a reference count increment.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +23,7 @@ const LATER: u8 = 2;
 /// The slot of one service name.
 #[derive(Default)]
 pub(crate) struct ServiceSlot {
-    /// Which of the two fields is current.
+    /// Whether `first`, `later` or neither holds the current service.
     state: AtomicU8,
     first: OnceLock<Arc<ServedService>>,
     later: ArcSwapOption<ServedService>,

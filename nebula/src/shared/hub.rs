@@ -137,8 +137,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         run_in_task(node, wait).await
     }
 
-    /// Waits until `missing` returns `None`. Until then, `missing` returns the nodes whose state is
-    /// missing, as far as they are known.
+    /// Waits until `missing` returns `None`. Until then, `missing` returns the known nodes whose
+    /// state has not been received.
     pub(super) async fn synced(
         self: Arc<Self>,
         node: &Node,

@@ -1,9 +1,10 @@
 //! The pending notifications of one object's watchers.
 //!
 //! Guarantee: a watcher receives the state of each key that has changed since it was last reported.
-//! Pending changes of a key are coalesced. So a slow watcher uses memory for the keys that were
-//! reported to it and for later keys that still exist, never for keys that were added and removed
-//! in between. For the keys that existed when it started, it stores only a cursor.
+//! Pending changes of a key are coalesced. So a slow watcher's memory use is bounded by the keys
+//! already reported to it plus the newer keys that still exist; keys that were added and removed
+//! between reports cost nothing. For the keys that existed when it started, it stores only a
+//! cursor.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -25,7 +26,7 @@ pub(super) struct Watchers {
 #[derive(Debug)]
 pub(super) struct PendingChange {
     pub(super) key: Encoded,
-    /// Whether the key had a value at that time.
+    /// Whether the key had a value when it was last reported.
     pub(super) was_there: bool,
 }
 
@@ -62,8 +63,8 @@ impl Watchers {
         self.all.remove(&id);
     }
 
-    /// Marks a key as changed. `before` and `after` say whether it has a value. Tasks to wake are
-    /// added to `wakers`.
+    /// Marks a key as changed. `before` and `after` are whether the key had a value before and
+    /// after the change. Tasks to wake are added to `wakers`.
     pub(super) fn mark(
         &mut self,
         key: &Encoded,

@@ -25,7 +25,7 @@ const MAX_KEY_BYTES: usize = 64;
 /// The size of everything but the data: code, message, lengths and HTTP status code of up to 3
 /// bytes each, reference and flag.
 const HEAD: usize = MAX_CODE + MAX_MESSAGE_BYTES + 4 * 3 + 17 + 1;
-/// The encoded lengths of a key and its value.
+/// The size of the length prefixes of a key and its value.
 const LENGTHS: usize = 2 * 2;
 
 /// The bytes are not a valid status.

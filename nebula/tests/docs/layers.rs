@@ -27,7 +27,7 @@ fn imports(source: &str, depth: usize) -> Vec<String> {
     let mut names = Vec::new();
     for line in product {
         for root in &roots {
-            // A log target is a string, and a message puts paths between backticks.
+            // Skip paths that start a string (log targets) or are between backticks (in messages).
             let paths = line.match_indices(root.as_str()).filter(|(at, _)| {
                 let before = &line[..*at];
                 before.matches('`').count() % 2 == 0

@@ -5,7 +5,7 @@ pub fn monotonic_us() -> u64 {
     use rustix::time::{ClockId, clock_gettime};
 
     let time = clock_gettime(ClockId::Monotonic);
-    // Neither part is ever negative.
+    // Neither field is ever negative.
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 

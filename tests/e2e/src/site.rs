@@ -36,7 +36,7 @@ impl Site {
         self.calls.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Returns the builder of a node of this cluster in this process.
+    /// Returns a builder for an in-process node of this cluster.
     pub fn node(&self, name: &str) -> NodeBuilder {
         Node::builder(name).realm("test").cookie(&self.secret).runtime_dir(self.dir.join("run"))
     }
@@ -46,7 +46,7 @@ impl Site {
         self.serve_at(name, home()).await
     }
 
-    /// Starts a server at this address. A server with the same name is the same node each time.
+    /// Starts a server at this address. Restarts under the same name keep the same node identity.
     pub async fn serve_at(&self, name: &str, addr: SocketAddr) -> Process {
         self.serve_among(&[], name, addr, None).await
     }
@@ -78,8 +78,8 @@ impl Site {
         Process::start(name, command).await
     }
 
-    /// Starts a server at this address that takes [`Orders`](crate::Orders) in this release, `old`
-    /// or `new`.
+    /// Starts a server at this address that serves the given release of [`Orders`](crate::Orders),
+    /// `old` or `new`.
     pub async fn serve_release(&self, release: &str, name: &str, addr: SocketAddr) -> Process {
         let mut command = self.command(name, addr);
         command.env("NODE_RELEASE", release);
@@ -135,7 +135,7 @@ impl Site {
         .await;
     }
 
-    /// Returns the directory of all files.
+    /// Returns the cluster's root directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }

@@ -14,8 +14,8 @@ use crate::network::RELAY_IP;
 
 /// Each node's quota at the relay. With the default, large bodies would only measure the quota.
 pub const BYTES_PER_SECOND: u64 = 10 << 30;
-/// The number of connections that an idle node keeps to its peers. With the default, one machine
-/// could not run as many nodes. The relay has one connection to each node regardless.
+/// The number of connections that an idle node keeps to its peers. Lower than the default, so that
+/// one machine can run more nodes. The relay has one connection to each node regardless.
 pub const KEPT_CONNECTIONS: usize = 16;
 
 const REALM: &str = "bench";

@@ -9,7 +9,7 @@ const MAX_REASON: usize = 512;
 const MAX_FIELD: usize = 64;
 const MAX_PATH: usize = 256;
 
-/// The reason why bytes cannot be decoded as a value, with the path to the field.
+/// A decoding error, with the path to the field.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadError {
     reason: String,

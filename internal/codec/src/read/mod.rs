@@ -1,7 +1,7 @@
 //! Decodes values in both formats, and determines the shapes of types.
 //!
-//! A `TypeProbe` records what a `Deserialize` requests, and supplies samples in postcard for it.
-//! Thus each type of an application is compiled once for all three uses.
+//! A `TypeProbe` records what a `Deserialize` impl requests, and feeds it postcard samples. So each
+//! application type is monomorphized once for all three uses: both formats and shape probing.
 //!
 //! In postcard, a list element takes at least one byte, unless its type has only one value, such as
 //! `()`. A few bytes could declare an arbitrary number of such elements, so the total length of all
@@ -80,7 +80,7 @@ pub(crate) struct ValueReader<'de> {
 }
 
 impl ValueReader<'static> {
-    /// Creates a reader of the samples of a probe.
+    /// Creates a reader that decodes a probe's samples.
     pub(super) fn probing(probe: Box<TypeProbe>) -> Self {
         let (format, elements) = (Format::Postcard, usize::MAX);
         Self { bytes: &[], format, depth: 0, elements, probe: Some(probe) }

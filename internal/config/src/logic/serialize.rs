@@ -14,7 +14,7 @@ use toml::{Table, Value};
 
 use super::location::{KeyPath, KeyStep};
 
-/// A value from code. It has no `Debug`, because it may contain secrets.
+/// A serialized Rust value. It has no `Debug`, because it may contain secrets.
 #[derive(Clone)]
 pub(crate) enum WrittenValue {
     /// An `Option` without a value.

@@ -65,7 +65,7 @@ impl HookRunner {
             Err(FailureCause::new(SERVICE, format!("start hook did not complete: {why}")))
         });
         if started.is_err() {
-            // Stops the parts that were started before the failure.
+            // Stops the components that were started before the failure.
             self.stop().await;
         }
         started
@@ -107,7 +107,7 @@ const INITIAL_READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct ReadinessPoller {
     /// The current or next call of the hooks.
     asking: BoxFuture<'static, Vec<NotReady>>,
-    /// The parts that were not ready at the last check.
+    /// The components that were not ready at the last check.
     last: Option<Vec<NotReady>>,
     pause: Duration,
 }
@@ -177,7 +177,7 @@ const INITIAL_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_DRAIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits for in-flight calls and then polls the drain hooks, because a call may leave background
-/// work running. After `within`, returns the parts that still have work.
+/// work running. After `within`, returns the components that are still busy.
 pub(crate) async fn drained(
     managed: &dyn ManagedService,
     scope: HookScope,

@@ -1,4 +1,4 @@
-//! Filters received claims, and verifies suspicions before a node is declared dead.
+//! Filters received membership claims, and verifies suspicions before a node is declared dead.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(crate) fn read_members(
 /// The source of a claim.
 #[derive(Clone, Copy)]
 pub(super) enum ClaimSource {
-    /// A packet of this member.
+    /// A packet from this member.
     Packet(NodeId),
     /// This member's member table. Its entries are always treated as third-party claims.
     Table(NodeId),
@@ -49,9 +49,9 @@ impl MembershipMachine {
         }
         let count = read.claims.len();
         let from = read.from.id;
-        // The sender claims that it is leaving. The claim's incarnation is replaced with the marker
-        // for a departure, so that nodes to which this node forwards the claim see a departure too.
-        // A node sends the same claim about its former identity when it continues under another
+        // The sender claims that it is leaving. The claim's incarnation is replaced with the
+        // departure marker, so that nodes to which this node forwards the claim see a departure
+        // too. A node sends the same claim about its former identity when it switches to another
         // generation.
         let leaves =
             |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;

@@ -14,7 +14,7 @@ use crate::rpc::{Method, Service};
 #[derive(Default)]
 pub(crate) struct ServiceTable {
     services: Vec<Arc<Service>>,
-    /// The size of each service in the record of the node, in bytes.
+    /// The size of each service in the node record, in bytes.
     sizes: Vec<usize>,
     methods: BTreeMap<u64, (Arc<Service>, usize)>,
 }
@@ -60,7 +60,7 @@ impl ServiceTable {
         Ok(Self { services: services.to_vec(), sizes, methods })
     }
 
-    /// The size of all services in the record of the node, in bytes.
+    /// The size of all services in the node record, in bytes.
     pub(crate) fn size(&self) -> usize {
         self.sizes.iter().sum()
     }

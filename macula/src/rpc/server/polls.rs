@@ -37,7 +37,7 @@ pub(crate) struct BlockingHistory {
     blocking_next: AtomicU32,
     /// The longest poll that was logged, in milliseconds.
     logged: AtomicU64,
-    /// The longest poll that stalled other calls since the value was last taken, in milliseconds.
+    /// The longest poll that stalled other calls since the last reset, in milliseconds.
     longest_hold: AtomicU64,
 }
 

@@ -29,7 +29,7 @@ impl SendCredit {
     }
 
     pub(super) fn add(&self, bytes: u64) {
-        // The peer controls the sum, which must not wrap around.
+        // The peer controls the total, so the addition must not overflow.
         let add = |granted: u64| Some(granted.saturating_add(bytes));
         let _ = self.granted.fetch_update(SeqCst, SeqCst, add);
         self.sender.wake();

@@ -53,7 +53,7 @@ struct BurstLoss {
     ends: f64,
 }
 
-/// The average length of outages and of the times between them.
+/// The mean duration of an outage, and the mean time between outages.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct MeanOutageTimes {
     bad: Duration,

@@ -132,7 +132,8 @@ impl TunnelSocket {
             },
             Err(error) => error.to_string(),
         };
-        // The proxy variable may be meant for another network.
+        // Fall back to a direct connection, since the proxy environment variable may be meant for
+        // another network.
         let direct = timeout(self.limits.dial_timeout / 2, direct).await;
         direct.ok().and_then(Result::ok).ok_or_else(|| io::Error::other(failed))
     }

@@ -48,7 +48,7 @@ async fn repeated_violations_do_not_fill_the_log() {
     assert!(lines < 300, "{lines} lines");
 }
 
-/// Members that break the protocol once each and reconnect under another name.
+/// Members that each violate the protocol once and reconnect under another name.
 #[tokio::test(start_paused = true)]
 async fn members_over_the_limit_and_invalid_member_tables_do_not_fill_the_log() {
     test_support::isolate!();

@@ -22,7 +22,7 @@ pub(super) fn is_encoded(own_node: Option<&CallingNode>, served: &ServedService)
     own_node.is_some_and(|own_node| own_node.encodes_local_calls) && served.info().is_global()
 }
 
-/// Replaces the arguments by the values that another node would read.
+/// Replaces the arguments with the values that a remote node would decode.
 ///
 /// # Errors
 ///
@@ -40,7 +40,7 @@ pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<F
     })
 }
 
-/// Replaces the reply, if there is one, by the value that another node would read.
+/// Replaces the reply, if there is one, with the value that a remote node would decode.
 ///
 /// # Errors
 ///

@@ -1,8 +1,8 @@
-//! Adapts the types that a trait declares to the types that are sent. Only generated code uses it.
+//! Adapts the types that a trait declares to their wire types. Only generated code uses it.
 //!
-//! A macro sees how a type is spelled, not what it is. So the macro asks the compiler: [`probe`]
-//! classifies a return type by the traits that it implements, and the result is a pair of constants
-//! that selects the implementation in [`reply`]. This works behind any alias.
+//! A macro sees only a type's tokens, not the resolved type, so it relies on trait resolution:
+//! [`probe`] classifies a return type by the traits that it implements, and the result is a pair of
+//! constants that selects the implementation in [`reply`]. This works through any type alias.
 
 pub(crate) mod arguments;
 pub(crate) mod borrowed;

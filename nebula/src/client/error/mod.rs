@@ -27,15 +27,16 @@ use crate::service::plugin::Refusal;
 use crate::service::plugin::refusal::plugin_failure;
 use crate::status::Status;
 
-/// The error of a call. `E` is the method's own error; [`Infallible`] if it returns no `Result`.
+/// The error of a call. `E` is the application error type; [`Infallible`] if the method does not
+/// return a `Result`.
 ///
-/// At most 32 bytes while `E` is small. An `E` with `Debug + Display` makes it a
-/// [`std::error::Error`] without a source; [`flatten`](Self::flatten) keeps the causes of `E`.
+/// At most 32 bytes if `E` is small. If `E: Debug + Display`, it implements [`std::error::Error`]
+/// without a source; [`flatten`](Self::flatten) keeps the source chain of `E`.
 ///
-/// A plain `CallError` implements serde's traits, so a method's error can have a variant for it. A
-/// deserialized `CallError` keeps its variant, fields, message and [`executed`](Self::executed),
-/// but not its attempts. It describes the call that its message names, which may be a nested call
-/// made by the handler.
+/// A plain `CallError` implements serde's traits, so an application error can have a variant for
+/// it. A deserialized `CallError` keeps its variant, fields, message and
+/// [`executed`](Self::executed), but not its attempts. It describes the call named in its message,
+/// which may be a nested call made by the handler.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum CallError<E = Infallible> {
@@ -43,10 +44,10 @@ pub enum CallError<E = Infallible> {
     App(E),
     /// No node was eligible. The method did not run.
     NoProvider(CandidateReport),
-    /// The deadline passed, or the method exceeded the time limit of its service. The log shows
+    /// The deadline passed, or the method exceeded its service's timeout. The attempt log shows
     /// whether it ran.
     Deadline(AttemptLog),
-    /// The call was cancelled before its reply came. The log shows whether the method ran.
+    /// The call was cancelled before its reply arrived. The log shows whether the method ran.
     Cancelled(AttemptLog),
     /// The connection was lost or could not be opened, or the node stopped the method because its
     /// service stopped or moved. The log shows whether the method ran.
@@ -91,7 +92,7 @@ pub enum CallError<E = Infallible> {
 }
 
 impl<E> CallError<E> {
-    /// Whether the method ran on any node. `No` is proven, so the call is safe to retry.
+    /// Whether the method ran on any node. `No` is definite, so the call is then safe to retry.
     pub fn executed(&self) -> Executed {
         match self {
             Self::App(_) | Self::Panicked { .. } => Executed::Yes,
@@ -106,16 +107,16 @@ impl<E> CallError<E> {
         self.log().map_or(&[], AttemptLog::attempts)
     }
 
-    /// Returns the method's own error as `Ok`, any other as `Err`.
+    /// Returns an application error as `Ok`, and any other error as `Err`.
     ///
     /// # Errors
     ///
-    /// Returns the failure of the call, if it is not the method's own error.
+    /// Returns the call failure if it is not an application error.
     pub fn split(self) -> Result<E, CallError> {
         self.app_or()
     }
 
-    /// Like `split`, but returns the failure as the error of a method with another error type.
+    /// Like `split`, but returns the failure as a `CallError<F>`.
     fn app_or<F>(self) -> Result<E, CallError<F>> {
         Err(match self {
             Self::App(error) => return Ok(error),
@@ -134,7 +135,7 @@ impl<E> CallError<E> {
         })
     }
 
-    /// Returns the method's own error, or converts the failure of the call into one.
+    /// Returns the application error, or converts the call failure into one.
     pub fn into_app(self) -> E
     where
         E: From<CallError>,
@@ -142,7 +143,7 @@ impl<E> CallError<E> {
         self.split().unwrap_or_else(E::from)
     }
 
-    /// Changes the type of the method's own error, for instance to that of a wider enum.
+    /// Maps the application error to another type, such as a wider enum.
     pub fn map_app<F>(self, map: impl FnOnce(E) -> F) -> CallError<F> {
         self.app_or().map_or_else(|error| error, |error| CallError::App(map(error)))
     }
@@ -203,7 +204,7 @@ impl CallError {
         }
     }
 
-    /// Converts the failure into a `CallError<E>`, for a method that has its own error type.
+    /// Converts the failure into a `CallError<E>`, for a method with an application error type.
     pub fn widen<E>(self) -> CallError<E> {
         self.map_app(|never| match never {})
     }

@@ -41,7 +41,7 @@ use crate::contract::Stragglers;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::values::{CallValues, TypedPayload};
 
-/// Returns whether a value counts as a success.
+/// A predicate for whether a value counts as a success.
 pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;
 
 /// The index of a target, and the result of the attempt on it: its reply and the reply headers.
@@ -63,16 +63,16 @@ pub(crate) struct FanoutCall {
     /// The reason why there is no target, if there is none.
     why: CandidateReport,
     started: Instant,
-    /// The deadline of each open attempt.
+    /// The deadline of each in-flight attempt.
     deadlines: OpenDeadlines,
     /// The latest possible deadline of any attempt, including all extensions.
     latest: Instant,
-    /// Whether open attempts are cancelled or finished once the result is decided.
+    /// Whether in-flight attempts are cancelled or run to completion once the result is decided.
     stragglers: Stragglers,
     /// None for a client without a node.
     own_node: Option<Arc<CallingNode>>,
-    /// The results of the attempts. Nothing is sent before the first poll; dropping it cancels the
-    /// open attempts.
+    /// The results of the attempts. Nothing is sent before the first poll; dropping the stream
+    /// cancels the in-flight attempts.
     results: BoxStream<'static, FanoutAttemptResult>,
 }
 
@@ -100,7 +100,7 @@ fn fan_out<M: Method, T, F: Future<Output = T>>(
 }
 
 impl FanoutCall {
-    /// Passes the next results to the machine. Returns whether the call continues.
+    /// Feeds the next results to the state machine. Returns whether the call continues.
     // The predicate need not be `Sync`, so it is borrowed mutably over the await.
     async fn step<M: Method>(
         &mut self,
@@ -114,7 +114,7 @@ impl FanoutCall {
         machine.on_replies(votes::<M>(arrived, success.as_ref())).is_none()
     }
 
-    /// Runs the call to completion, and converts the final machine with `result`.
+    /// Runs the call to completion, and converts the final state machine with `result`.
     async fn run<M: Method, T>(
         mut self,
         mut machine: MachineOf<M>,
@@ -189,7 +189,7 @@ impl FanoutCall {
         arrived.push(TargetResult { index, result, elapsed, headers });
     }
 
-    /// Returns the log of the attempt on a target that had not replied before this outcome.
+    /// Returns the attempt log for a target that has not replied, with the given outcome.
     fn unanswered_log(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
         let is_local = target
             .node()
@@ -199,8 +199,8 @@ impl FanoutCall {
         Attempt::ended(target, path, self.started.elapsed(), how).into()
     }
 
-    /// Called once the result is decided: cancels the open attempts, or finishes them in the
-    /// background.
+    /// Called once the result is decided: cancels the in-flight attempts, or lets them finish in
+    /// the background.
     fn decided(self) {
         let dropped = cfg!(mutant = "straggler_dropped") || self.stragglers == Stragglers::Cancel;
         if dropped || self.deadlines.next().is_none() {

@@ -1,4 +1,4 @@
-//! The items of a stream that a call has opened, and the formats in which they are read.
+//! Item sources for reply streams, and the formats in which items are decoded.
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -32,7 +32,7 @@ use crate::payload::streams::output::{EncodeItems, HandlerItems};
 use crate::service::failure::Failure;
 use crate::service::stream_stop::IdleTimer;
 
-/// A stream that a call has opened. The type of its items is known where it is read.
+/// A type-erased stream that a call has opened. Only the reader knows the item type.
 pub(crate) struct OpenedStream {
     pub(crate) items: OpenedItems,
     pub(crate) origin: StreamOrigin,
@@ -61,7 +61,7 @@ pub(crate) struct StreamOrigin {
 }
 
 impl StreamOrigin {
-    /// The error of a stream that ends with this failure. Its method has certainly run.
+    /// Converts a failure that terminates the stream into its error. The method has certainly run.
     fn failed(&self, failure: Failure) -> CallError {
         let asked = FailureContext {
             node: self.node.clone(),
@@ -77,7 +77,7 @@ impl StreamOrigin {
     }
 }
 
-/// How the items of a stream are read: in their types, or as JSON.
+/// The format in which stream items are decoded: typed, or JSON.
 pub(super) trait ItemFormat: 'static {
     /// The items of a handler in this process.
     type Here: Send;
@@ -93,7 +93,7 @@ pub(super) trait ItemFormat: 'static {
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }
 
-/// An item or the method's own error, or else why the item cannot be decoded.
+/// An item or an application error, or else the decoding error.
 pub(super) type DecodedItem<F> =
     Result<Result<<F as ItemFormat>::Value, <F as ItemFormat>::Error>, String>;
 
@@ -227,7 +227,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for TypedItems<S, R> {
     }
 }
 
-/// Items as JSON, for callers that do not know the types: as a value or as its text.
+/// Items as JSON, parsed or raw, for callers that do not know the types.
 #[cfg(feature = "json")]
 pub(crate) struct JsonItems<V>(PhantomData<fn() -> V>);
 

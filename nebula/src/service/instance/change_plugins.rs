@@ -196,11 +196,11 @@ impl Instance {
         InstalledPlugin::new(HostedPlugin { plugin: Arc::clone(plugin), host: self.host(part) })
     }
 
-    /// Checks readiness again, because the hooks have changed. Do not hold the change lock
-    /// meanwhile: the lifecycle may need it first.
+    /// Checks readiness again, because the hooks have changed. Do not call this while holding the
+    /// change lock: the lifecycle task may need the lock first.
     async fn refresh(&self) {
         let unchecked = self.unchecked.swap(false, SeqCst);
-        // A lifecycle that has exited calls no hooks.
+        // No hooks are called if the lifecycle task has exited.
         let _ = self.lifecycle().refresh(unchecked).await;
     }
 
@@ -232,7 +232,7 @@ fn find_entry<'c>(
     })
 }
 
-/// Returns an error if another plugin needs `gone` and `instead` does not replace it.
+/// Returns an error if another plugin depends on `gone`, unless `instead` replaces it.
 fn check_not_needed(
     entries: &[Arc<InstalledPlugin>],
     gone: &Arc<dyn ErasedPlugin>,

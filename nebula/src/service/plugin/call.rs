@@ -49,7 +49,7 @@ impl Inbound<'_> {
         self.method.has_streams()
     }
 
-    /// Whether the method can safely run twice.
+    /// Whether the method is idempotent.
     pub fn is_idempotent(&self) -> bool {
         self.method.is_idempotent()
     }
@@ -121,13 +121,12 @@ impl Inbound<'_> {
         self.values.is_error()
     }
 
-    /// Answers the call, either with the whole return value of the method, or with the content of
-    /// its `Ok`. If the method has not run yet, it will not run. If it has run, its reply is
-    /// replaced.
+    /// Sets the reply, either to the whole return value of the method, or to the content of its
+    /// `Ok`. If the method has not run yet, it is skipped. If it has run, its reply is replaced.
     ///
     /// # Errors
     ///
-    /// Returns the value if the method has another return type.
+    /// Returns the value if the method has a different return type.
     pub fn answer<T: 'static>(&mut self, value: T) -> Result<(), WrongType<T>> {
         let mut value = Some(value);
         self.values.answer(&mut value);
@@ -138,7 +137,7 @@ impl Inbound<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the reason if the bytes are not a reply of this method.
+    /// Returns the reason if the bytes do not decode as this method's reply type.
     pub fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), WrongType<String>> {
         let values = &mut *self.values;
         let bytes = Bytes::copy_from_slice(reply);
@@ -151,7 +150,7 @@ impl Inbound<'_> {
     }
 }
 
-/// The prefix of a reply in the named encoding: the self-described CBOR tag.
+/// The prefix of a reply that is encoded with field names: the self-described CBOR tag.
 const NAMED: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// Encodes the reply in the form that [`Inbound::answer_encoded`] accepts. Returns `None` if there

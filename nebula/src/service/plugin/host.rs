@@ -16,7 +16,7 @@ use nebula_supervisor::lifecycle::managed::log_panic;
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::registry::ErasedValue;
 
-/// The parts of a service on a node that its plugins can reach.
+/// The interface that a service instance exposes to its plugins.
 pub(crate) trait ServiceForPlugins: Send + Sync {
     /// The description of its contract, once the service is installed.
     fn info(&self) -> Option<&'static ServiceInfo>;
@@ -36,14 +36,14 @@ pub struct Host {
     hosted: Weak<dyn ServiceForPlugins>,
     service: Arc<str>,
     node: NodeId,
-    /// The part of the service whose configuration this host returns.
+    /// The configuration section that this host returns.
     part: SectionId,
     /// The configuration of a plugin that is being removed, since running calls still use it.
     kept: Arc<ArcSwapOption<Option<AnyConfig>>>,
 }
 
 impl Host {
-    /// Creates a host for a part of the service with this name, on this node.
+    /// Creates a host for a plugin of the named service, or for the service itself, on this node.
     pub(crate) fn new(
         hosted: Weak<dyn ServiceForPlugins>,
         service: Arc<str>,
@@ -53,7 +53,7 @@ impl Host {
         Self { hosted, service, node, part, kept: Arc::default() }
     }
 
-    /// Pins the current configuration, even if the section of this name changes.
+    /// Pins the current configuration, so that later changes to its section are ignored.
     pub(crate) fn keep(&self) {
         let now = self.hosted.upgrade().map(|hosted| hosted.config().value(&self.part));
         self.kept.store(now.map(Arc::new));

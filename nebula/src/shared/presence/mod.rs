@@ -202,7 +202,8 @@ pub(super) fn take_part(node: &Node) {
     presence_hub(node);
 }
 
-/// The key and the values of entries. `None` if the key or all values have another type.
+/// Decodes a key and the values of its entries. `None` if the key or all values have a different
+/// type.
 fn decode<K: Wire, V: Wire>(name: &str, key: &Encoded, values: &[Encoded]) -> Option<(K, Vec<V>)> {
     let values: Vec<V> = values.iter().filter_map(|value| value.decode(name)).collect();
     if values.is_empty() { None } else { Some((key.decode(name)?, values)) }

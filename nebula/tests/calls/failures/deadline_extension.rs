@@ -146,7 +146,7 @@ impl Strict for Worker {
     }
 }
 
-/// One worker with three clients: without a node, local and remote.
+/// One worker with three clients: standalone (no node), local and remote.
 struct Fixture {
     worker: Worker,
     clients: BTreeMap<&'static str, WorksClient>,

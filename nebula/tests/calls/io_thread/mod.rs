@@ -9,7 +9,7 @@ use nebula::Io;
 use nebula::prelude::*;
 use tokio::runtime::Handle;
 
-/// The service of all nodes.
+/// The service that every node serves.
 #[service(global)]
 pub(crate) trait Where {
     /// Returns whether the handler runs on the runtime of the test, before and after a pause.

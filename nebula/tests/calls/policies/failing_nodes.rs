@@ -116,7 +116,7 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
     let (answers, _) = calls(&site, SECOND, 100 * MS).await;
     assert_eq!(counts(&answers).len(), 2);
 
-    // Both nodes hang, so the hedge does not overtake the slow attempt.
+    // Both nodes hang, so the hedged attempt does not finish before the slow attempt.
     site.b.hang(true);
     site.a.hang(true);
     for _ in 0..2 {
@@ -193,7 +193,7 @@ async fn outlier_is_called_when_the_other_node_is_full() {
 async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     let site = site().await;
     let [_, b] = &site.nodes;
-    // The partition is brief, so membership keeps the node.
+    // The partition is brief, so the node stays a member.
     site.network.partition(site.web.local_addr(), b.local_addr());
     let (who, id, began) = (site.who.clone(), b.id(), Instant::now());
     let call = tokio::spawn(async move { who.read().to(id).hedge().timeout(5 * SECOND).await });
@@ -273,7 +273,7 @@ async fn outlier_is_called_again_although_its_first_probe_call_still_runs() {
     assert!(!long.is_finished());
 }
 
-/// The node itself extended the deadline of this call.
+/// The handler itself extended the deadline of this call.
 #[tokio::test(start_paused = true)]
 async fn cancelled_call_with_an_extended_deadline_does_not_make_an_outlier() {
     let site = site().await;

@@ -24,7 +24,7 @@ impl Whose for Plain {
 /// The user, as identified by a plugin.
 struct User(String);
 
-/// The number of hooks that the call has passed.
+/// The number of hooks that the call has passed through.
 struct Steps(u32);
 
 fn said(cx: &Context) -> String {

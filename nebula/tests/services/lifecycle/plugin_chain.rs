@@ -180,8 +180,8 @@ async fn plugin_can_reply_in_place_of_the_method() {
     }
 }
 
-/// CALL-14, REQ-8: the error of a rejected call proves that nothing ran. The error of a rejected
-/// reply reports that the method ran.
+/// CALL-14, REQ-8: if a plugin rejects a call, the error guarantees that nothing ran. If it rejects
+/// a reply, the error reports that the method ran.
 #[tokio::test(start_paused = true)]
 async fn plugin_rejection_reports_whether_the_method_ran() {
     for (client, notes) in both(|notes| {
@@ -273,7 +273,7 @@ async fn undeclared_hook_is_not_called() {
     assert_eq!(notes.take(), ["after"]);
 }
 
-/// ORD-5, ORD-6: a plugin that another one requires is placed below it, whether or not it was
+/// ORD-5, ORD-6: a plugin's dependency is placed below it, whether or not the dependency was
 /// listed.
 #[tokio::test(start_paused = true)]
 async fn required_plugins_are_added_below_and_cannot_be_removed_while_needed() {

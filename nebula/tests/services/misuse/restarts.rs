@@ -17,7 +17,7 @@ use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The duration of a stop and of a start of a slow plugin.
+/// How long a slow plugin takes to stop, and to start.
 const HOOK_DURATION: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -157,8 +157,8 @@ async fn calls_go_to_another_node_while_a_plugin_restarts() {
     assert_eq!(who().await, nodes[0].id());
 }
 
-/// No call passes a plugin whose restart times out or panics. A plugin that is added meanwhile is
-/// not affected.
+/// No call passes through a plugin whose restart times out or panics. A plugin that is added
+/// meanwhile is not affected.
 #[tokio::test(start_paused = true)]
 async fn plugin_can_be_added_while_another_fails_to_start() {
     /// Starts only once.
@@ -208,7 +208,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
     assert_eq!(service.plugins(), ["Once", "Slow"]);
 }
 
-/// Becomes ready some time after its start. No call may pass it before that.
+/// Becomes ready some time after it starts. No call may pass through it before then.
 struct Warm {
     is_asked: AtomicBool,
     notes: Notes,
@@ -245,7 +245,7 @@ impl Plugin for Warm {
     }
 }
 
-/// After a start, the readiness of a plugin is checked before calls pass it and before the
+/// After a plugin starts, its readiness is checked before calls pass through it and before the
 /// operation returns.
 #[tokio::test(start_paused = true)]
 async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
@@ -276,7 +276,7 @@ async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
     service.replace_plugin(warm()).await.unwrap();
     assert_served(&near).await;
     assert_eq!(notes.take(), ["starts"]);
-    // A plugin without hooks for calls does not interrupt the service.
+    // A plugin without call hooks does not interrupt the service.
     let asked = tokio::spawn({
         let service = service.clone();
         async move { service.add_plugin(Slow::default()).await }
@@ -301,7 +301,7 @@ async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
         }
     }
 
-    /// Has too many children the second time, one of which panics when it is dropped.
+    /// Returns too many child tasks on its second start, one of which panics when it is dropped.
     #[derive(Default)]
     struct Crowd(AtomicU32);
 

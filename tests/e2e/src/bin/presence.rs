@@ -1,4 +1,4 @@
-//! A node with online users: `presence NAME ADDRESS DIRECTORY`, with the cluster secret in
+//! A node that tracks online users: `presence NAME ADDRESS DIRECTORY`, with the cluster secret in
 //! `MACULA_COOKIE`. The node is ready once it has synced the users of all nodes.
 //!
 //! The node logs the users that it sees in the `presence` directory. Each batch of lines is written
@@ -70,7 +70,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let users = (0..USERS).map(track).collect::<Result<Vec<_>, _>>()?;
 
     while let Err(error) = online.synced().await {
-        // On a busy machine, syncing may take longer than `synced` waits.
+        // On a busy machine, syncing may exceed the timeout of `synced`.
         let SharedError::NotSynced(_) = error else { return Err(error.into()) };
     }
     let mut counts = BTreeMap::new();

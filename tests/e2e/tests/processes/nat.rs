@@ -178,7 +178,7 @@ fn calls_continue_through_an_http_proxy_that_closes_each_connection() {
 fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
     require("nginx");
     require("openssl");
-    // The `location` is that of docs/guide/relays.md.
+    // The `location` block is taken from docs/guide/relays.md.
     let page = include_str!("../../../../docs/guide/relays.md");
     let location = page.split("```nginx").nth(1).and_then(|it| it.split("```").next()).unwrap();
     let dir = tempfile::tempdir().unwrap();

@@ -4,8 +4,8 @@
 use std::fs;
 use std::process::Command;
 
-/// Starts two servers. The second listens on all addresses and knows the first by name. Only its
-/// connection reveals the address at which it can be reached.
+/// Starts two servers. The second listens on the wildcard address and has the first as a seed, by
+/// host name. It can learn its own reachable address only from that connection.
 const SCRIPT: &str = r#"
 ip link set lo up
 ip addr add 10.1.0.1/24 dev lo

@@ -1,4 +1,5 @@
-//! The callers. Each repeatedly calls one key, on the first node for that key in its view.
+//! The callers. Each repeatedly calls one key, on the node that ranks highest for that key in the
+//! caller's view.
 
 use rand::RngExt;
 
@@ -46,7 +47,7 @@ impl World {
         self.after(delay, Event::Arrive { node, call });
     }
 
-    /// Whether a call can reach a node, or its reply the caller.
+    /// Whether a call can reach a node, or the node's reply can reach the caller.
     pub(super) fn reaches(&self, call: Call, node: usize) -> bool {
         self.partitioned_since(self.callers[call.caller].site, node).is_none()
     }

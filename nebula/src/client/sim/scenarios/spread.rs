@@ -7,7 +7,7 @@ use crate::client::sim::seeds;
 use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
 
-/// Runs for this time, and then until all calls have ended.
+/// Runs for `time`, and then until all calls have finished.
 fn steady(seed: u64, plan: Plan, time: Time) -> Result<Cluster, String> {
     let mut all = Cluster::new(seed, plan);
     all.run(time)?;

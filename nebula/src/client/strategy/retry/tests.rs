@@ -212,7 +212,7 @@ fn failover_after_a_rejection_takes_nothing_from_the_retry_budget() {
     for _ in 0..3 {
         assert_eq!(call.on_failure(refused, LONG, &budget, &mut rng), RetryDecision::TryNext);
     }
-    // Returning to the same nodes is a retry, whatever the reason.
+    // Trying the same nodes again counts as a retry, whatever the reason.
     let step = call.on_failure(refused, LONG, &budget, &mut rng);
     assert!(matches!(step, RetryDecision::StartOver { .. }), "{step:?}");
     assert!(!call.lacks_budget());
@@ -285,8 +285,8 @@ fn any_failure() -> impl Strategy<Value = RetryFacts> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// For all failures, times and budgets: a method that ran is never run again, and one that may
-    /// have run only if it is idempotent.
+    /// For all failures, times and budgets: a method that ran is never retried, and a method that
+    /// may have run is retried only if it is idempotent.
     #[test]
     fn a_method_that_is_not_idempotent_runs_at_most_once(
         failures in proptest::collection::vec((any_failure(), 0_u64..5000), 1..60),
@@ -333,9 +333,9 @@ proptest! {
     }
 }
 
-/// Compares 20 000 random calls, with hedges, with plain counts: no node is tried twice in a round,
-/// the budget grants exactly the attempts beyond the first ones, and a call whose method ran, or
-/// may have run and is not idempotent, makes no further attempt.
+/// Checks 20 000 random calls, with hedges, against a simple counting model: no node is tried twice
+/// in a round, the budget is charged for exactly the attempts beyond the first ones, and a call
+/// whose method ran, or may have run and is not idempotent, makes no further attempt.
 #[test]
 fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
     use rand::RngExt;
@@ -350,7 +350,7 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
         let (mut asked, mut attempts, mut over) = (1, 1, false);
         while !over {
             assert_eq!(call.has_next(), asked < candidates);
-            // Only calls that may run twice are hedged.
+            // Only idempotent calls are hedged.
             if idempotent && rng.random_range(0..3) == 0 {
                 let granted = call.hedge(&budget);
                 assert!(!granted || asked < candidates);

@@ -1,6 +1,6 @@
 //! Simulates concurrent writes under message loss, delay, duplication and restarts.
 //!
-//! After each step, a node must have exactly the values that follow from the changes that it has seen.
+//! After each step, a node's values must be exactly those implied by the changes that it has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -143,7 +143,7 @@ impl World {
         self.stored[at] = Stored::default();
     }
 
-    /// Checks that a node has exactly the values that follow from what it has seen.
+    /// Checks that a node's values are exactly those implied by the changes that it has seen.
     fn check(&self, at: usize) {
         let (_, node) = &self.nodes[at];
         let is_removed = |change: &ChangeId| {
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// Checks that what users read is consistent with the stored values.
+    /// Checks that user-visible reads are consistent with the stored values.
     fn check_shown(&self) {
         for (_, node) in &self.nodes {
             for kind in KINDS {
@@ -220,7 +220,7 @@ fn replicas_have_the_same_values_after_losses_partitions_and_restarts() {
                 }
                 4..14 => world.write(at),
                 14..28 => world.arrive(),
-                // Lost.
+                // Message loss.
                 28..30 => drop(world.delayed.pop()),
                 38..40 if at != to => world.fetch_in_steps(at, to),
                 other if at != to => world.send(at, to, other < 35),
