@@ -15,7 +15,7 @@ use crate::sample::{Sample, Series};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/gen_server.escript");
 const ERLANG: &str = "erlang";
-/// The id and the name of each candidate.
+/// The id and name of each system under test.
 const CANDIDATES: [(&str, &str); 6] = [
     ("keyed-one", "nebula, one actor"),
     ("keyed", "nebula, 10,000 actors"),

@@ -1,4 +1,4 @@
-//! Runs one candidate under one load, for use with a profiler.
+//! Runs a single workload against one system under test, for use with a profiler.
 
 use harness::Failure;
 use harness::args::Args;

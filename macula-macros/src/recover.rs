@@ -24,7 +24,7 @@ impl CompileErrors {
         self.push(Error::new(span, message));
     }
 
-    /// Adds an error of another parser.
+    /// Adds an error from another parser.
     pub(crate) fn push(&mut self, error: Error) {
         self.count += 1;
         match &mut self.all {
@@ -140,7 +140,7 @@ pub(crate) fn at(place: Span) -> Span {
     Span::call_site().located_at(place)
 }
 
-/// Respans all tokens to [`at`] of `place`.
+/// Respans all tokens to the span that [`at`] returns for `place`.
 pub(crate) fn moved_to(place: Span, tokens: impl ToTokens) -> TokenStream {
     let moved = tokens.into_token_stream().into_iter().map(|mut token| {
         if let TokenTree::Group(group) = &token {

@@ -202,7 +202,7 @@ fn status(name: &Ident, StatusCase { path, status }: &StatusCase) -> TokenStream
             return quote!(#path { #member: __field } => #of_field,);
         }
     };
-    // With the spans of the user's code, a missing `Display` is reported there.
+    // Uses the spans of the user's code, so that a missing `Display` impl is reported there.
     let message = match message {
         Some(message) => quote!(#message),
         None => quote_spanned!(at(name.span())=> __nebula::__private::worded(self)),

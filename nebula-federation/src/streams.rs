@@ -21,7 +21,7 @@ const COPY_THRESHOLD_BYTES: usize = 4 << 10;
 /// During shutdown, a result stream that is idle for this long is aborted.
 const SHUTDOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a stream was not forwarded to its end.
+/// The reason that stream forwarding stopped early.
 enum Interrupted<E> {
     /// The source stream failed.
     Source(E),

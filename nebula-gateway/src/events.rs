@@ -29,7 +29,7 @@ const FEED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many skipped events of other keys, a client is sent its position.
 const MAX_SKIPPED_EVENTS: u64 = 256;
 
-/// The events of one name. All clients share one subscription.
+/// The feed of one event type, identified by name. All clients share one subscription.
 pub(crate) struct EventFeed {
     node: Node,
     name: String,

@@ -131,8 +131,8 @@ impl Jobs {
         }))
     }
 
-    /// Applies `change` to at most 1000 jobs, and returns the sorted ids of the changed jobs. The
-    /// other jobs do not exist or are running.
+    /// Applies `change` to at most 1000 jobs, and returns the sorted ids of the changed jobs. An id
+    /// is omitted if its job does not exist or is running.
     pub async fn change(&self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
         if ids.len() > MAX_ROWS as usize {
             return Err(JobsError::Invalid(format!(

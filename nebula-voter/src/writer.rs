@@ -15,7 +15,7 @@ use crate::disk::JournalDisk;
 use crate::journal::{Change, Journal};
 
 /// A leader suspends heartbeats if an entry is still unsynced after this time. This has no effect
-/// if the disk responds soon.
+/// if the write completes shortly afterwards.
 const SLOW_WRITE_TIME: Duration = Duration::from_millis(250);
 /// The disk counts as hung if an entry is still unsynced after this time.
 const MAX_WRITE_TIME: Duration = Duration::from_secs(1);
@@ -184,7 +184,7 @@ impl UnsyncedEntries {
         });
     }
 
-    /// Whether the disk hangs, in which case another voter should become the leader.
+    /// Whether the disk is hung, in which case another voter should become the leader.
     pub(crate) fn has_stopped(&self) -> bool {
         self.oldest_age() > MAX_WRITE_TIME
     }

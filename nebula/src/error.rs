@@ -19,7 +19,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// `Display` is one sentence that says what to do. `{:#}` and `Debug`, which `main` prints, add the
 /// attempt log. To handle errors by kind, match on the original error:
 /// [`CallError`](crate::call::CallError) and the other call errors all convert into this type with
-/// `?`, and keep the message of a method's own error.
+/// `?`, and keep the message of an application error.
 pub struct Error(Box<ErrorInner>);
 
 struct ErrorInner {

@@ -15,8 +15,8 @@ pub fn ready(addr: &str, helpers: &[u32]) -> Result<(), Failure> {
     print(&format!("{addr} {}", helpers.join(" ")))
 }
 
-/// Executes commands until the main process closes stdin. Blocks the calling thread, so that the
-/// runtime only has to publish and receive.
+/// Executes commands until the main process closes stdin. Blocks the calling thread, which leaves
+/// the async runtime free for publishing and receiving.
 ///
 /// # Errors
 /// Stdout is closed. Failed commands are reported to the main process.

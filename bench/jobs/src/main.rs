@@ -1,7 +1,8 @@
 //! Background job benchmark: throughput and start latency, with apalis in the same run.
 //!
 //! The benchmark starts Postgres with default settings in a temporary directory, on the loopback
-//! interface. Each candidate gets its own database. `--jobs N` and `--turns N` shorten the run.
+//! interface. Each system under test gets its own database. `--jobs N` and `--turns N` shorten the
+//! run.
 
 mod of_apalis;
 mod of_nebula;
@@ -16,7 +17,8 @@ use test_support::postgres::Postgres;
 use self::of_apalis::Setting;
 use self::of_nebula::EnqueueMode;
 
-/// With small batches, apalis would take minutes for all jobs.
+/// Caps the batches per apalis run, because with small batches it would take minutes to process all
+/// jobs.
 const MAX_BATCHES: u64 = 200;
 
 fn median(mut values: Vec<f64>) -> f64 {

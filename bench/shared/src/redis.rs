@@ -82,7 +82,7 @@ impl Drop for RedisServer {
     }
 }
 
-/// The client that makes changes.
+/// The client that writes and publishes changes.
 struct Publisher {
     connection: TcpStream,
     answers: BufReader<TcpStream>,

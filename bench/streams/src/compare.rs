@@ -1,4 +1,4 @@
-//! The main process: runs each workload, interleaving the candidates.
+//! The main process: runs each workload, interleaving the systems under test.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! A process with the server of a candidate.
+//! The server process of a system under test.
 
 use harness::args::Args;
 use harness::{Failure, orders};

@@ -69,7 +69,7 @@ impl Store {
         Ok(Self { db: Arc::new(Mutex::new(db)) })
     }
 
-    /// SQLite blocks, so queries must not run on the node's threads.
+    /// SQLite calls block, so queries must not run on the node's async worker threads.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&mut Connection) -> rusqlite::Result<T> + Send + 'static,

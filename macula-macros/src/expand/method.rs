@@ -11,7 +11,7 @@ use crate::model::{ApiMethod, ServiceTrait};
 use crate::recover::{at, ends};
 use crate::syntax::{self, is_primitive};
 
-/// For a block where `__nebula` is nebula's private module.
+/// Generates the descriptions, for use in a block where `__nebula` is nebula's private module.
 pub(super) fn descriptions(service: &ServiceTrait) -> TokenStream {
     let client = &service.client;
     let impls = service.methods.iter().map(|method| method_impl(service, method));

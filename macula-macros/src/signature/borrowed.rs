@@ -85,9 +85,9 @@ pub(super) fn as_borrowed(target: &Type) -> TokenStream {
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Direction {
-    /// From the declared type to the sent one.
+    /// From the declared type to the wire type.
     Copy,
-    /// From the sent type to the declared one, which borrows from it.
+    /// From the wire type to the declared type, which borrows from it.
     Lend,
 }
 

@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn weak_keys_verify_nothing_although_signatures_fit_them() {
-        // The neutral element and zero: `0 * B = R + h * key` whenever the hash `h` is a multiple of the
-        // order of the key.
+        // `R` is the identity point and `S` is zero: `0 * B = R + h * key` whenever the hash `h` is
+        // a multiple of the order of the key.
         let mut signature = [0; 64];
         signature[0] = 1;
         for mut key in WEAK_KEYS {

@@ -95,7 +95,7 @@ impl MeshInner {
     }
 
     /// Adopts the contact's member list. The contact may not yet know that a node has started, so
-    /// the list cannot remove a responsive node or replace it with an earlier run.
+    /// the list cannot remove a responsive node or replace it with an earlier generation.
     fn replace_members(self: &Arc<Self>, members: &BTreeMap<NodeId, Member>) {
         let known = self.state().alive.clone();
         for member in members.values().filter(|member| known.get(&member.id) != Some(member)) {

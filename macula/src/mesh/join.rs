@@ -29,7 +29,7 @@ use crate::join::{Joining, Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::text::Safe;
 
-/// The interval at which the runtime directory is read and due attempts begin.
+/// The interval for reading the runtime directory and starting join attempts that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before logging that startup is waiting for other nodes.
 const LOG_AFTER: Duration = Duration::from_millis(500);
@@ -290,7 +290,7 @@ impl JoinTask {
         let met = *self.inner.introduced.borrow() && others;
         let me = self.inner.me().id;
         let alone = self.attempts.iter().all(|(target, attempts)| match target {
-            // A node that is its own only seed is the first of its cluster.
+            // A node whose only seed is itself bootstraps a new cluster.
             JoinTarget::Seed(_) => attempts.is_only(me),
             // A local node that does not answer is ignored.
             JoinTarget::LocalNode(_) => attempts.outcome().is_some(),

@@ -30,7 +30,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 const ATTEMPTS: usize = 3;
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(300);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bounds of the timeout for a seed's response to a second request, which is two round trips.
+/// Minimum and maximum timeout for a retried address request to a seed. Within these bounds, the
+/// timeout is two round trips.
 const SEED_ANSWER_TIMEOUT: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(300));
 /// How often a relay checks the source addresses of all nodes.
@@ -206,8 +207,8 @@ impl MeshInner {
         }
     }
 
-    /// Selects the relays to stay connected to: already connected relays first, then others in an
-    /// order that differs per node.
+    /// Selects the relays to stay connected to: already connected relays first, then others in a
+    /// node-specific order.
     fn choose_relays(&self, known: &BTreeMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
         let me = self.me().id;
         let rank = |relay: &NodeId| {

@@ -10,7 +10,8 @@ use crate::directory::NodeStatus;
 use crate::membership::MembershipInput;
 use crate::wire::Message;
 
-/// Bounds of the time for which a leaving node keeps rejecting calls, which is two round trips.
+/// Minimum and maximum time for which a leaving node keeps rejecting calls. Within these bounds,
+/// the period is two round trips.
 const REJECTION_PERIOD: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
 /// Timeout for peers to receive the goodbye message during shutdown.
@@ -96,7 +97,7 @@ impl MeshInner {
     /// Sends a goodbye message to the peers, and stops all tasks.
     pub(crate) async fn leave(&self, max_wait: Duration) {
         self.published.leave();
-        // If the membership has stopped, this node has already left.
+        // If the membership task has stopped, this node has already left.
         self.membership.ask(MembershipInput::Leave).await;
         let channels = self.all_channels();
         for channel in &channels {

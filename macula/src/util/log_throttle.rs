@@ -161,7 +161,7 @@ mod tests {
     async fn log_throttle_limits_lines_of_one_kind_when_many_peers_cause_them() {
         let (throttle, start) = (LogThrottle::default(), Instant::now());
         let (mut lines, mut left_out) = (0, 0);
-        // A hundred peers a second for ten minutes, each once.
+        // A hundred new peers per second for ten minutes, with one event each.
         for n in 0..60_000 {
             let now = start + Duration::from_millis(10) * n;
             if let Some(others) = throttle.may_log(LogTopic::Refused, at(n), now) {

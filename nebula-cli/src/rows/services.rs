@@ -109,7 +109,7 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
     services.into_values().collect()
 }
 
-/// The data about one service from reports and departures.
+/// Data about one service, collected from node reports and departures.
 #[derive(Default)]
 struct ServiceFacts<'r> {
     calls: f64,

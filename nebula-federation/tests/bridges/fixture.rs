@@ -143,7 +143,7 @@ impl World {
     }
 }
 
-/// A shop cluster without a local `Stock` service, which imports the one of the headquarters.
+/// A shop cluster that has no local `Stock` service, and imports it from the headquarters cluster.
 pub(crate) struct Shop {
     pub(crate) world: World,
     pub(crate) till: Node,

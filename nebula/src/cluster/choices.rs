@@ -3,7 +3,7 @@
 //! Guarantee: with the same seed, the same calls in the same order get the same random numbers and
 //! counter values. Only the counters need a lock.
 //!
-//! Limits: 4096 counters, and one more for each method beyond those.
+//! Limits: 4096 counters. Beyond that, each method has one fallback counter.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

@@ -18,15 +18,15 @@ use crate::node::history::NodeHistory;
 use crate::node::history::departures::Departure;
 use crate::shared::storage_error;
 
-/// How long the final record of a node that has shut down may lag behind the notice that it is
-/// gone.
+/// How long a stopped node's final record may lag behind the membership event that reports its
+/// departure.
 const FINAL_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node with a new name may take this long to start the services of the one that it replaces.
+/// Time allowed for a node with a new name to start the services of the node that it replaces.
 const REPLACEMENT_STARTUP_WINDOW: Duration = Duration::from_secs(120);
 /// Maximum number of tracked newcomers.
 const MAX_NEWCOMERS: usize = 64;
-/// How long the local departures may differ from a peer's before the peer's are fetched. Doubles
-/// while they keep differing.
+/// How long the local departure table may differ from a peer's before the peer's table is fetched.
+/// Doubles while they keep differing.
 const MIN_SYNC_DELAY: Duration = Duration::from_secs(1);
 const MAX_SYNC_DELAY: Duration = Duration::from_secs(600);
 
@@ -42,8 +42,8 @@ pub(crate) struct HistoryRecorder {
     newcomers: Vec<(macula::identity::NodeId, Duration)>,
     /// The digest of the departures, for the task that writes their file.
     digest: watch::Sender<u64>,
-    /// Since when the departures of other nodes have differed. `patience` is the delay before they
-    /// are fetched.
+    /// When other nodes' departure tables began to differ from the local table. `patience` is the
+    /// delay before they are fetched.
     differs_since: Option<Duration>,
     patience: Duration,
 }
@@ -78,8 +78,8 @@ impl HistoryRecorder {
         }
     }
 
-    /// Call every second with this node's sample. Adds the fields that other nodes learn from the
-    /// sample.
+    /// Call every second with this node's metrics sample. Fills in the fields that are piggybacked
+    /// on the sample for other nodes.
     pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.history;
         history.figures.lock().add(sample, mesh.view().nodes().len(), history.began.elapsed());
@@ -176,8 +176,8 @@ impl HistoryRecorder {
         });
     }
 
-    /// Merges the departures of a node whose digest differs: it may have been running while this
-    /// node was down.
+    /// Merges the departures of a peer whose digest differs, since the peer may have been running
+    /// while this node was down.
     fn sync_departures(&mut self, node: Node) {
         let (own, now) = (short(*self.digest.borrow()), self.history.now());
         let knows_others = |other: &NodeInfo| {

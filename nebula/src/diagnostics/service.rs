@@ -34,7 +34,7 @@ const MAX_REPORTED_ACTORS: usize = 10;
 /// The node, once it has started.
 pub(crate) type NodeCell = Arc<OnceLock<Box<dyn Fn() -> Option<Node> + Send + Sync>>>;
 
-/// The service of one node.
+/// The diagnostics service of one node.
 pub(crate) struct DiagnosticsService(pub(crate) NodeCell);
 
 impl DiagnosticsService {

@@ -33,7 +33,8 @@ pub struct ObjectReport {
     pub key: String,
     /// Calls received within `window`, including local calls.
     pub calls: u32,
-    /// The last 10 to 20 seconds, or less if the service is younger.
+    /// The measurement window: the last 10 to 20 seconds, or less if the service started more
+    /// recently.
     pub window: Duration,
     /// Calls that are currently running or queued.
     pub load: u32,

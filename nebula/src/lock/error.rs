@@ -26,10 +26,10 @@ pub enum LockError {
     )]
     NoVoters,
     /// The Raft voters are unavailable: there is no connected majority, or they have never all been
-    /// present.
+    /// online.
     #[error("the Raft voters are unavailable: {reason}")]
     Unavailable {
-        /// What is missing.
+        /// The reason that the voters are unavailable.
         reason: String,
     },
     /// The request timed out while another node held the lock.

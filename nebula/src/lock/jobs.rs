@@ -63,7 +63,7 @@ where
             Ok(lock) => lock,
             Err(LockError::NodeStopped) => return,
             Err(error) => {
-                // Retries mostly fail with the same error.
+                // Log only when the error changes, since retries mostly fail with the same error.
                 if logged.as_ref() != Some(&error) {
                     tracing::warn!(
                         target: "nebula::lock::jobs",

@@ -36,7 +36,7 @@ impl<S: Service> Handle<S> {
 
 #[cfg(feature = "json")]
 impl Node {
-    /// Calls a method by its wire name and that of its service, with JSON arguments. Intended for
+    /// Calls a method by its service and method wire names, with JSON arguments. Intended for
     /// tools.
     ///
     /// The arguments are an array, or an object keyed by argument name. When awaited, the call goes
@@ -48,7 +48,7 @@ impl Node {
     /// an explanation.
     ///
     /// The attributes of the method (selector, policy, timeout, idempotence) apply if this node
-    /// serves the service or has a client of it. Otherwise any node that serves the method is
+    /// serves the service or has a client for it. Otherwise any node that serves the method is
     /// called, and there is no failover after an attempt that may have run it.
     ///
     /// ```
@@ -76,8 +76,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. The method's own error is
-    /// [`CallError::App`](crate::CallError::App), as JSON. Invalid arguments give
+    /// Returns the usual call errors. An application error is returned as JSON in
+    /// [`CallError::App`](crate::CallError::App). Invalid arguments give
     /// [`CallError::Protocol`](crate::CallError::Protocol) with the reason, and the method does not
     /// run.
     pub fn call_raw(
@@ -106,7 +106,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// As for [`call_raw`](Self::call_raw), with the method's own error as raw JSON.
+    /// As for [`call_raw`](Self::call_raw), with application errors as raw JSON.
     pub fn call_json(
         &self,
         service: impl Into<String>,
@@ -121,9 +121,9 @@ impl Node {
     /// For each known node, whether the method with these wire names can be called on it, and the
     /// reason if not.
     ///
-    /// It describes a call without options, made by a client without options. The attributes of a
-    /// method, its default selector and the types of its arguments are known for services that this
-    /// node serves or has clients of. For other services, only the nodes that serve them are known.
+    /// The report assumes default call and client options. The attributes of a method, its default
+    /// selector and the types of its arguments are known for services that this node serves or has
+    /// clients for. For other services, only the providers are known.
     pub fn why(&self, service: &str, method: &str) -> CandidateReport {
         self.with_call(service, method, |call| call.why())
     }
@@ -144,8 +144,8 @@ impl StoredCall {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. The method's own error is [`CallError::App`], as a string of
-    /// at most 1 KiB.
+    /// Returns the usual call errors. An application error is returned in [`CallError::App`], as a
+    /// string of at most 1 KiB.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
         self.make_through(node.calls(), timeout).await
     }

@@ -71,7 +71,7 @@ pub struct AuthorizeConfig {
     pub rules: Vec<Rule>,
     /// The verdict for callers that no rule matches.
     pub others: Verdict,
-    /// Whether calls of the serving node itself are checked as well.
+    /// Whether calls from the serving node itself are also checked.
     pub judge_this_node: bool,
 }
 
@@ -160,7 +160,7 @@ impl Authorize {
         self
     }
 
-    /// Checks calls of the serving node itself as well.
+    /// Also checks calls from the serving node itself.
     #[must_use]
     pub fn judge_this_node(mut self) -> Self {
         self.settings.change(|config| config.judge_this_node = true);
@@ -177,8 +177,8 @@ impl Default for Authorize {
 #[macula_macros::plugin]
 impl Plugin for Authorize {
     fn name(&self) -> Cow<'static, str> {
-        // A key that contains `auth` is treated as a secret, and its rules would be hidden in
-        // errors.
+        // A config key that contains `auth` is treated as a secret, so the rules would be redacted
+        // in errors.
         "access".into()
     }
 

@@ -16,7 +16,7 @@ use nebula_util::panics::panic_message;
 use super::error::ValueError;
 use super::tables::{ErasedValue, ValuesByDomain};
 
-/// A namespace of values by key: see [`Registry::domain`](super::Registry::domain).
+/// A key-value namespace: see [`Registry::domain`](super::Registry::domain).
 ///
 /// Values stay until they are removed or the node is [shut down](crate::Node::shutdown),
 /// independent of the services that use them. They are local to this node and never sent. A clone
@@ -75,17 +75,17 @@ impl Domain {
         &self.name
     }
 
-    /// The value, if there is one and it is of this type.
+    /// Returns the value, if it exists and has type `T`.
     pub fn get<T: Send + Sync + 'static>(&self, key: &str) -> Option<Arc<T>> {
         self.values.now().get(&self.name, key)?.get()
     }
 
-    /// The value, or this default, which is not stored.
+    /// Returns the value, or `default` without storing it.
     pub fn get_or<T: Send + Sync + 'static>(&self, key: &str, default: T) -> Arc<T> {
         self.get(key).unwrap_or_else(|| Arc::new(default))
     }
 
-    /// Whether there is a value, of whatever type.
+    /// Whether the key has a value of any type.
     pub fn contains(&self, key: &str) -> bool {
         self.values.now().get(&self.name, key).is_some()
     }
@@ -165,8 +165,8 @@ impl Domain {
         })
     }
 
-    /// Inserts a value at the front of a `Vec<T>` unless an equal one is there. Returns whether it
-    /// did. Creates the list if there is no value yet.
+    /// Prepends a value to a `Vec<T>` unless the list already contains it. Returns whether the
+    /// value was inserted. Creates the list if the key has no value yet.
     ///
     /// This compares and copies all elements, so use it for short lists only.
     ///
@@ -219,8 +219,8 @@ impl Domain {
         work: impl FnOnce(&T) -> (Option<T>, R),
     ) -> Result<R, ValueError> {
         self.reject_nested(key)?;
-        // In this order, so that the old value, if this is its last `Arc`, is dropped after the
-        // guard.
+        // Declared in this order so that the old value, if this is its last `Arc`, is dropped after
+        // the guard.
         let (any_value, guard) =
             self.values.begin(&self.name, key).ok_or_else(|| self.missing(key))?;
         let before = any_value.get::<T>().ok_or_else(|| self.wrong_type::<T>(key, &any_value))?;
@@ -316,8 +316,8 @@ impl DomainStore {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for other updates of a value and starts one; `None` if there is no value. The thread
-    /// must not run an update.
+    /// Waits for other updates of a value, then starts a new update; `None` if there is no value.
+    /// Must not be called from inside an update.
     pub(crate) fn begin<'t>(
         &'t self,
         domain: &'t str,

@@ -1,4 +1,4 @@
-//! A node-local registry of named values. Each node has one among its
+//! A node-local registry of named values. Each node stores a registry in its
 //! [extensions](crate::Node::extensions).
 //!
 //! ```
@@ -9,10 +9,10 @@
 //! assert_eq!(*registry.domain("billing").get_or("rate", 0_u32), 19);
 //! ```
 //!
-//! Guarantee: the three tables are local to this node and never sent. A *name* belongs to one value
-//! and is released when its guard is dropped. A *key* is shared by any number of values, each until
-//! its guard is dropped. A *domain* keeps values by key until the node is shut down. A value is
-//! only found with its exact type.
+//! Guarantee: the three tables are local to this node and never sent. A *name* maps to one value
+//! and is released when its guard is dropped. A *key* maps to any number of values, each of which
+//! is removed when its guard is dropped. A *domain* keeps values by key until the node is shut
+//! down. Lookups must use the value's exact type.
 //!
 //! Limits: none. The registry grows with what the program stores, so code that derives names from
 //! peer data must bound them. Any string is a valid name, key or domain, including the empty
@@ -94,7 +94,8 @@ impl Registry {
     ///
     /// # Errors
     ///
-    /// Another value, of any type, has the name. Nothing has changed, and `value` is dropped.
+    /// The name is already registered, with a value of any type. Nothing has changed, and `value`
+    /// is dropped.
     pub fn register<T: Send + Sync + 'static>(
         &self,
         name: &str,
@@ -106,12 +107,12 @@ impl Registry {
         Ok(Registered { value, name: name.into(), names: Arc::clone(&self.names) })
     }
 
-    /// The value that has this name, if there is one and it is of this type.
+    /// Returns the value registered under this name, if it exists and has type `T`.
     pub fn get<T: Send + Sync + 'static>(&self, name: &str) -> Option<Arc<T>> {
         self.names.lock().get(name)?.get()
     }
 
-    /// Whether a value has this name, of whatever type.
+    /// Whether a value of any type is registered under this name.
     pub fn contains(&self, name: &str) -> bool {
         self.names.lock().get(name).is_some()
     }
@@ -123,7 +124,7 @@ impl Registry {
         Added { value, key: key.into(), number, groups: Arc::clone(&self.groups) }
     }
 
-    /// The values of a key that are of this type, in the order in which they were added.
+    /// Returns the values of type `T` under a key, in insertion order.
     pub fn values<T: Send + Sync + 'static>(&self, key: &str) -> Vec<Arc<T>> {
         self.groups.lock().values(key).filter_map(ErasedValue::get).collect()
     }
@@ -158,8 +159,8 @@ impl fmt::Debug for Registry {
 
 /// A value that is registered under a name until this guard is dropped.
 ///
-/// The name is free before the value is dropped; other owners may keep the `Arc` for longer. If the
-/// guard is never dropped, for example after [`std::mem::forget`], the name stays taken.
+/// The name is released before the value is dropped; other owners may keep the `Arc` for longer. If
+/// the guard is never dropped, for example after [`std::mem::forget`], the name stays taken.
 #[must_use = "dropping this guard releases the name"]
 pub struct Registered<T> {
     value: Arc<T>,
@@ -184,7 +185,7 @@ impl<T> Deref for Registered<T> {
 
 impl<T> Drop for Registered<T> {
     fn drop(&mut self) {
-        // This is not the last `Arc` of the value, which is dropped after this, without any lock.
+        // This does not drop the value's last `Arc`; the value is dropped later, outside the lock.
         self.names.lock().free(&self.name);
     }
 }
@@ -226,7 +227,7 @@ impl<T> Deref for Added<T> {
 impl<T> Drop for Added<T> {
     fn drop(&mut self) {
         let mut groups = self.groups.lock();
-        // This is not the last `Arc` of the value, which is dropped after this, without any lock.
+        // This does not drop the value's last `Arc`; the value is dropped later, outside the lock.
         groups.remove(&self.key, self.number);
     }
 }

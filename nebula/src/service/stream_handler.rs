@@ -13,7 +13,7 @@ use crate::payload::streams::output::EncodedItems;
 use crate::payload::values::TypedPayload;
 use crate::service::running::RunningCall;
 
-/// The number of full buffers after which the task yields to other tasks of the thread.
+/// The number of full buffers after which the task yields to the runtime.
 const BUFFERS_PER_TURN: usize = 8;
 
 /// A running call, with the buffer for its handler's items.
@@ -28,8 +28,8 @@ pub(crate) struct StreamingCall {
 }
 
 impl StreamingCall {
-    /// Runs the handler, and sends its items as they come. Returns the reply headers if the method
-    /// has replied with a value instead.
+    /// Runs the handler, and sends its items as they are produced. Returns the reply headers if the
+    /// handler returned a single value instead of a stream.
     pub(crate) async fn run(&mut self) -> Result<Option<Headers>, HandlerError> {
         let begun = poll_fn(|task| {
             let polled = self.poll(task);

@@ -32,7 +32,7 @@ pub(super) struct KeyReader {
 }
 
 impl KeyReader {
-    /// For keys with values.
+    /// Creates the decoders for key-value entries.
     pub(super) fn for_entries<K: Wire, V: Wire>() -> Self {
         Self {
             types: TypeId::of::<(K, V)>(),
@@ -41,7 +41,7 @@ impl KeyReader {
         }
     }
 
-    /// For keys without values.
+    /// Creates the decoders for keys that have no values.
     pub(super) fn for_keys<K: Wire>() -> Self {
         Self {
             types: TypeId::of::<K>(),
@@ -74,7 +74,7 @@ fn has_one_form<K: 'static>() -> bool {
     texts.contains(&key) || unsigned.contains(&key) || signed.contains(&key)
 }
 
-/// The keys of an object, as a program with these types reads them.
+/// The keys of an object, as decoded with this program's types.
 #[derive(Debug, Default)]
 pub(super) struct KeyForms {
     /// The watcher that reports changed keys.
@@ -121,7 +121,7 @@ impl KeyForms {
         }
     }
 
-    /// Whether each key has one form only.
+    /// Whether each key is stored under only one encoding.
     pub(super) fn are_unique(&self) -> bool {
         self.own_forms.is_empty()
     }

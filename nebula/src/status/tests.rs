@@ -42,8 +42,8 @@ fn withheld_details_are_logged_under_the_reference() {
             Ok(())
         }
     }
-    // Other tests install subscribers, too: without this, a callsite that another thread has cached
-    // could stay disabled.
+    // Other tests also install subscribers: without rebuilding the interest cache, a callsite that
+    // another thread has cached could stay disabled.
     let written = Written::default();
     let writer = written.clone();
     let log = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone());
@@ -178,7 +178,7 @@ mod calls {
             if public {
                 assert_eq!((shown.code(), shown.http()), (code, http));
                 assert_eq!(Some(shown.message()), value::text(code));
-                // The internal message is marked in the data.
+                // A data entry marks the message as internal.
                 let data = status.data().filter(|pair| *pair != ("nebula.sentence", "internal"));
                 assert!(shown.data().eq(data), "{code}");
             } else {

@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The service of all nodes.
+/// The service that every node serves.
 #[service(global)]
 pub(crate) trait Count {
     /// Increments the counter. It must not run twice for one call.
@@ -137,7 +137,7 @@ async fn call_runs_once_when_its_connection_closes_meanwhile() {
     assert!(ended > 100, "{ended} connections closed");
 }
 
-/// A service with arguments that take long to arrive.
+/// A service whose arguments are slow to transfer.
 #[service(global)]
 pub(crate) trait Store {
     /// Returns the number of bytes.

@@ -1,4 +1,4 @@
-//! Calls between nodes with different releases of a type.
+//! Calls between nodes with different versions of a type.
 
 use nebula::Executed;
 use nebula::prelude::*;
@@ -153,14 +153,14 @@ async fn site() -> (Cluster, TestNode, [TestNode; 2]) {
     (cluster, caller, servers)
 }
 
-/// Checks the debug output on the server, and returns the value.
+/// Asserts the argument's `Debug` output on the server, and returns the echoed value.
 fn seen<T, E: std::fmt::Debug>(reply: Result<(String, T), CallError<E>>, looked: &str) -> T {
     let (text, value) = reply.unwrap();
     assert_eq!(text, looked);
     value
 }
 
-/// Checks that the call has failed for this reason and that nothing has run.
+/// Asserts that the call failed with the reason `why`, and that the handler did not run.
 fn refused<T: std::fmt::Debug>(reply: Result<T, CallError>, why: &str) {
     let error = reply.unwrap_err();
     assert!(matches!(error, CallError::Incompatible { .. }), "{error}");

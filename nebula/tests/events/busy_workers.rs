@@ -1,4 +1,4 @@
-//! Which worker of a group gets an event while others are busy, and how long a handler may take.
+//! Dispatch within a queue group while some workers are busy, and limits on handler duration.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -152,7 +152,7 @@ async fn handler_may_take_hours_and_runs_once() {
     let films =
         [3, 9, 23].map(|hours| node.publish(Film { hours }).acknowledged().timeout(hour(24)));
     let order = node.publish(Order { id: 1, seconds: 11 * 3600 }).acknowledged().timeout(hour(12));
-    // Longer than a publisher can wait.
+    // The handler outlasts the publisher's maximum timeout.
     node.publish(Film { hours: 30 }).at_least(1).await.unwrap();
     let pass_time = async {
         for _ in 0..35 {

@@ -25,7 +25,7 @@ async fn new_subscriber_is_first_given_the_last_event_of_each_key() {
         publisher.publish(Reading { sensor, value }).await.unwrap();
     }
     cluster.settle().await;
-    // The first subscription of a node, another one with a key, and one on the publishing node.
+    // Covers a node's first subscription, a second one with a key, and one on the publishing node.
     for node in [&subscriber, &subscriber, &publisher] {
         let mut all = node.subscribe::<Reading>().await.unwrap();
         let mut one = node.subscribe::<Reading>().key(1).await.unwrap();

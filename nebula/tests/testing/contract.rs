@@ -1,4 +1,5 @@
-//! Tests the check of a contract against that of the last release, which is stored in a file.
+//! Tests the compatibility check of a contract against the last release's contract, which is stored
+//! in a file.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -171,7 +172,7 @@ fn contract_is_rejected_for_fields_that_old_types_deny_and_for_a_hidden_service(
     assert!(report.contains("`count` has a different version"), "{report}");
 }
 
-/// Declares releases of a contract with streams of this item.
+/// Declares releases of a streaming contract whose item type has the given fields.
 macro_rules! streams {
     ($release:ident { $($field:tt)* }) => {
         mod $release {

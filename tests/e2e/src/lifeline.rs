@@ -31,7 +31,8 @@ impl Lifeline {
 
     /// Resolves when the parent has exited or closed the pipe.
     pub async fn closed(self) {
-        // The sender is dropped only when the thread exits, which means the same as a message.
+        // The sender is dropped only when the thread exits, so a closed channel is equivalent to a
+        // message.
         let _ = self.0.await;
     }
 }

@@ -78,8 +78,8 @@ impl Relay {
         lock(&self.rules.cuts).clear();
     }
 
-    /// From now on, drops this share of all datagrams, in thousandths, in each direction. The seed
-    /// and the order of the datagrams determine which are dropped.
+    /// Sets the packet loss rate in each direction, in thousandths. The seed and the order of the
+    /// datagrams determine which are dropped.
     pub fn lose(&self, permille: u64, seed: u64) {
         *lock(&self.rules.loss) = Loss { permille, draw: Draw(seed) };
     }

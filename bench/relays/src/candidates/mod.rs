@@ -6,8 +6,8 @@ pub mod nebula;
 use bytes::Bytes;
 use harness::Failure;
 
-/// A product with a relay. A *contact* is a string without spaces that says how to reach a relay or
-/// a server.
+/// A system under test that provides a relay. A *contact* is the connection string of a relay or a
+/// server, and contains no spaces.
 pub trait Product: 'static {
     /// A running relay.
     type Relay;

@@ -25,7 +25,8 @@ async fn main() -> nebula::Result<()> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     let address = listener.local_addr()?;
 
-    // These are usually two programs, and the gateway program has none of the types.
+    // The shop and the gateway are usually separate programs, and the gateway has none of the
+    // contract's types.
     let shop = Node::builder("shop").realm("gateway").start().await?;
     shop.serve(Shop::new(&shop)).await?;
     // A node can describe an event once it has published or subscribed to it.

@@ -110,7 +110,7 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
 
     for (user, own) in receipts.into_iter().enumerate() {
         // On a busy machine, a node may have been falsely declared dead, and keeps a stale actor
-        // until it finds out.
+        // until it learns of its eviction.
         let (added, began) = (own.into_inner().added, Instant::now());
         let has_all =
             |items: &Vec<String>| added.iter().all(|(at, item)| items.get(*at) == Some(item));

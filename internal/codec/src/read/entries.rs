@@ -126,7 +126,7 @@ impl VariantReader<'_, '_> {
         }
     }
 
-    /// Reports the form of the variant to the probe.
+    /// Reports the variant's kind (unit, newtype, tuple or struct) to the type probe.
     #[inline]
     fn set_form(&mut self, form: &'static str, names: &'static [&'static str]) {
         if let Some(probe) = &mut self.reader.probe {

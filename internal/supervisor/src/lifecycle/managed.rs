@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::status::{DesiredState, ServiceState, ServiceStatus};
 
-/// The source of a failure that no plugin caused.
+/// The source name for a failure that was not caused by a plugin.
 pub const SERVICE: &str = "service";
 
 /// A service with its plugins, as the lifecycle driver uses it.
@@ -58,12 +58,12 @@ pub trait ManagedService: Send + Sync + 'static {
     /// Returns whether there are readiness hooks. If not, `ready` is never called.
     fn watches_readiness(&self) -> bool;
 
-    /// Returns the parts that are not ready for calls, with reasons. An empty list means ready.
-    /// Called only while the service runs. A hook that exceeds `limit` counts as not ready.
+    /// Returns the components that are not ready for calls, with reasons. An empty list means
+    /// ready. Called only while the service runs. A hook that exceeds `limit` counts as not ready.
     fn ready(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
 
-    /// Returns the parts that still have work in flight from before the drain, with a description.
-    /// A hook that exceeds `limit` counts as not drained.
+    /// Returns the components that still have work in flight from before the drain, with a
+    /// description. A hook that exceeds `limit` counts as not drained.
     fn drained(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
 
     /// Waits until no call is running or queued.
@@ -88,13 +88,13 @@ impl FailureCause {
     }
 }
 
-/// A part of a service that is not ready or not drained yet.
+/// A component of a service that is not ready or not drained yet.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct NotReady {
-    /// The part: the name of a plugin, `calls`, or `service`.
+    /// The component: the name of a plugin, `calls`, or `service`.
     pub who: Arc<str>,
-    /// The reason, as the part describes it.
+    /// The reason that the component reported.
     pub reason: String,
 }
 
@@ -116,7 +116,7 @@ impl fmt::Display for NotReady {
     }
 }
 
-/// Reports to the driver that a started part of the service has failed.
+/// Reports to the driver that a started component of the service has failed.
 ///
 /// A reporter is scoped to one start. Reports after the following stop are ignored, so that an
 /// earlier run cannot fail the current one.

@@ -153,7 +153,7 @@ impl ConnectionPool {
         self.peers.values().filter_map(|peer| peer.channel.as_ref())
     }
 
-    /// Returns at most `most` channels, to the peers that follow `after` in circular order.
+    /// Returns at most `most` channels, to the peers that follow `after`, wrapping around.
     pub(crate) fn next_channels(&self, after: &NodeId, most: usize) -> Vec<Arc<Channel>> {
         let later = self.peers.range((Bound::Excluded(after), Bound::Unbounded));
         let circle = later.chain(self.peers.range(..=after));

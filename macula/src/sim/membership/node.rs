@@ -32,9 +32,9 @@ pub(super) struct Node {
     pub(super) questions: BTreeMap<u64, Member>,
     /// By node: the latest generation for which this node has the signed record.
     pub(super) records: BTreeMap<usize, u64>,
-    /// Claims of later generations whose records have not arrived.
+    /// Claims about later generations whose records have not arrived.
     pub(super) pending_records: BTreeMap<u64, PendingClaim>,
-    /// The time of the next wake-up, and the number of its event.
+    /// The time of the next wake-up, and the sequence number of its event.
     pub(super) wake: Option<(Time, u64)>,
     /// Sent packets and bytes.
     pub(super) sent: (u64, u64),
@@ -50,7 +50,7 @@ pub(super) struct Node {
 /// One end of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
-    /// The peer's restart count, and the generation in its introduction.
+    /// The peer's restart count, and the generation that it announced on connecting.
     pub(super) life: u32,
     pub(super) generation: u64,
     /// The send time of the first packet since the last acknowledged one.

@@ -55,8 +55,8 @@ pub(crate) struct ArrivedStream {
     pub(super) frames: FrameDecoder,
 }
 
-/// The minimum stream limit for a peer, once it may open any streams. Each stream slot costs
-/// memory, so the limit grows only with peak concurrent use.
+/// The minimum concurrent stream limit for a peer that is allowed to open streams. Each stream slot
+/// costs memory, so the limit grows only with peak concurrent use.
 const MIN_STREAMS_ALLOWED: u32 = 16;
 
 /// The item streams of one connection, in both directions.

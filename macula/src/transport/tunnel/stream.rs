@@ -75,7 +75,7 @@ impl OpenTunnel {
     async fn read(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<Infallible> {
         let mut received = Vec::new();
         loop {
-            // The buffer is on the stack, so that an idle tunnel has none.
+            // The buffer is on the stack, so that an idle tunnel holds no read buffer.
             let read = poll_fn(|cx| {
                 let mut room = [MaybeUninit::uninit(); READ_BYTES];
                 let mut buf = ReadBuf::uninit(&mut room);

@@ -77,7 +77,7 @@ fn builder(network: &MemoryNetwork, name: &str, host: u8) -> MeshBuilder {
     Mesh::builder(name).realm("test").cookie(cookie).memory(network.clone(), addr)
 }
 
-/// Starts two nodes and waits until they know each other.
+/// Starts two nodes and waits until they have discovered each other.
 async fn two(network: &MemoryNetwork, service: Option<Service>) -> (Mesh, Mesh) {
     let server = builder(network, "server", 1);
     let server = match service {

@@ -1,9 +1,9 @@
 //! Classifies a return type by the traits that it implements (autoderef specialization).
 //!
-//! Each level of a probe has the same method under other bounds, and dereferences to the next
-//! level. For a concrete type, method resolution therefore picks the first level whose bounds hold.
-//! [`code`] turns the return type of that method into a constant, without running anything. The
-//! methods have a prefix, because an application may have a trait with a method for all types.
+//! Each level of a probe defines the same method with different bounds, and dereferences to the
+//! next level. For a concrete type, method resolution therefore picks the first level whose bounds
+//! hold. [`code`] turns the return type of that method into a constant, without running anything.
+//! The method names are prefixed to avoid collisions with an application's blanket trait impls.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -20,7 +20,7 @@ use crate::status::IntoStatus;
 
 /// The code of a type that is not a `Result`. Lower codes say how the error of a `Result` is sent.
 pub(super) const VALUE: u8 = 13;
-/// The code of the items of a type that is not a stream.
+/// The item code of a type that is not a stream.
 pub(super) const NO_STREAM: u8 = 14;
 
 /// The result of a probe.
@@ -40,7 +40,7 @@ pub trait IsItemCode {}
 
 impl IsItemCode for Code<VALUE> {}
 
-/// How an error of the type `E` is sent.
+/// Selects the wire representation of an error of type `E`.
 pub trait SendsError<E> {
     /// The type on the wire.
     type Sent;
@@ -136,7 +136,8 @@ error_codes! {
     9: [AsError<Boxed>] RemoteError, StatusError, RemoteError::new;
     10: [Display + Rebuilt] RemoteError, RebuiltError<E>, RemoteError::from_message;
     11: [Display] RemoteError, StatusError, RemoteError::from_message;
-    // It cannot be sent, which the compiler reports where the reply's shape is checked.
+    // The error type is not serializable; the compiler reports this at the check of the reply's
+    // shape.
     12: [Send] E, PlainError, E::from;
 }
 
@@ -147,8 +148,8 @@ impl<R> Probe<R, VALUE> {
     }
 }
 
-/// Finds the items of the type `R`, if it is a stream or a `Result` with one. A type that is also
-/// serializable is a value.
+/// Probes the item type of `R`, if `R` is a stream or a `Result` containing a stream. A stream type
+/// that is also serializable is treated as a plain value.
 #[derive(Debug)]
 pub struct ItemProbe<R, const LEVEL: u8 = 0>(PhantomData<fn() -> R>);
 

@@ -10,10 +10,10 @@ use crate::payload::method::Method;
 use crate::payload::shape::{Shape, ShapeOf};
 use crate::service::input::{Converts, Started, Starts, Unchanged};
 
-/// The form of a return type: the code of the type, and the code of its items.
+/// Classifies a return type by its probe code and the probe code of its stream items.
 ///
-/// `IS_RESULT` is set if the type is spelled `Result<T, E>`. It tells the compiler nothing new, but
-/// leaves one candidate for an editor that does not evaluate the codes.
+/// `IS_RESULT` is set if the type is spelled `Result<T, E>`. It is redundant for the compiler, but
+/// leaves a single candidate impl for an IDE that does not evaluate the codes.
 #[derive(Debug)]
 pub struct ReplyForm<const IS_RESULT: bool, const CODE: u8, const ITEMS: u8 = NO_STREAM>;
 

@@ -8,10 +8,10 @@ use crate::error::Error;
 use crate::remote_error::AsError;
 
 impl<E> CallError<E> {
-    /// Converts the method's own error, or else the failure of the call, into `F`.
+    /// Converts an application error, or else the call failure, into `F`.
     ///
-    /// Unlike `?`, which wraps the whole `CallError`, this hands `F` the method's error itself, so
-    /// its causes are printed and it can be downcast, as after a local call.
+    /// Unlike `?`, which wraps the whole `CallError`, this passes the application error directly to
+    /// `F`, so its causes are printed and it can be downcast, as after a local call.
     ///
     /// ```
     /// use nebula::CallError;
@@ -35,8 +35,8 @@ impl CallError {
     /// `anyhow::Error`, `eyre::Report`, boxed error, `io::Error` or [`nebula::Error`](Error), with
     /// any context around it.
     ///
-    /// Returns `None` for the method's own error, which means that the method ran. That includes
-    /// the failure of a nested call made by the handler, because only its message is forwarded.
+    /// Returns `None` for an application error, which means that the method ran. That includes the
+    /// failure of a nested call made by the handler, because only its message is forwarded.
     ///
     /// Your own error type must return the `CallError` as its `source()`, which thiserror's
     /// `#[error(transparent)]` does not do.

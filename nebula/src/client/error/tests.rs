@@ -152,7 +152,8 @@ fn call_error_sentences_name_the_cause_and_the_remedy() {
     }
 }
 
-/// An earlier attempt that may have run must not hide which side was too large.
+/// The error says whether the request or the response was too large, even if an earlier attempt may
+/// have run.
 #[test]
 fn too_large_error_names_arguments_or_reply_by_the_last_attempt() {
     let sentence = |earlier, outcome, executed| {

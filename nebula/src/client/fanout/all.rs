@@ -18,7 +18,7 @@ use crate::payload::values::CallValues;
 /// An unsent multicast call that waits for every target.
 ///
 /// Awaiting it returns one entry per node, in a stable order; nodes that had not replied by their
-/// deadline are `Deadline`. [`stream`](Self::stream) returns the entries as they arrive.
+/// deadline have a `Deadline` error. [`stream`](Self::stream) returns the entries as they arrive.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct All<'a, M: Method>(pub(crate) UnsentCall<'a, M>);
 

@@ -2,8 +2,9 @@
 
 use test_support::{by_profile, env_number};
 
-/// Runs the scenario `name`, the path of a test, with `usual` seeds or those that the environment
-/// selects, each with its own clock. Returns the measurements of each run.
+/// Runs a scenario once per seed, each run with its own clock, and returns the measurements of each
+/// run. `name` is the test's path. `usual` is the default number of seeds, which the environment
+/// can override.
 ///
 /// # Panics
 /// Panics if a seed fails, with the command that replays it.

@@ -14,7 +14,7 @@ use super::world::Time;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Health {
     Fine,
-    /// Handlers take this many times as long.
+    /// Handler latency is multiplied by this factor.
     Slow(u64),
     /// Handlers fail immediately with an application error.
     Failing,
@@ -24,7 +24,7 @@ pub(super) enum Health {
     Down,
 }
 
-/// The result of the admission of a request.
+/// The admission decision for a request.
 #[derive(Debug)]
 pub(super) enum Admission {
     Runs,
@@ -65,7 +65,7 @@ impl Server {
         self.running.len() + self.waiting.len()
     }
 
-    /// Passes a request to the gate, with this much time left.
+    /// Submits a request to the admission gate. `left` is the time until its deadline.
     pub(super) fn admit(&mut self, attempt: usize, left: Duration) -> Admission {
         match self.gate.enter_for(|| left) {
             Entry::Admitted(permit) => {

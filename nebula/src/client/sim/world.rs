@@ -17,7 +17,7 @@ pub(super) const MS: Time = 1000;
 pub(super) const SECOND: Time = 1000 * MS;
 
 /// The clock, the random number generator and the scheduled events, ordered by time and then by
-/// number. Tokio's paused clock advances in step, since some state machines read it.
+/// sequence number. Tokio's paused clock advances in lockstep, since some state machines read it.
 pub(super) struct World<E> {
     now: Time,
     origin: Instant,
@@ -52,7 +52,7 @@ impl<E> World<E> {
         self.origin + Duration::from_micros(self.now)
     }
 
-    /// Schedules an event and returns its number.
+    /// Schedules an event and returns its sequence number.
     pub(super) fn schedule(&mut self, after: Time, event: E) -> u64 {
         let number = self.planned;
         self.planned += 1;

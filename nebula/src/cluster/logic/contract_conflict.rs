@@ -1,4 +1,5 @@
-//! Finds service names under which other nodes serve a different contract than this node has.
+//! Detects service name collisions: another node serves a different contract under a name that this
+//! node uses.
 //!
 //! A node announces the trait's module with each service. Methods and types may differ between
 //! releases of one contract, so only the module distinguishes two contracts. Nodes that announce no
@@ -179,7 +180,7 @@ mod tests {
     /// The contract as announced by an older release.
     static NOWHERE: ServiceInfo = ServiceInfo::new("Jobs", &[&STOP]);
 
-    /// A view in which each contract is served by a node of its own.
+    /// Builds a view in which each contract is served by a separate node.
     fn view(served: &[&ServiceInfo]) -> Arc<View> {
         Arc::new(View::of(served.iter().zip(1..).map(|(info, number)| {
             let id = NodeId::from_bytes([number; 32]);

@@ -26,7 +26,7 @@ const WINDOW_SECONDS: u64 = 10;
 #[allow(clippy::disallowed_types)]
 type KeyIndex = std::collections::HashMap<Arc<str>, u32>;
 
-/// Why an actor is deactivated: the argument of `on_leave`.
+/// The reason for an actor's deactivation, passed to `on_leave`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum LeaveReason {
@@ -70,8 +70,8 @@ pub(crate) trait Waiter {
 /// The outcome for an incoming call.
 #[derive(Debug)]
 pub(crate) enum Arrival<O> {
-    /// The call has the turn of this entry. Without an actor, it must [claim](Table::claim) the key
-    /// and activate one.
+    /// The call has exclusive access to this entry (its turn). If there is no actor, the call must
+    /// [claim](Table::claim) the key and activate one.
     Turn(u32, Option<O>),
     Queued,
     NotServing,
@@ -86,7 +86,7 @@ pub(crate) enum Arrival<O> {
 pub(crate) struct Entry<N: Member, O, W> {
     pub(crate) key: Arc<str>,
     pub(super) place: N::Place,
-    /// `None` while the turn is taken.
+    /// `None` while a call or a deactivation has exclusive access.
     object: Option<O>,
     /// The nodes that have agreed to the claim. `None` once the actor may be activated.
     pub(super) agreed: Option<Vec<N>>,
@@ -95,7 +95,7 @@ pub(crate) struct Entry<N: Member, O, W> {
     /// Another node is waiting for the deactivation.
     is_wanted: bool,
     used: Duration,
-    /// The calls in the window of `used`, and in the one before it.
+    /// Call counts for the statistics window that contains `used`, and for the previous window.
     calls: [u32; 2],
 }
 
@@ -141,8 +141,8 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) serves: bool,
     /// Whether the peers that existed at startup have been discovered.
     pub(super) knows_peers: bool,
-    /// Incremented when other nodes may have taken keys from this node. Answers to questions of an
-    /// earlier epoch cede nothing.
+    /// Incremented when other nodes may have taken keys from this node. A peer's `cedes` flag is
+    /// ignored in responses to claim requests from an earlier epoch.
     pub(super) epoch: u64,
     pub(super) peers: Peers<N>,
     ids: KeyIndex,
@@ -242,8 +242,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Arrival::Queued
     }
 
-    /// Finishes a turn, handing back the actor unless it was deactivated. Returns the next call to
-    /// have the turn, and its actor.
+    /// Releases exclusive access to an entry, returning the actor to the table unless it was
+    /// deactivated. Returns the next queued call to get access, and its actor.
     pub(crate) fn finish(&mut self, id: u32, object: Option<O>) -> Option<(W, Option<O>)> {
         let now = self.now;
         let entry = self.entry(id)?;
@@ -313,8 +313,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         !self.endings.is_empty()
     }
 
-    /// Takes the turn of the next actor to deactivate. The turn is [finished](Self::finish) without
-    /// the actor.
+    /// Takes exclusive access to the next actor to deactivate. Release it by calling
+    /// [`finish`](Self::finish) without the actor.
     pub(crate) fn next_ending(&mut self) -> Option<(u32, O, LeaveReason)> {
         loop {
             let id = self.endings.pop_front()?;

@@ -49,7 +49,7 @@ pub struct Departure {
     pub machine: String,
     /// The node's tags.
     pub tags: Vec<String>,
-    /// The services that it served, without those of nebula itself.
+    /// The services that the node served, excluding nebula's built-in services.
     pub services: Vec<String>,
     /// Whether it was a relay.
     pub was_relay: bool,
@@ -178,7 +178,7 @@ impl DepartureTable {
         }
     }
 
-    /// Returns whether there is a departure of this name.
+    /// Marks the named node's departure as forgotten. Returns whether the departure exists.
     pub(crate) fn forget(&mut self, name: &str) -> bool {
         self.by_name.get_mut(name).map(|(known, _)| known.is_forgotten = true).is_some()
     }

@@ -8,7 +8,8 @@ use crate::payload::codec::CallCodec;
 use crate::payload::values::TypedPayload;
 use crate::status::withheld::for_service;
 
-/// Appends the public status of an item as JSON. Returns whether the item is an error that has one.
+/// Appends the public status of an item as JSON. Returns whether the item is an error with a public
+/// status.
 pub(crate) type WriteStatus = fn(&dyn Any, &mut Vec<u8>) -> Result<bool, String>;
 
 /// How the error items of one call are sent. For a gateway call, it holds the service name.

@@ -2,8 +2,8 @@
 //!
 //! A bucket is one number: the time at which it will be full again (the "theoretical arrival time"
 //! of GCRA, ITU-T I.371). The time until then represents the missing tokens. Taking a token
-//! advances that time by one token interval. A request is rejected if that time would then be
-//! further away than an empty bucket takes to fill.
+//! advances that time by one token interval. A request is rejected if that time would then lie
+//! further in the future than the refill time of an empty bucket.
 //!
 //! Guarantee: in any time `t` at most `burst + rate × t` tokens are taken. A rejected caller that
 //! retries after the returned time gets a token, if no other caller took one in between.
@@ -135,8 +135,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
-        /// The bucket equals the model, never exceeds the limit, and admits a caller after the
-        /// returned time.
+        /// The bucket matches the reference model, never exceeds the limit, and admits a caller
+        /// after the returned retry delay.
         #[test]
         fn bucket_agrees_with_a_token_bucket_model_and_never_exceeds_its_rate(
             per_second in 0.5..2_000.0_f64,

@@ -1,8 +1,8 @@
 //! The canonical encoding by which a node compares event keys.
 //!
 //! Guarantee: two keys of one type have equal bytes if and only if they are equal. Nodes with the
-//! same key type compare these bytes. A node with a different type decodes the event and encodes
-//! the key that it finds there.
+//! same key type compare these bytes. A node with a different type decodes the event and re-encodes
+//! its key.
 
 use nebula_codec::Format;
 use nebula_codec::keys::{clear_negative_zeros, has_list};
@@ -40,7 +40,7 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     Ok(())
 }
 
-/// Whether a key's encoding is deterministic. That of a `HashSet` with several elements is not.
+/// Whether a key's encoding is deterministic. False for a `HashSet` with several elements.
 pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
     let Ok(first) = encode_with_field_names(key) else { return true };
     if !has_list(&first, 1) {

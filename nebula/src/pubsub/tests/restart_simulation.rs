@@ -62,7 +62,7 @@ struct Message {
 enum Content {
     /// A batch for the subscription, and its source queue.
     Batch(EventBatch, Arc<Notify>),
-    /// The sender has dropped the receiving node.
+    /// A delayed copy of a batch that the sender has treated as lost.
     LateBatch(EventBatch),
     Job(WorkerId, GroupJob),
     /// The worker has handled the job.
@@ -409,8 +409,8 @@ impl World {
         self.loses = has_lost;
     }
 
-    /// Fails with an event that was lost or duplicated, or whose outcome was misreported to its
-    /// publisher.
+    /// Returns an error if an event was lost or duplicated, or if its outcome was misreported to
+    /// its publisher.
     fn check(&self) -> Result<(), String> {
         for Acknowledgement { event, to, delivery, .. } in &self.acknowledgements {
             // A restarted node may receive an event that was addressed to its previous incarnation.

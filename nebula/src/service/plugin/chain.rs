@@ -1,5 +1,5 @@
-//! Takes a local or remote call through the plugins of a service: runs the `before` hooks, starts
-//! the `around` hooks or the handler, and runs the `after` hooks at the end.
+//! Runs a local or remote call through a service's plugin chain: the `before` hooks, then the
+//! `around` hooks or the handler, and finally the `after` hooks.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -188,7 +188,7 @@ impl AfterHooksGuard {
         }
     }
 
-    /// Runs the `after` hooks, unless they have run.
+    /// Runs the `after` hooks, unless they have already run.
     pub(super) fn report(&mut self, ended: Ended<'_>, mut values: Option<&mut dyn TypedPayload>) {
         let Some(began) = self.began.take() else { return };
         let (method, cx, elapsed) = (self.method, &self.cx, began.elapsed());

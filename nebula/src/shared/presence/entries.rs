@@ -77,7 +77,7 @@ impl PresenceEntries {
         }
     }
 
-    /// Adds an entry. Returns the one that it replaces.
+    /// Inserts an entry. Returns the replaced entry, if any.
     pub(super) fn insert(&mut self, entry: PresenceEntry) -> Option<PresenceEntry> {
         let few = match self {
             Self::Few(few) => few,

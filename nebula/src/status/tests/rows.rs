@@ -41,7 +41,8 @@ fn st_01_02_builtin_statuses_have_the_specified_codes_and_messages() {
     assert_eq!(Status::builtin("no_such_code"), None);
 }
 
-/// ST-1: every plain row has a constructor, whose empty message is the default one.
+/// ST-1: every plain built-in status has a constructor, which uses the default message if given an
+/// empty string.
 #[test]
 fn st_01_constructors_without_a_message_give_the_builtin_statuses() {
     let made = [

@@ -114,7 +114,7 @@ async fn missing_seed_delays_the_start_and_does_not_fail_it() {
     let text = error.to_string();
     assert!(text.contains("still joining") && text.contains("10.0.0.1:7000"), "{text}");
 
-    // A call that is made too early is answered as soon as a node can serve it.
+    // A call made before a provider is available completes as soon as a node can serve it.
     let early = tokio::spawn({
         let desk = desk.clone();
         async move { desk.write().timeout(PATIENCE).await }

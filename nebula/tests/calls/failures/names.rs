@@ -43,7 +43,7 @@ async fn two_live_nodes_with_one_name_have_one_vote() {
     names.sort_unstable();
     assert_eq!((votes.required(), names), (2, vec!["db", "web"]));
 
-    // A fan-out is not a vote: it reaches both nodes.
+    // Unlike a quorum call, `all()` reaches both nodes that share the name.
     assert_eq!(desk.write().all().await.unwrap().len(), 3);
 }
 

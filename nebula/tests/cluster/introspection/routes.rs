@@ -134,7 +134,7 @@ async fn gracefully_stopped_node_is_not_shown_as_down_in_routes() {
     let db2 = cluster.builder("db2@h2").tag("db").topology(topology());
     let db2 = db2.serve_as::<ShopClient>(Counter).start().await.unwrap();
     let mut maps = web.cluster().watch_routes();
-    // The attributes are unknown here, but the serving nodes are known.
+    // This node does not know the method's attributes, but does know its providers.
     let any = |map: &Routes| map.cell("Shop", "any", "db2@h2");
     wanted(&mut maps, |map| any(map) == Some(RouteCell::Available)).await;
     db2.shutdown().await.unwrap();

@@ -36,7 +36,7 @@ trait IntoStatus {}
 trait Provides {}
 trait Sized {}
 
-/// Methods on all types, with the names of generated calls.
+/// A blanket extension trait whose method names collide with those that generated code calls.
 trait Extension {
     fn call(self, _: ())
     where
@@ -107,7 +107,8 @@ fn status_derive_works_with_shadowed_names() {
 #[::tokio::test]
 async fn service_macro_works_with_shadowed_names() {
     let client = ShadowedClient::local(Store);
-    // The extension's `find(self)` applies to every value, so the method is called by its path.
+    // The extension's `find(self)` applies to every value, so the client method is called with a
+    // qualified path.
     assert_eq!(ShadowedClient::find(&client, Some(3)).await.unwrap(), 3);
     assert_eq!(client.doubled(3).await.unwrap(), 6);
     let _ = ::nebula::sel!(&db);

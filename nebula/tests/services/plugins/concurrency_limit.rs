@@ -22,8 +22,8 @@ async fn begin(client: &SumsClient) -> tokio::task::JoinHandle<()> {
     call
 }
 
-/// Makes a call as soon as there is capacity, since a dropped remote call is cancelled a little
-/// later.
+/// Makes a call as soon as there is capacity, since cancellation of a dropped remote call takes a
+/// moment to propagate.
 async fn passes(client: &SumsClient) {
     for _ in 0..1000 {
         if client.add(1.0, 2.0).await.is_ok() {

@@ -24,7 +24,7 @@ fn allocated_memory_is_limited_by_the_size_of_the_input() {
             let tree = mutations().new_tree(&mut runner).unwrap();
             inputs.push(mutate(one, other, &tree.current()));
         }
-        // Long inputs, whose length fields have the greatest possible values.
+        // Long inputs whose length fields have their maximum values.
         for byte in [0, 1, 0x7f, 0xff] {
             for prefix in
                 [&[][..], &[0xff, 0xff, 0], &[0xff, 0xff, 3], &[0xff, 0xff, 0xff, 0xff, 15]]

@@ -19,7 +19,8 @@ const LARGE: usize = 220;
 /// The memory that a call may retain on average. The heap varies by a kilobyte, because the nodes
 /// constantly exchange messages. A leak of twenty bytes per call would exceed that.
 const NOISE: isize = 20;
-/// The number of measurements if the limit seems exceeded. A leak would show in each of them.
+/// Maximum number of measurements while heap growth exceeds the limit. A real leak shows in all of
+/// them.
 const TRIES: usize = 5;
 
 /// Returns the number of bytes in use. A reallocation counts as an allocation or a deallocation of

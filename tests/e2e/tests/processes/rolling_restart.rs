@@ -43,7 +43,7 @@ async fn write_notes(node: Node, stop: Arc<AtomicBool>) -> u64 {
     number
 }
 
-/// Publishes events for all nodes and for one worker. Returns how many of each.
+/// Publishes broadcast events and queue group events. Returns the number published of each kind.
 async fn publish(node: Node, log: EventLog, started: u64, stop: Arc<AtomicBool>) -> u64 {
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {

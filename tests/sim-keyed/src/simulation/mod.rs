@@ -1,10 +1,10 @@
 //! Five nodes, a few keys with three callers each, and a database, in simulated time.
 //!
-//! Each node runs the real table. The directory propagates a change to each node and caller after a
-//! random delay, and the first connection between two nodes takes up to 0.7 s. The database uses
-//! optimistic concurrency control, as in the `carts` example: it rejects a write that does not
+//! Each node runs the real actor table. The directory propagates a change to each node and caller
+//! after a random delay, and the first connection between two nodes takes up to 0.7 s. The database
+//! uses optimistic concurrency control, as in the `carts` example: it rejects a write that does not
 //! follow the saved version, so versions never regress. The simulation counts how often a key's
-//! code starts on one node while it is running on another.
+//! actor code starts on one node while it is running on another.
 
 mod callers;
 mod faults;

@@ -18,7 +18,7 @@ pub(super) const NODES: usize = 3;
 /// A millisecond, in the unit of simulated time.
 pub(super) const MS: u64 = 1000;
 
-/// A rule that is disabled.
+/// A protocol rule that the simulation disables to inject a bug.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fault {
     None,
@@ -102,7 +102,7 @@ impl World {
         let mut world = Self::without_faults(seed, fault);
         for _ in 0..world.below(6) {
             let (voter, begin) = (world.below(VOTERS as u64) as usize, world.below(30_000 * MS));
-            // One rule only matters if disks stall during a leader change.
+            // The rule that `NoWait` disables matters only if disks stall during a leader change.
             let stalls = if fault == Fault::NoWait { 3 } else { 1 };
             let (begins, ends) = match world.below(7) {
                 luck if luck < stalls => {
@@ -279,7 +279,7 @@ impl World {
         self.now + ms * MS * 1000 / self.rates[voter]
     }
 
-    /// The same for a node.
+    /// Like `after_on_voter`, for a node's clock.
     pub(super) fn after_on_node(&self, node: usize, ms: u64) -> u64 {
         self.after_on_voter(VOTERS + node, ms)
     }

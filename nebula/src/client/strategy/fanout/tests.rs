@@ -124,7 +124,8 @@ fn first_without_a_target_is_an_error() {
     }
 }
 
-/// Compares every set of results of up to five nodes, in every order, with the definition.
+/// Checks every combination of results from up to five nodes, in every arrival order, against the
+/// expected decision.
 #[test]
 fn first_success_wins_and_the_last_failure_decides() {
     each_order(5, |said, order| {

@@ -29,8 +29,8 @@ fn parse_error(text: &str) -> String {
     Topology::from_toml(text).unwrap_err().to_string()
 }
 
-/// The filters of the list, written as selectors. Nodes are sorted by name, while the list has them
-/// in the order of declaration.
+/// The conformance list's filters, written as selectors. Nodes are sorted by name, whereas the
+/// conformance list uses declaration order.
 #[test]
 fn selectors_choose_configured_nodes_as_in_the_conformance_list() {
     for (cases, selector, expected) in [
@@ -166,7 +166,7 @@ fn invalid_topology_file_is_rejected_with_its_line() {
     }
 }
 
-/// The limits are those of the names and tags of running nodes.
+/// A topology has the same limits on names and tags as running nodes.
 #[test]
 fn topology_limits_names_and_tags() {
     let name = |bytes: usize| Topology::new().node("n".repeat(bytes), ["db"]);

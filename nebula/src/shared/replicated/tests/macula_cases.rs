@@ -14,7 +14,7 @@ use crate::shared::replicated::logic::exchange::ReplicatedState;
 use crate::shared::replicated::logic::replica::Replica;
 use crate::shared::replicated::logic::versions::{Kind, ObjectId, Seen, ValueLocation};
 
-/// The nodes. `A` has the smallest number.
+/// Node indices. `A` has the lowest.
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
@@ -48,7 +48,7 @@ fn registers_pass_the_cases_of_macula() {
         (1, &[], ""),
         (1, &[Set(A, 5, "x")], "x"),
         (2, &[Set(A, 1, "x"), Set(A, 2, "y"), Set(A, 3, "z")], "z"),
-        // Different: a causally later write wins, even if the writer's clock is behind.
+        // Unlike in Macula, a causally later write wins, even if the writer's clock is behind.
         (2, &[Set(A, 3, "x"), Set(A, 3, "y"), Set(A, 1, "z")], "z"),
         (2, &[Set(A, 3, "x"), Send(A, B), Set(B, 1, "y")], "y"),
         (3, &[Set(A, 100, "old"), Set(B, 200, "new")], "new"),
@@ -93,7 +93,7 @@ fn counters_pass_the_cases_of_macula() {
         (11, &[Add(A, 3), Add(B, 5)], "8"),
         (11, &[Add(A, 3), Add(B, 5), Add(C, 2)], "10"),
         (11, &[Add(A, 3), Send(A, B), Add(B, 5), Add(A, 1)], "9"),
-        // Different: Macula rejects these for a grow-only counter.
+        // Differs from Macula, which rejects these operations for a grow-only counter.
         (11, &[Add(A, 3), Add(A, 0), Add(A, -1)], "2"),
         (12, &[Add(A, 1), Add(A, 5)], "6"),
         (12, &[Add(A, 10), Add(A, -1), Add(A, -3)], "6"),
@@ -112,7 +112,7 @@ fn maps_pass_the_cases_of_macula() {
         (13, &[], ""),
         (13, &[Put(A, "k", "1")], "k=1"),
         (13, &[Put(A, "k", "1"), Remove(A, "k")], ""),
-        // Different: a node that still has the key does not resurrect it.
+        // Unlike in Macula, a node that still has the key does not resurrect it.
         (13, &[Put(A, "k", "1"), Send(A, B), Remove(A, "k")], ""),
         (13, &[Put(A, "k", "1"), Put(A, "l", "2")], "k=1 l=2"),
         (13, &[Put(A, "k", "1"), Put(A, "k", "2")], "k=2"),
