@@ -24,7 +24,7 @@ const POLICIES: [(&str, &str); 5] = [
 const STICKY: &str = "`sticky` cannot be set in an attribute, because it needs a per-call key; write \
                       `.policy(Policy::sticky(key))` on the call";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// The maximum number of extensions of a call; the same as in `macula::rpc`.
+/// The maximum number of deadline extensions per call; the same as in `macula::rpc`.
 const MAX_EXTENSIONS: u32 = 1000;
 const NAME_BYTES: usize = 128;
 
@@ -249,8 +249,8 @@ impl AttrOption {
         self.parsed(example, |text| milliseconds(&text.value()), errors)
     }
 
-    /// Reports an unknown option: the attribute `of` accepts only the options `known`. Each entry
-    /// of `elsewhere` pairs a list of options with where they belong.
+    /// Reports an unknown option: the attribute `of` accepts only the options in `known`. Each
+    /// entry of `elsewhere` pairs a list of options with the place where they are valid.
     pub(crate) fn unknown(
         &self,
         of: &str,

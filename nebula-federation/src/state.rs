@@ -30,7 +30,7 @@ pub(crate) struct BridgeState {
 }
 
 impl BridgeState {
-    /// The bridge's node in the realm of the providers.
+    /// The bridge's node in the provider-side realm.
     pub(crate) fn source_of(&self, direction: Direction) -> &Node {
         match direction {
             Direction::Export => &self.inner,
@@ -38,7 +38,7 @@ impl BridgeState {
         }
     }
 
-    /// The bridge's node in the realm of the callers.
+    /// The bridge's node in the caller-side realm.
     pub(crate) fn callers_of(&self, direction: Direction) -> &Node {
         match direction {
             Direction::Export => &self.outer,

@@ -12,8 +12,9 @@ use crate::engine::{VoterEngine, time_of_day};
 use crate::table::{Command, LeaderId};
 use crate::writer::DISK_FULL;
 
-/// Delay before a leader writes the first command that 0.1.0-beta does not support. Voters of that
-/// release cannot be added afterwards, and such a voter may be starting alongside the first voter.
+/// Delay before a leader writes the first command that 0.1.0-beta does not support. Voters running
+/// 0.1.0-beta cannot be added afterwards, and one may be starting concurrently with the first
+/// voter.
 pub(crate) const NEW_COMMANDS_AFTER: Duration = Duration::from_secs(60);
 
 /// How often the leader checks for unresponsive sessions.

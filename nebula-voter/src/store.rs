@@ -53,7 +53,7 @@ pub(crate) struct CommittedState {
     pub(crate) membership: VoterMembership,
     /// The locks.
     pub(crate) table: LockTable,
-    /// When this voter applied the last runs of periodic jobs.
+    /// When this voter applied the last run of each periodic job.
     pub(crate) run_times: RunTimes,
 }
 

@@ -20,9 +20,9 @@ type FuzzedReply = Result<Vec<(i32, String)>, String>;
 
 /// All fuzz targets of this crate.
 ///
-/// The memory use of arguments and replies depends on their types: `[0; n]` may mean `n` values of
-/// any size. A list with a wrong length is aborted after 1 MiB. Selectors and topologies have
-/// length limits.
+/// The memory use of arguments and replies depends on their types: `[0; n]` may decode to `n`
+/// values of any size. Decoding a list with a wrong length prefix is aborted after 1 MiB. Selectors
+/// and topologies have length limits.
 pub const TARGETS: &[Target] = &[
     Target { name: "runtime", run: runtime, samples: runtimes, memory: (4, 64 << 10) },
     Target { name: "arguments", run: arguments, samples: argument_lists, memory: (64, 4 << 20) },

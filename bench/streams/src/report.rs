@@ -6,7 +6,7 @@ use harness::targets::TargetRow;
 
 use crate::workloads::{Metric, TargetLimit, Workload};
 
-/// The versions of the other candidates.
+/// The versions of the libraries that nebula is compared with.
 pub fn versions() -> String {
     ["quinn", "tonic", "irpc"].map(harness::versions::locked).join(", ")
 }
@@ -29,7 +29,7 @@ pub fn table(workload: &Workload, turns: &[Vec<Vec<f64>>]) -> String {
     text
 }
 
-/// The targets of a workload.
+/// The performance targets of a workload.
 pub fn targets(workload: &Workload, turns: &[Vec<Vec<f64>>]) -> Vec<TargetRow> {
     let figures = workload.figures.iter().enumerate();
     let target = |(row, figure)| target(workload, figure, &medians(turns, row));
@@ -78,7 +78,7 @@ fn target(workload: &Workload, figure: &Metric, medians: &[Option<f64>]) -> Opti
     Some(TargetRow { what, limit, measured, met })
 }
 
-/// Formats with three digits, or the whole integer part with thousands separators.
+/// Formats with three digits, or from 100 upwards as an integer with thousands separators.
 fn digits(value: f64) -> String {
     match value {
         ..10.0 => format!("{value:.2}"),

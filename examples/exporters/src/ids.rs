@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(ids(&data), (TRACE.to_owned(), 0xab, 0xcd));
         assert!(data.parent_span_is_remote && data.span_context.is_sampled());
         assert_eq!(data.attributes, [KeyValue::new("method", "left")]);
-        // The parent of a server span is its call, even inside a local span.
+        // The parent of a server span is the client span of its call, even inside a local span.
         assert_eq!(ids(&built(SpanKind::Server, &fields, &around(TRACE))).2, 0xcd);
         let data = built(SpanKind::Client, &fields, &around(TRACE));
         assert_eq!(ids(&data), (TRACE.to_owned(), 0xab, 7));

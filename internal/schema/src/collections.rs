@@ -16,8 +16,8 @@ const MAX_LISTED: usize = 4;
 /// The maximum total number of fields or elements across the samples of one struct or tuple.
 const MAX_PARTS: usize = 2048;
 
-/// Returns rows of one sample per part. Together the rows cover every sample, within the limits. A
-/// part without samples is `None`.
+/// Returns combinations of one sample per field or element. Together they cover every sample,
+/// within the limits. A field or element without samples yields `None`.
 pub(super) fn combinations<'f>(
     parts: &'f [&'f Inferred],
 ) -> impl Iterator<Item = impl Iterator<Item = Option<Sample>>> + 'f {

@@ -1,7 +1,7 @@
 //! LAN discovery of the realm's nodes over multicast DNS (RFC 6762 and 6763): [`LanDiscovery`].
 //!
-//! A node announces its listening port and a mark that only holders of the cluster secret can
-//! recognize as their realm's. The mark rotates daily. A discovered node is only a seed, and must
+//! A node announces its listening port and a realm marker: a keyed hash that only holders of the
+//! cluster secret can verify. The marker rotates daily. A discovered node is only a seed, and must
 //! still pass admission.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use crate::identity::Realm;
 use crate::sync::Mutex;
 
 const SERVICE: &str = "_macula._udp.local.";
-/// The key of the mark in the TXT record.
+/// The TXT record key of the realm marker.
 const MARK: &str = "m";
 /// Maximum number of discovered nodes, and of addresses per node.
 const MAX_NODES: usize = 64;

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::sync::Mutex;
 
-/// How long an unclaimed result is cached. Longer than a seed's backoff, and than the lookups of
+/// How long an unclaimed result is cached. Exceeds a seed's backoff, and the time spent resolving
 /// the preceding seeds.
 const RESULT_LIFETIME: Duration = Duration::from_secs(60);
 /// A result is cached only if there are at most this many hosts.

@@ -23,9 +23,10 @@ use crate::text::Safe;
 
 /// Total timeout for the lookups of one seed.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The share of that timeout for SRV records. Some servers never answer queries for unknown names.
+/// The part of `LOOKUP_TIMEOUT` for the SRV query. Some servers never answer queries for unknown
+/// names.
 pub(super) const SRV_TIMEOUT: Duration = Duration::from_millis(2500);
-/// The share of that timeout for the hosts in SRV records, and how many are resolved concurrently.
+/// The part of `LOOKUP_TIMEOUT` for resolving SRV targets, and how many are resolved concurrently.
 /// Each lookup may need a thread.
 const HOSTS_TIMEOUT: Duration = Duration::from_millis(2400);
 const MAX_CONCURRENT_HOSTS: usize = 8;

@@ -1,10 +1,10 @@
 //! Validates the claims that members gossip about other nodes.
 //!
 //! All members are equal, so any member may send any claim about any node. A node's claim about
-//! itself is accepted immediately. A third-party claim ranks below local knowledge: a claim that a
-//! live node is dead, or has a new generation, is a *doubt*, which this node resolves by pinging
-//! the node in question or from that node's signed record. No other node can claim a later
-//! generation of this node.
+//! itself is accepted immediately. Local knowledge takes precedence over a third-party claim: a
+//! claim that a live node is dead, or has a new generation, is first verified by pinging the node
+//! in question or against that node's signed record. No other node can claim a later generation of
+//! this node.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -23,10 +23,10 @@ pub(crate) use belief::read_members;
 
 /// A timer this late indicates that the process was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
-/// How long a node that left or exited is remembered. Updates about it do not circulate longer. A
-/// lost node may return, so it is contacted periodically for a day.
+/// Retention time for a node that left or exited. Gossip about the node dies out within this time.
+/// A lost node may return, so it is contacted periodically for a day.
 const DEPARTED_RETENTION: Duration = Duration::from_secs(600);
-/// The incarnation of a claim that a node has left.
+/// The incarnation number used to announce that a node has left.
 const LEFT_INCARNATION: u16 = u16::MAX;
 /// Grace period for suspicions after the process was paused, so that queued packets are read first.
 const PAUSE_GRACE_PERIOD: Duration = Duration::from_secs(1);

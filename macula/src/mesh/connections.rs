@@ -253,7 +253,7 @@ impl MeshInner {
                 if new {
                     state.events.push(MemberEvent::Up(member.id));
                 }
-                // The names of other nodes are logged when their records arrive.
+                // If the node's record has not arrived yet, its name is logged on arrival.
                 let is_named = new && state.replica.get(&member.id).is_some();
                 drop(state);
                 // A node that has detected that it is behind a NAT changes its address and

@@ -47,7 +47,7 @@ impl MeshInner {
         self.endpoint.tunnels.as_ref().filter(|_| !self.reach.is_relay)
     }
 
-    /// Returns the TCP ports at which a seed may be a relay: the HTTPS port and the seed's port.
+    /// Returns the TCP ports to try in case a seed is a relay: the HTTPS port and the seed's port.
     /// Empty if a relay is reachable over UDP. `name` is the seed's host name, and `addr` is `None`
     /// if that did not resolve.
     pub(super) fn seed_targets(

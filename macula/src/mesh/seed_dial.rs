@@ -29,8 +29,8 @@ const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of addresses whose errors are reported.
 const MAX_REASONS: usize = 4;
 
-/// Resolves the seed, and dials its addresses in turn until a node answers that was not a member at
-/// the start. If the name cannot be resolved, the previous addresses are used.
+/// Resolves the seed, and dials its addresses in turn until a node that was not already a member
+/// answers. If the name cannot be resolved, the previous addresses are used.
 pub(crate) async fn dial_seed_addrs(
     inner: &Arc<MeshInner>,
     seed: &Seed,
@@ -42,7 +42,7 @@ pub(crate) async fn dial_seed_addrs(
     let mut reasons = Vec::new();
     let addrs = match look_up(seed, resolver, rng).await {
         Ok(ResolvedSeed { mut addrs, is_complete }) => {
-            // If only some of the hosts were found, the previous addresses are added.
+            // If only some hosts were resolved, also dial the previously known addresses.
             let before = known.keys().filter(|addr| !is_complete && !addrs.contains(addr));
             addrs.extend(before.copied().collect::<Vec<_>>());
             addrs.truncate(MAX_SEED_ADDRS);
@@ -162,8 +162,8 @@ fn join_reasons(reasons: Vec<String>) -> Option<String> {
 }
 
 impl MeshInner {
-    /// Returns which of these addresses belong to members, and which of the nodes that answered
-    /// there are members.
+    /// Filters the known addresses, and the ids of the nodes that answered there, down to current
+    /// members.
     pub(crate) fn live_nodes<'a>(
         &self,
         known_addrs: impl IntoIterator<Item = (&'a SocketAddr, &'a Option<NodeId>)>,

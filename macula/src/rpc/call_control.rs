@@ -365,8 +365,8 @@ impl DeadlineExtension {
     }
 }
 
-/// Tracks whether a request has been sent, for a caller that abandons it. Clones share the same
-/// request.
+/// Tracks whether a request has been sent, for a caller that abandons the request. Clones share the
+/// same flag.
 #[derive(Clone, Debug, Default)]
 pub struct SentFlag(Arc<AtomicBool>);
 

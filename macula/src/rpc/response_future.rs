@@ -14,8 +14,8 @@ use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcE
 use crate::identity::NodeId;
 use crate::wire::{ItemStreamId, Message};
 
-// Written by hand to keep the future small: with an open channel and a body that fits the lane, it
-// only waits for the reply.
+// Hand-written to keep the future small: if the channel is open and the body fits on the lane (the
+// connection's shared stream), the future only waits for the reply.
 /// The response to a request to one node. The request is sent on the first poll, and cancelled if
 /// the future is dropped before the reply arrives.
 #[must_use = "futures do nothing unless they are awaited"]

@@ -348,7 +348,7 @@ const PROBE: [u8; 1] = [0];
 /// firewall may block the probe but allow the connection.
 const REFUSAL_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// A datagram that was sent to a port to see whether it is refused.
+/// A probe datagram that tests whether a UDP port is closed.
 #[derive(Debug)]
 pub(crate) struct PortProbe {
     socket: UdpSocket,

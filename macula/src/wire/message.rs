@@ -41,19 +41,19 @@ pub(crate) enum Message {
     /// Requests an immediate `Pong` with the same number.
     Ping(u64),
     Pong(u64),
-    /// A sealed directory record.
+    /// A signed directory record.
     Record(Bytes),
     /// The hash of the sender's entire directory.
     Summary(u64),
-    /// All versions that the sender's directory holds, encoded by the directory.
+    /// The versions of all records in the sender's directory, encoded by the directory module.
     Digest(Bytes),
     /// Requests the records of these nodes.
     Pull(Vec<NodeId>),
-    /// The sender's member table, encoded by the membership.
+    /// The sender's member table, encoded by the membership module.
     Members(Bytes),
     /// A hidden node requests the member table and the load reports of all nodes.
     GetMembers,
-    /// The load reports that the sender has, encoded by the directory.
+    /// The sender's known load reports, encoded by the directory module.
     LoadReports(Bytes),
     /// The sender is leaving the cluster.
     Goodbye,
@@ -332,7 +332,7 @@ fn put_bytes(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Empty headers are not encoded: the kind of the message indicates them.
+/// Empty headers are not encoded, because the message kind indicates whether headers are present.
 fn put_headers(out: &mut Vec<u8>, headers: &Headers) {
     if !headers.is_empty() {
         put_varint(out, headers.block().len() as u64);
@@ -340,8 +340,8 @@ fn put_headers(out: &mut Vec<u8>, headers: &Headers) {
     }
 }
 
-/// Reads the headers of a message whose kind indicates them. They are copied, so that they do not
-/// keep the large receive buffer alive.
+/// Reads the headers of a message whose kind indicates that they are present. They are copied, so
+/// that they do not keep the large receive buffer alive.
 fn read_headers(fields: &mut FieldReader) -> Result<Headers, WireError> {
     let length = fields.varint()?;
     read_header_block(fields, length)

@@ -1,4 +1,4 @@
-//! Frames of members, built byte by byte.
+//! Member protocol frames, built byte by byte.
 
 use crate::fixture::KEY;
 use crate::raw_client::FrameStream;

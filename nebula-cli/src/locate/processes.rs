@@ -24,8 +24,8 @@ type EnvVars = BTreeMap<String, String>;
 pub(super) struct NodeProcess {
     pub(super) realm: String,
     pub(super) addr: SocketAddr,
-    /// The cluster secret. `None` only for the CLI's own environment, where it is resolved as a
-    /// node would.
+    /// The cluster secret. `None` only for the CLI's own environment, where the secret is resolved
+    /// the same way as on a node.
     pub(super) cookie: Option<String>,
     pub(super) is_of_this_user: bool,
 }

@@ -41,7 +41,7 @@ async fn service_can_be_neither_listed_nor_called_unless_both_sides_name_it() {
     assert!(matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_))));
     assert_eq!(till.cluster().services(), ["nebula.bridge"]);
 
-    // A bridge that calls without consulting the directory.
+    // Simulates a bridge that sends calls without a directory lookup.
     for (service, method) in [
         ("Payroll", "total"),
         ("Payroll@hq", "total"),

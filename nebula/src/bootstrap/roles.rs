@@ -60,8 +60,8 @@ pub(crate) enum NodeStartDecision {
     Refuse { why: String },
 }
 
-/// Decides how the node starts. A node has the roles that equal one of its tags or its short name.
-/// `roles` are those of the build; `None` means that it includes everything.
+/// Decides how the node starts. A node has a role if the role's name equals one of its tags or its
+/// short name. `roles` are the build's roles; `None` means that the build includes everything.
 pub(crate) fn boot(
     roles: Option<Roles>,
     name: &str,
@@ -120,13 +120,13 @@ mod tests {
     const NONE: Roles = Roles::new(&[("db", false), ("web", false)]);
     const WHOLE: Roles = Roles::new(&[("db", true), ("web", true)]);
 
-    /// The cases of NebulaAPI that apply here. A build is for roles and not for a name, and a node
-    /// always has a name, so the cases about nameless machines do not apply: BOOT-10 (the reserved
-    /// name), BOOT-11 and BOOT-12 (nameless builds). BOOT-04 is about a build without any role: it
-    /// runs as a node that has none. In BOOT-06 no identity was recorded; here that is a build that
-    /// includes everything, which may run as any node. BOOT-07 and BOOT-08 need nodes: see
-    /// `tests/roles.rs`. BOOT-09, that only `1` turns the switch on, is up to the program: the
-    /// library reads no variable.
+    /// Covers the NebulaAPI conformance cases that apply here. Builds target roles, not node names,
+    /// and a node always has a name, so the cases about unnamed nodes do not apply: BOOT-10 (the
+    /// reserved name), BOOT-11 and BOOT-12 (unnamed builds). BOOT-04 is a build without roles,
+    /// which runs as a node without roles. BOOT-06 (no recorded identity) maps to a build that
+    /// includes everything, which may run as any node. BOOT-07 and BOOT-08 need running nodes: see
+    /// `tests/roles.rs`. BOOT-09 (only `1` enables `generic_on_mismatch`) is left to the
+    /// application, because the library reads no environment variable for it.
     #[test]
     fn node_serves_only_if_the_roles_of_build_and_node_match() {
         for (case, roles, name, tags, ends) in [

@@ -17,13 +17,14 @@ use crate::status::Status;
 
 /// The maximum length of an actor key, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
-/// The metadata entry of an exclusive keyed service, by which callers assign its keys to nodes.
+/// The metadata key that marks a keyed service as exclusive. Callers use it when they assign actor
+/// keys to nodes.
 #[doc(hidden)]
 pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
 /// The maximum number of actors tracked in a call chain. The most recent are kept.
 const MAX_CALL_CHAIN: usize = 8;
 
-/// Returns the value of the header [`KEY_HEADER`] if it is a key.
+/// Returns the value of the header [`KEY_HEADER`] if it is a valid actor key.
 ///
 /// # Errors
 ///
@@ -118,7 +119,7 @@ impl HasKey for WithKey {
 #[derive(Clone, Copy, Debug)]
 pub struct OneObject;
 
-/// The targets of a call that may choose its nodes.
+/// Marks the target typestates in which the caller may choose the nodes.
 #[diagnostic::on_unimplemented(
     message = "a keyed call always goes to the node that hosts its actor",
     label = "cannot choose nodes for a keyed call",
@@ -155,8 +156,8 @@ impl<M: Method> Call<'_, M, OneObject> {
     }
 }
 
-/// Adds to the headers the actors that wait for this call: the calling handler's actor, and the
-/// actors that wait for that handler.
+/// Adds the call chain to the headers: the calling handler's actor, and the actors that are waiting
+/// for that handler.
 ///
 /// # Errors
 ///

@@ -12,16 +12,16 @@ use macula::rpc::Headers;
 use crate::client::error::CallError;
 pub use crate::cluster::logic::snapshot::NodeRef;
 
-/// The name that a service called without a node has in logs and replies.
+/// The placeholder node name in logs and replies for a service that is called without a node.
 pub(crate) const IN_PROCESS: &str = "local";
 
 impl NodeRef {
-    /// The reference for the service of a client without a node.
+    /// The placeholder `NodeRef` for a service that is called without a node.
     pub(crate) fn in_process() -> Self {
         Self { id: NodeId::from_bytes([0; 32]), name: IN_PROCESS.into() }
     }
 
-    /// The node's id, or `None` for the service of a client without a node.
+    /// The node's id, or `None` for a service that is called without a node.
     pub(crate) fn node(&self) -> Option<NodeId> {
         (self.id != NodeId::from_bytes([0; 32])).then_some(self.id)
     }
@@ -142,8 +142,8 @@ impl<T, E> Replies<T, E> {
 
     /// The [reply headers](crate::Context::reply_header) of `node`, or `None` if it sent none.
     ///
-    /// Headers are also available with the method's own error ([`CallError::App`]). They are only
-    /// as trustworthy as the node, and are subject to the limits of [`Headers`].
+    /// Headers are also available with an application error ([`CallError::App`]). They are only as
+    /// trustworthy as the node, and are subject to the limits of [`Headers`].
     pub fn headers(&self, node: NodeId) -> Option<&Headers> {
         self.reply_headers.get(node)
     }
@@ -200,13 +200,13 @@ pub struct Votes<T, E = Infallible> {
 }
 
 impl<T, E> Votes<T, E> {
-    /// The replies that count, in the order of their arrival; never empty.
+    /// The replies that count toward the quorum, in arrival order; never empty.
     pub fn successes(&self) -> &[Reply<T>] {
         &self.successes
     }
 
-    /// The results that do not count, in the order of their arrival: failed calls, and replies that
-    /// `.success(..)` rejected (`Ok` in their entry).
+    /// The results that do not count toward the quorum, in arrival order: failed calls, and replies
+    /// that `.success(..)` rejected (`Ok` in their entry).
     pub fn failures(&self) -> &[Entry<T, E>] {
         &self.failures
     }

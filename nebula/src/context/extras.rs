@@ -31,9 +31,9 @@ impl ContextExtras {
 }
 
 impl Context {
-    /// Adds a header to the reply, also if the method returns its own error. Replaces an earlier
-    /// value of the same key. Callers read it with [`Call::reply`](crate::Call::reply), or for each
-    /// node with [`Replies::headers`](crate::Replies::headers). The limits are those of
+    /// Adds a header to the reply, even if the method returns an application error. Replaces an
+    /// earlier value of the same key. Callers read it with [`Call::reply`](crate::Call::reply), or
+    /// for each node with [`Replies::headers`](crate::Replies::headers). The limits are those of
     /// [`Call::header`](crate::Call::header).
     ///
     /// Headers can be added until the method and the plugins around it have returned: in the
@@ -66,8 +66,8 @@ impl Context {
     }
 
     /// The reply headers that the method and the plugins have [added](Self::reply_header) so far.
-    /// Tests read them from a [detached](Self::detached) context. A clone that was made on a thread
-    /// that does not run the call has none.
+    /// Tests read them from a [detached](Self::detached) context. Empty for a context that was
+    /// cloned on a thread that is not running the call.
     pub fn reply_headers(&self) -> Headers {
         match self.control.get() {
             Some(control) => control.reply_headers(),
@@ -83,7 +83,7 @@ impl Context {
 pub(crate) struct ReplyHeadersGuard<'c>(Option<&'c Context>);
 
 impl<'c> ReplyHeadersGuard<'c> {
-    /// Guards the handler with the context `own`, in the call of `cx`.
+    /// Creates the guard. `own` is the handler's context, and `cx` is the call's.
     pub(crate) fn new(own: &mut Context, cx: &'c Context) -> Self {
         own.expendable = true;
         Self(Some(cx))
@@ -99,7 +99,8 @@ impl Drop for ReplyHeadersGuard<'_> {
         let Some(cx) = self.0 else { return };
         match cx.control.get() {
             Some(control) => control.give_up_body(),
-            // Without a control there are no reply headers, and no clone that could add one.
+            // Without a `CallControl` there are no reply headers, and no context clone that could
+            // add one.
             None => {
                 with_ambient(|ambient| ambient.control.as_ref().map(CallControl::give_up_body));
             }

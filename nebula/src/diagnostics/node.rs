@@ -45,9 +45,9 @@ impl ClusterHandle<'_> {
         self.0.on_own_runtime(ask::cluster_history(self.0).boxed()).await
     }
 
-    /// Notifies all nodes that the lost node of this name is not expected back, so that it is no
-    /// longer [missed](crate::diagnostics::Departure::is_missed). Returns whether any node knew of
-    /// its departure.
+    /// Notifies all nodes that the lost node `name` is not expected back, so that it is no longer
+    /// [reported as missing](crate::diagnostics::Departure::is_missed). Returns whether any node
+    /// knew of its departure.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -81,8 +81,8 @@ impl ClusterHandle<'_> {
         ask::figures(self.0, node, span).await
     }
 
-    /// Lists the `most` busiest actors of a [keyed](crate::keyed) service on a node, capped at
-    /// 1000.
+    /// Lists the busiest actors of a [keyed](crate::keyed) service on a node. `most` limits their
+    /// number, and is capped at 1000.
     ///
     /// With a key, lists only that actor, if it is active there. Returns `None` if the node has no
     /// keyed service of this name.

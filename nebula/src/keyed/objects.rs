@@ -123,8 +123,8 @@ impl<T: Send + 'static> Actors<T> {
         self.site.lock().clone()
     }
 
-    /// Takes the turn for a call. A call to an idle actor costs one lock and one hash, and no
-    /// allocation.
+    /// Acquires exclusive access to the actor (a [`Turn`]) for a call. A call to an idle actor
+    /// costs one lock and one hash, and no allocation.
     pub(crate) fn enter(self: Arc<Self>, cx: &Context) -> Result<Entering<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single { "" } else { key };
@@ -180,9 +180,9 @@ pub(super) fn not_hosted_here() -> Refusal {
     Refusal::Unavailable("does not host the actor for this key".into())
 }
 
-/// The exclusive right to use or activate the actor of a key. Dropping it hands the turn to the
-/// next call. If that happens between [`begin`](Self::begin) and [`end`](Self::end), the actor may
-/// be inconsistent, so it is dropped too.
+/// A guard for the exclusive right to use or activate the actor of a key. Dropping it passes access
+/// to the next queued call. If that happens between [`begin`](Self::begin) and [`end`](Self::end),
+/// the actor may be inconsistent, so it is dropped too.
 pub struct Turn<T: Send + 'static> {
     pub(super) objects: Option<Arc<Actors<T>>>,
     pub(super) id: u32,
@@ -191,7 +191,7 @@ pub struct Turn<T: Send + 'static> {
 }
 
 impl<T: Send + 'static> Turn<T> {
-    /// For a dispatcher that starts no method.
+    /// A placeholder for a dispatcher that starts no method.
     pub(crate) const NONE: Self = Self { objects: None, id: 0, object: None, is_running: false };
 
     pub(super) fn new(
@@ -217,7 +217,7 @@ impl<T: Send + 'static> Turn<T> {
         &mut self.object.as_mut().expect("the actor is activated before a method starts").value
     }
 
-    /// Ends the turn after the method has returned.
+    /// Releases the actor after the method has returned.
     pub fn end(mut self) {
         self.is_running = false;
     }
@@ -244,7 +244,8 @@ impl<T: Send + 'static> Drop for Turn<T> {
         }
         let (id, object) = (self.id, self.object.take());
         if let Some((waiter, object)) = objects.with_table(|table| table.finish(id, object)) {
-            // If that call was cancelled, the turn is dropped here and goes to the next call.
+            // If the waiting call was cancelled, the guard is dropped here and passes to the next
+            // call.
             let _ = waiter.send(Self::new(objects, id, object));
         }
     }

@@ -98,8 +98,9 @@ impl LastRunStore {
     }
 }
 
-/// Returns the later of the voters' run and the run in shared state, and its age in milliseconds.
-/// `now` is used only if the voters have no run, since this node's clock may be wrong.
+/// Returns the later of the runs recorded by the voters and in shared state, with its age in
+/// milliseconds. `now` is used only if the voters have no record, since this node's clock may be
+/// wrong.
 fn latest(kept: Option<JobRun>, shared: Option<u64>, now: u64) -> Option<(u64, u64)> {
     let kept = kept.filter(|_| !cfg!(mutant = "clock_of_another_node"));
     let Some(JobRun { began, ago }) = kept else {
@@ -131,7 +132,7 @@ mod tests {
             (kept(now + HOUR, 7), Some(now + HOUR), Some((now + HOUR, 7))),
             (kept(now - 2 * HOUR, 7), Some(now - 2 * HOUR), Some((now - 2 * HOUR, 7))),
             (kept(now - HOUR, HOUR), None, Some((now - HOUR, HOUR))),
-            // This node does not have the last change yet.
+            // This node's replica of the shared state is stale.
             (kept(now - HOUR, HOUR), Some(now - 3 * HOUR), Some((now - HOUR, HOUR))),
             (kept(now - HOUR, HOUR), Some(now - 5), Some((now - 5, 5))),
             // The same while the clock of this node is behind.

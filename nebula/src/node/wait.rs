@@ -82,7 +82,7 @@ impl Node {
     }
 }
 
-/// Says why a view does not have `count` nodes with their services.
+/// Explains why the view has fewer than `count` nodes whose services are known.
 fn describe_missing_nodes(view: &View, count: usize) -> String {
     /// Maximum number of nodes listed.
     const LISTED: usize = 20;
@@ -118,7 +118,7 @@ mod tests {
 
     use super::*;
 
-    /// A view of nodes with records, and of nodes without.
+    /// A view of `known` nodes with directory records, and `unknown` nodes without.
     fn view(known: u8, unknown: u8) -> View {
         View::of((0..known + unknown).map(|number| {
             let id = NodeId::from_bytes([number; 32]);

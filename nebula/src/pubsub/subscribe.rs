@@ -234,7 +234,7 @@ fn register(
     })
 }
 
-/// Waits, with a short timeout, for the records of all nodes.
+/// Waits, with a short timeout, for the directory records of all nodes.
 async fn wait_for_directory(node: &Node) {
     let mut versions = node.mesh().watch_view();
     let complete =
@@ -335,8 +335,8 @@ impl SubscriptionGuard {
             if kept.forgotten > 0 {
                 not_kept.push(Missed::new(&publisher, kept.forgotten, MissedReason::NotKept));
             }
-            // Keeps times monotonic in a node's sequence numbers, even if it published several
-            // events concurrently.
+            // Keeps a node's timestamps monotonic in sequence number order, even if it published
+            // several events concurrently.
             let mut latest = 0;
             for frame in frames::read(&kept.events).unwrap_or_default() {
                 latest = frame.time.max(latest);

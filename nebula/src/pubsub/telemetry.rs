@@ -9,7 +9,7 @@ use super::logic::buffer::MissedReason;
 use super::publish::Published;
 use crate::context::trace::TraceContext;
 
-/// The counters of a type on one node.
+/// The counters of one event type on one node.
 #[cfg(feature = "metrics")]
 pub(super) struct TopicMetrics {
     published: metrics::Counter,
@@ -18,7 +18,7 @@ pub(super) struct TopicMetrics {
     missed: [metrics::Counter; REASONS.len()],
 }
 
-/// The reasons, with their values of the label `reason`.
+/// The reasons for missed events, each with its `reason` label value.
 #[cfg(feature = "metrics")]
 const REASONS: [(MissedReason, &str); 5] = [
     (MissedReason::SlowSubscriber, "slow_subscriber"),

@@ -171,11 +171,12 @@ impl Topic {
         self.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
     }
 
-    /// Decodes the events of a batch that a subscription may want, starting at the number `from`.
+    /// Decodes the events of a batch that may match a subscription, starting at sequence number
+    /// `from`.
     fn decode_wanted<'b>(&self, batch: &'b EventBatch, from: u64) -> Vec<DecodedEvent<'b>> {
         let frames = frames::read(&batch.events).unwrap_or_default().into_iter();
         let has_same_keys = batch.head.type_key.is_some() || cfg!(mutant = "keys_of_other_types");
-        // A program in which these events have no key sends an empty one.
+        // A publisher whose version of the event type has no key sends an empty key.
         let sent_key = |frame: &EventFrame<'b>| {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
@@ -242,7 +243,7 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         if let Some(key) = topic.types.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
         }
-        // Always set, because its presence signals that this release supports it.
+        // Always set, because its presence signals that this release advertises its key type.
         let key = topic.types.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
         service = service.metadata(KEY_TYPE_METADATA, key);
         let service = node.serve(service).await?;

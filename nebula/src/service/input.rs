@@ -17,8 +17,8 @@ use crate::context::Context;
 use crate::payload::method::Method;
 use crate::payload::values::{CallValues, TypedPayload};
 
-/// A request to a dispatcher: to start a handler, or to create a container for the values of a
-/// call.
+/// A request to a dispatcher: to start a handler, or to create the container for a call's values
+/// (arguments and return value).
 pub struct Input<'v> {
     /// The context for the handler, until the handler takes it.
     cx: Option<Context>,

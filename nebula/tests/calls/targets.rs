@@ -13,7 +13,7 @@ use nebula::{NodeBuilder, Topology};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::{Instant, sleep};
 
-/// The service of all nodes.
+/// The service that every worker node serves.
 #[service(global)]
 pub(crate) trait Work {
     /// Returns the name of the serving node.
@@ -132,7 +132,7 @@ impl Cluster {
     }
 }
 
-/// Waits until `node` knows this number of workers.
+/// Waits until `node` has discovered exactly `wanted` workers.
 async fn workers(node: &Node, wanted: usize) {
     let serving = || node.nodes().iter().filter(|node| node.services().next().is_some()).count();
     while serving() != wanted {
@@ -194,7 +194,7 @@ async fn cancelled_call_does_not_wait_for_the_join() {
     }
 }
 
-/// Outlives its caller, and returns how its own call ended.
+/// Spawns a task that outlives the incoming call, and reports how the task's outgoing call ended.
 #[service]
 trait Outlive {
     #[api]

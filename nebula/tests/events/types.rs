@@ -25,7 +25,7 @@ struct NewUser {
     mail: Option<String>,
 }
 
-/// A change that serde does not allow.
+/// An incompatible change, which serde cannot decode.
 #[event(name = "user", key = id)]
 #[derive(Debug, Deserialize, Serialize)]
 struct IncompatibleUser {

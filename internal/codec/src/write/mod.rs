@@ -349,8 +349,8 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(self.fields(cbor::MAP, length))
     }
 
-    /// The shapes of types are determined from their compact form in postcard. With names, some
-    /// types can be decoded only from their human-readable form.
+    /// Type shapes are inferred from the compact form, which postcard uses. In CBOR, which has
+    /// field names, some types can be decoded only from their human-readable form.
     fn is_human_readable(&self) -> bool {
         self.format == Format::Cbor
     }
@@ -359,7 +359,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 /// The reason why a value cannot be encoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum WriteError {
-    /// The value omits something, so without names it would decode as a different value.
+    /// The value omits data, so without field names it would decode as a different value.
     #[error("{0}")]
     NeedsNames(String),
     /// The value exceeds the maximum nesting depth.

@@ -93,8 +93,8 @@ impl Channel {
         }
     }
 
-    /// Tests whether the refusals of the peer's port can be trusted, while the peer is known to be
-    /// alive.
+    /// Probes the peer's port while the peer is known to be alive, to test whether "connection
+    /// refused" errors from that port can be trusted.
     pub(super) fn test_port(&self) {
         self.has_ended(LifeSigns::default(), Duration::ZERO);
     }

@@ -26,7 +26,8 @@ const UNLIMITED: Duration = Duration::from_secs(1_000_000_000);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct DeadlineBudget {
     deadline: Instant,
-    /// The remaining extension, in microseconds because a budget is copied with every call.
+    /// The remaining extension time. Stored as microseconds to keep the struct small, because it is
+    /// copied with every call.
     room: u64,
     left: u32,
 }
@@ -328,7 +329,8 @@ mod tests {
             headers.insert(key, &long).unwrap();
         }
         assert_eq!(headers.insert_of_body("a", ""), Ok(true));
-        // There is capacity while the body's headers apply, and none once the body is abandoned.
+        // The header would fit now, but not after the body is abandoned and its headers are
+        // removed.
         assert!(headers.insert("d", &long).is_err());
         headers.insert("e", "v").unwrap();
         for n in headers.all().len()..MAX_HEADERS {

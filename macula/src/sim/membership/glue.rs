@@ -1,5 +1,5 @@
-//! Applies the events of the membership: links, dials, seeds and pings. It corresponds to
-//! `connections.rs`, `connections/pool.rs`, `join.rs` and `verify.rs` of `mesh/`.
+//! Applies membership events to links, dials, seeds and pings. Mirrors `connections.rs`,
+//! `connections/pool.rs`, `join.rs` and `verify.rs` in `mesh/`.
 
 use bytes::Bytes;
 use rand::{Rng, RngExt};
@@ -161,7 +161,8 @@ impl Cluster {
         node.dials.insert(to, packet.into_iter().collect());
         node.dialled += 1;
         let life = node.life;
-        // These are the hello, the proof and its answer, each with retransmissions.
+        // Simulates the handshake: the hello, the proof and its response, each with
+        // retransmissions.
         let rng = &mut self.world.rng;
         let trips = [(from, to), (to, from), (from, to), (to, from)];
         let mut time = Some(0);

@@ -34,8 +34,8 @@ pub(crate) enum NegotiatedEncoding {
     Samples(Option<[u8; 8]>),
     /// Encoding with field names, because the node's types key differs, as far as is known.
     Names(Option<[u8; 8]>),
-    /// Positional encoding under the method key, for a release that knows no other key. The types
-    /// key is sent too, in case the node has since been upgraded.
+    /// Positional encoding under the method key, for an old release that supports only that key.
+    /// The types key is sent too, in case the node has since been upgraded.
     OldRelease([u8; 8]),
     /// JSON, regardless of the node's types.
     #[cfg(feature = "json")]
@@ -158,7 +158,7 @@ impl NegotiatedEncoding {
             (Self::OldRelease(_), RpcError::Malformed(why)) if why == TYPES_MISMATCH => {
                 Some(Self::Samples(None))
             }
-            // The node runs a release without samples.
+            // The node's release does not support sample replies.
             (Self::Samples(theirs), RpcError::Malformed(_)) => Some(Self::Names(theirs)),
             // Without a types key, nothing indicates that the node would misread positional values.
             (Self::Names(None), RpcError::Malformed(why))

@@ -95,7 +95,8 @@ impl ProviderQuery<'_> {
         nodes.into()
     }
 
-    /// The name of a bridge that offers the method, and why it is not tried first, if applicable.
+    /// The name of a bridge that offers the method, and the reason if the bridge is not a first
+    /// choice.
     pub(super) fn bridge_with_exclusion_reason(
         &self,
         view: &View,
@@ -111,7 +112,7 @@ impl ProviderQuery<'_> {
         Some((name, obstacle.or_else(near)))
     }
 
-    /// The name of a bridge that offers the method, and why it is ineligible, if applicable.
+    /// The name of a bridge that offers the method, and the reason if the bridge is ineligible.
     fn bridge(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
         let Self { own_node, plan } = self;
         let (name, method) = plan.method.names();

@@ -14,9 +14,10 @@ use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::contract::ProviderWaitLimit;
 
-/// How long a call waits for the records of live nodes once this node has joined the cluster, since
-/// such a node may turn out to be dead. Also how long it waits for a provider after a cluster
-/// change: a record arrives within milliseconds, and a service restarts within about a second.
+/// Timeout for the directory records of live nodes to arrive after this node has joined the
+/// cluster, since such a node may turn out to be dead. Also how long a call waits for a provider
+/// after a cluster change: a record arrives within milliseconds, and a service restarts within
+/// about a second.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after startup a node's calls wait for a provider while nodes are missing. Nodes that
 /// are started together are usually up by then.

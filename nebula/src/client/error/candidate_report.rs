@@ -34,7 +34,7 @@ struct CandidateReportInner {
     method: Box<str>,
     /// The known method with a similar name.
     suggestion: Option<Box<str>>,
-    /// A reason that prevents the call regardless of which nodes exist.
+    /// An error that prevents the call regardless of which nodes exist.
     fault: Option<Box<str>>,
     nodes: ExcludedNodes,
     /// The number of eligible nodes.
@@ -84,7 +84,7 @@ impl CandidateReport {
         self.node(name, ELIGIBLE_LABEL)
     }
 
-    /// Sets the one reason that prevents the call: no configured node has the tag.
+    /// Sets an error that prevents the call on any node, such as a tag that no configured node has.
     pub(crate) fn fault(mut self, text: &str) -> Self {
         self.0.fault = Some(text.into());
         self

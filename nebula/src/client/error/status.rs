@@ -15,7 +15,7 @@ use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::Replies;
 use crate::status::{IntoStatus, Status};
 
-/// The method's own status, or else a status for the failure.
+/// The status of the application error, or else a status for the call failure.
 ///
 /// No candidate or no connection maps to `service_not_available`, and an expired deadline to
 /// `timeout`. A rejection maps to `too_many_requests` (with `retry_after` in whole seconds),
@@ -49,8 +49,8 @@ impl IntoStatus for NoTarget {
     }
 }
 
-/// The status of the method's own error if every node that was called and awaited returned an error
-/// with the same code; otherwise `service_not_available`.
+/// The status of the application error if every node that was called and awaited returned one with
+/// the same code; otherwise `service_not_available`.
 impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_first(self) {
@@ -67,8 +67,9 @@ impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     }
 }
 
-/// The status of the method's own error if every node that was called and awaited returned an error
-/// with the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is internal.
+/// The status of the application error if every node that was called and awaited returned one with
+/// the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is an internal
+/// error.
 impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_quorum(self) {

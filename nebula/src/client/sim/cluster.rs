@@ -19,7 +19,7 @@ pub(super) enum Event {
     Arrives(usize),
     /// The handler of an attempt finishes, in this incarnation of its server.
     Ends(usize, u64),
-    /// The response of a server to an attempt, with its load.
+    /// A server's response to an attempt, with the server's load.
     Answer(usize, Response, Option<u16>),
     Cancel(usize),
     /// The handler of an attempt may need an extension, in this incarnation of its server.
@@ -37,7 +37,7 @@ pub(super) enum Event {
     Quiet(usize),
     /// A caller pings an unresponsive server.
     Ping(usize, usize),
-    /// All callers receive all loads.
+    /// Every caller receives every server's load report.
     Loads,
 }
 
@@ -109,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// Runs the simulation for this time.
+    /// Runs the simulation for the duration `time`.
     pub(super) fn run(&mut self, time: Time) -> Result<(), String> {
         let end = self.world.now() + time;
         while let Some(event) = self.world.next(end) {

@@ -114,7 +114,8 @@ pub(super) fn check_value(given: u64, key: u64, server: usize) -> Result<(), Str
         .ok_or_else(|| format!("wrong value {given} for {key}"))
 }
 
-/// At most half of the candidates are ejected, never the only one, and no suspect is cleared.
+/// At most half of the candidates are ejected, a sole candidate never is, and no suspect flag is
+/// cleared.
 pub(super) fn passed_over(before: &[Candidate], after: &[Candidate]) -> Result<(), String> {
     let over = before.iter().zip(after).filter(|(before, after)| before.suspect != after.suspect);
     let cleared = before.iter().zip(after).any(|(before, after)| before.suspect && !after.suspect);

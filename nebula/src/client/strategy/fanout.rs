@@ -20,12 +20,12 @@ use crate::client::reply::{
     Entry, NodeRef, QuorumTally, Replies, Reply, ReplyHeadersByNode, Votes,
 };
 
-/// The result of a call that no later reply can change.
+/// The final outcome of a multicast call, which later replies cannot change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum FanoutDecision {
     /// There are enough replies.
     Reached,
-    /// There cannot be enough replies any more.
+    /// The required number of replies can no longer be reached.
     CannotReach,
 }
 
@@ -106,9 +106,10 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
-    /// Takes a batch of simultaneous results, each with whether the caller accepts its value.
-    /// Enough successes decide immediately; failures are evaluated as a batch. Later results from
-    /// the same target are ignored, as are all results after the decision or the deadline.
+    /// Processes a batch of simultaneous results, each paired with whether the caller accepts its
+    /// value. The call is decided as soon as there are enough successes, whereas failures are
+    /// evaluated as a batch. Later results from the same target are ignored, as are all results
+    /// after the decision or the deadline.
     pub(crate) fn on_replies(
         &mut self,
         results: impl IntoIterator<Item = (TargetResult<T, E>, bool)>,

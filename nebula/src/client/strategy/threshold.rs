@@ -123,8 +123,8 @@ impl sealed::Required for AtLeast {
     }
 }
 
-/// The call itself sets no targets: those of the client or the attributes apply, else any node that
-/// serves the method.
+/// The call sets no targets itself, so the targets of the client or the attributes apply. Without
+/// those, any node that serves the method is a target.
 #[derive(Clone, Copy, Debug)]
 pub struct AnyTarget;
 

@@ -32,7 +32,7 @@ const FAST_REPLY_TIME: Duration = Duration::from_millis(2);
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
 /// The send window for a nearby peer, in batches. Calls have to queue behind them.
 const MIN_IN_FLIGHT: usize = 4;
-/// The send window grows by one batch per this much round-trip time.
+/// Round-trip time per send window slot: each multiple of this adds one batch to the window.
 const TIME_PER_BATCH: Duration = Duration::from_micros(500);
 
 /// The range of events that a batch covers.
@@ -40,9 +40,9 @@ const TIME_PER_BATCH: Duration = Duration::from_micros(500);
 pub(crate) struct BatchHeader {
     /// A random id of the publisher, regenerated at each process start.
     pub(crate) run: u64,
-    /// The [type key](nebula::codec::type_key) of the events, or else of their keys. The receiver's
-    /// must match. `None` if both may differ: the receiver then cannot use the keys sent with the
-    /// events, and all events have field names.
+    /// The [type key](nebula::codec::type_key) of the events, or else of the event keys. It must
+    /// match the receiver's. `None` if both types may differ: the receiver then cannot use the
+    /// event keys that are sent, and all events are encoded with field names.
     pub(crate) type_key: Option<u64>,
     /// The first sequence number that the batch covers.
     pub(crate) first: u64,
@@ -69,7 +69,7 @@ pub(crate) struct UnencodedBatch {
     head: BatchHeader,
     knows_times: bool,
     events: Vec<(u64, EncodedEvent)>,
-    /// The events, if the batch was sent before.
+    /// The already encoded events, if this is a retransmission.
     encoded: Bytes,
 }
 
@@ -123,7 +123,7 @@ pub(crate) struct PeerQueue {
     round_trip: Duration,
     /// The maximum length of the next batch of several events, in bytes.
     max_batch: usize,
-    /// Batches to retransmit, by their first number.
+    /// Batches to retransmit, by their first sequence number.
     to_resend: BTreeMap<u64, EventBatch>,
     /// Batches that arrived out of order and wait in the peer's reorder buffer. They count as in
     /// flight, and are kept in case the session ends.
@@ -245,7 +245,8 @@ impl PeerQueue {
         self.max_batch = if time <= FAST_REPLY_TIME { FAST_BATCH_BYTES } else { BATCH_BYTES };
     }
 
-    /// Records the acknowledgement of a batch. The peer expects the number `next`.
+    /// Records the acknowledgement of a batch. `next` is the sequence number that the peer expects
+    /// next.
     pub(crate) fn confirm(&mut self, batch: EventBatch, next: u64) {
         self.in_flight -= 1;
         self.is_open = true;

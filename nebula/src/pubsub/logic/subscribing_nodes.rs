@@ -29,14 +29,15 @@ pub(crate) struct EventTypeKeys {
 pub(crate) struct SubscribingNode {
     pub(crate) node: NodeRef,
     pub(crate) types: EventTypeKeys,
-    /// Whether the node's release neither advertises its key type nor supports event timestamps.
+    /// Whether the node runs an older release, which neither advertises its key type nor supports
+    /// event timestamps.
     pub(crate) is_older: bool,
     /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
     /// restarted service is a new subscriber.
     pub(crate) since: u64,
 }
 
-/// The remote subscribers of one event type, and its groups on all nodes.
+/// The remote subscribers of one event type, and its queue groups on all nodes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct SubscribingNodes {
     /// Sorted by id.
@@ -56,9 +57,9 @@ impl SubscribingNode {
         ours.key.is_some() && self.types.key == ours.key
     }
 
-    /// The type that both nodes share: that of the events or, if they are sent with field names, of
-    /// their keys. Without a common type, the subscriber cannot compare the keys sent with the
-    /// events.
+    /// The type key that both nodes share: the event's or, if events are sent with field names, the
+    /// event key's. Without a shared type key, the subscriber cannot compare the event keys that it
+    /// receives.
     pub(crate) fn common_type(&self, ours: EventTypeKeys) -> Option<u64> {
         match self.needs_names(ours) {
             false => ours.event,
@@ -67,7 +68,7 @@ impl SubscribingNode {
     }
 }
 
-/// The name of the service of a group's workers.
+/// The service name for a queue group's workers.
 pub(crate) fn group_service(service: &str, group: &str) -> String {
     format!("{service}@{group}")
 }

@@ -1,4 +1,5 @@
-//! Compares random sequences of operations with plain tables.
+//! Model-based test: runs random sequences of operations on the registry and on plain maps, and
+//! compares them.
 
 use std::collections::BTreeMap;
 
@@ -217,7 +218,7 @@ fn write_to_registry(registry: &Registry, write: &Write) -> WriteResult {
     Some(result.map_err(|error| kind(&error)))
 }
 
-/// Writes to the plain table.
+/// Writes to the model.
 fn write_to_model(values: &mut BTreeMap<At, Value>, write: &Write) -> WriteResult {
     Some(match write {
         Write::Put(at, value) => {

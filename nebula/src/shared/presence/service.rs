@@ -1,4 +1,5 @@
-//! The service through which nodes exchange their entries. It is an ordinary nebula service.
+//! The service through which nodes exchange their presence entries. It is an ordinary nebula
+//! service.
 
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};

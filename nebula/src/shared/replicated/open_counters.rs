@@ -24,7 +24,7 @@ impl AtomicCounter {
         self.sum.load(Ordering::Relaxed)
     }
 
-    /// Adds a number. Returns whether no earlier addition is waiting to be flushed.
+    /// Adds `number`. Returns `true` if there was no unflushed delta before.
     pub(super) fn add(&self, number: i64) -> bool {
         self.sum.fetch_add(number, Ordering::Relaxed);
         self.unwritten.fetch_add(number, Ordering::AcqRel) == 0
@@ -40,13 +40,13 @@ pub(super) struct OpenCounters {
 #[derive(Debug)]
 struct OpenCounter {
     cell: Arc<AtomicCounter>,
-    /// The additions of this run of the node that are flushed to the replica.
+    /// The total that this incarnation of the node has flushed to the replica.
     own: i64,
-    /// The additions of other writers that are included in `cell`.
+    /// The other writers' total that is included in `cell`.
     others: i64,
 }
 
-/// The key for the additions of this run of the node, which is its only writer.
+/// The key of this node incarnation's total. No other writer uses it.
 fn own_key(replica: &Replica) -> Encoded {
     replica.writer().to_le_bytes()[..].into()
 }
@@ -66,7 +66,8 @@ impl OpenCounters {
     /// Flushes additions to the replica, and drops counters without handles.
     pub(super) fn write(&mut self, replica: &mut Replica) {
         self.all.retain(|id, counter| {
-            // Read first: without other handles, nothing can be added any more.
+            // Check before flushing: once no other handle exists, no addition can race with the
+            // flush.
             let has_handles = Arc::strong_count(&counter.cell) > 1;
             let added = counter.cell.unwritten.swap(0, Ordering::AcqRel);
             if added != 0 {
@@ -78,7 +79,7 @@ impl OpenCounters {
         });
     }
 
-    /// Adds the additions of other writers since the last call to each open counter.
+    /// Applies the other writers' deltas since the last call to each open counter.
     pub(super) fn read(&mut self, replica: &Replica) {
         for (id, counter) in &mut self.all {
             let others = replica.store.sum(id).wrapping_sub(counter.own);

@@ -174,9 +174,9 @@ async fn cast_continues_until_the_deadline_when_the_handler_that_made_it_is_canc
 }
 
 /// CALL-21: `all` calls every node and returns a result for each. Without targets it returns an
-/// error, not an empty list. Casts to each node return without waiting. CALL-24: the error of a
-/// call without targets names the service; every client has one. CALL-25: an empty choice means no
-/// target.
+/// error, not an empty list. Casts to each node return without waiting. CALL-24: the no-target
+/// error names the service, which every client knows. CALL-25: a closure that picks no node causes
+/// a no-target error.
 #[tokio::test(start_paused = true)]
 async fn calls_to_all_return_every_result_or_an_error_without_targets() {
     let mut cluster = Cluster::new(1);

@@ -130,8 +130,8 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     assert_eq!((paused.version.as_str(), paused.started), ("1.4.0", there.started));
 }
 
-/// META-2, META-3: default metadata. A service that was given to the builder of its node has the
-/// same metadata on both sides.
+/// META-2, META-3: default metadata. A service registered through the node builder has the same
+/// metadata locally and remotely.
 #[tokio::test(start_paused = true)]
 async fn instance_without_metadata_has_defaults() {
     let mut cluster = Cluster::new(1);

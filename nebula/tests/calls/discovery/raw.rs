@@ -16,7 +16,7 @@ use crate::discovery::fixture::{Lines, MS, SECOND, Store, UsersClient, ZERO, use
 async fn pair(cluster: &mut Cluster) -> (TestNode, TestNode, Store) {
     let store = Store::new("db");
     let db = cluster.node("db").serve(store.clone()).start().await;
-    // This node knows no contract.
+    // This node uses no typed service contract.
     let tool = cluster.node("tool").start().await;
     cluster.settle().await;
     (db, tool, store)
@@ -225,8 +225,8 @@ async fn plugins_apply_to_calls_by_name() {
     }
 }
 
-/// Two contracts with the same names. The caller has a client of the first contract, and the
-/// servers serve the second.
+/// Two contracts with the same service and method names. The caller has a client of the first
+/// contract, and the servers serve the second.
 #[service(global, name = "Ledger")]
 trait Known {
     #[api(idempotent, max_concurrent = 1, queue = 0)]

@@ -145,7 +145,7 @@ async fn running_call_still_passes_a_plugin_that_is_removed_meanwhile() {
     assert_eq!(left.load(SeqCst), 1);
 }
 
-/// Gotcha 6: a hook that would wait for its own service receives an error instead of a deadlock.
+/// Gotcha 6: a hook that would wait for its own service gets an error instead of deadlocking.
 #[tokio::test(start_paused = true)]
 async fn hook_cannot_wait_for_its_own_service() {
     struct WaitsForOwnService(Notes);

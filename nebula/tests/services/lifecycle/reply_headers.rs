@@ -107,7 +107,7 @@ fn only<T: Clone, E: Clone>(replies: Replies<T, E>) -> (Entry<T, E>, Option<Head
     (Entry::clone(entry), replies.headers(entry.node.id).cloned())
 }
 
-/// Returns exactly these headers.
+/// Builds `Headers` from key-value pairs.
 fn headers(said: &[(&str, &str)]) -> Headers {
     let mut headers = Headers::new();
     said.iter().for_each(|(key, value)| headers.insert(key, value).unwrap());
@@ -216,7 +216,7 @@ impl Plugin for Stamps {
     }
 }
 
-/// Replies to known arguments in place of the method.
+/// Short-circuits the method with a canned reply for known arguments.
 struct CannedReplies;
 
 impl Plugin for CannedReplies {
@@ -270,7 +270,7 @@ async fn plugins_read_and_set_reply_headers() {
     }
 }
 
-/// Replies in place of a method that takes more than a second.
+/// Sends a fallback reply if the method takes more than a second.
 struct TimeoutFallback;
 
 impl Plugin for TimeoutFallback {

@@ -19,7 +19,7 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Starts this number of servers and a client, and waits until they have discovered each other.
+    /// Starts `servers` servers and a client, and waits until they have discovered each other.
     pub(crate) async fn start(servers: u8) -> Self {
         let network = MemoryNetwork::new(7);
         let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a site in a temporary directory.
+/// Creates a cluster environment ([`Site`]) in a temporary directory.
 fn site() -> (TempDir, Site) {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
@@ -150,7 +150,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     frozen.thaw().await;
     until("the thawed node is used again", async || served() > before + 10).await;
 
-    // The results are the same until all nodes have declared the node dead.
+    // Freeze a node again, this time until it is declared dead. Callers get the same results.
     while events.try_recv().is_ok() {}
     let frozen = s1.freeze().await;
     until(

@@ -58,7 +58,7 @@ struct PendingRenewal {
     session: SessionId,
     sent: Duration,
     term: u64,
-    /// The round that must succeed.
+    /// The heartbeat round that a majority must acknowledge.
     round: u64,
     /// The term and index of the entry that must be applied, once the round has succeeded.
     applied: Option<(u64, usize)>,

@@ -11,7 +11,8 @@ use crate::client::strategy::tests::harness::{End, FinalResult, Kind, ReplyKind,
 use crate::client::strategy::threshold::sealed::Required;
 use crate::client::strategy::threshold::{at_least, available_majority, majority};
 
-/// Returns the cases and the lines of a table, split at `=>`, without comments and empty lines.
+/// Parses each line of a table into case id, input and expected outcome (after `=>`). Skips
+/// comments and empty lines.
 fn lines(table: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     let lines = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| {
@@ -179,7 +180,8 @@ fn needed(given: &str) -> String {
     format!("{required} {reach}")
 }
 
-/// Checks that a table has this number of lines, contains these cases, and matches.
+/// Checks that a table has `count` lines, contains `cases`, and that each line has its expected
+/// outcome.
 fn check(table: &str, count: usize, cases: &[&str], end: impl Fn(&str) -> String) {
     let mut seen = BTreeSet::new();
     for (case, given, expected) in lines(table) {

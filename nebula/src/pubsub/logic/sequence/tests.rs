@@ -53,7 +53,7 @@ struct SimulatedConnection {
     in_flight: Vec<EventBatch>,
     sent: Vec<EventBatch>,
     sequence: BatchSequencer,
-    /// The number after the last event that was received or counted as missed.
+    /// The sequence number after the last event that was received or counted as missed.
     expected: u64,
     /// Whether the publisher has dropped the subscriber.
     was_disconnected: bool,

@@ -8,7 +8,7 @@ use super::versions::{ChangeId, Kind, ObjectId, ValueLocation, Version};
 use crate::shared::encoded::Encoded;
 use crate::shared::objects::ObjectTable;
 
-/// The accounted overhead of a value, besides its name, key and value.
+/// The per-value overhead counted against the size limit, in addition to the name, key and value.
 const VALUE_BYTES: usize = 64;
 
 /// The values of all objects.
@@ -88,7 +88,7 @@ impl VersionStore {
         self.by_change.range((from, Bound::Unbounded)).map(|(change, _)| *change)
     }
 
-    /// The values that a writer has written after the change with this number, oldest first.
+    /// The values that a writer wrote after the given change number, oldest first.
     pub(crate) fn written_after(
         &self,
         writer: u64,
@@ -149,8 +149,8 @@ impl VersionStore {
         }
     }
 
-    /// Starts tracking changes for [`take_unsaved`](Self::take_unsaved), which first returns
-    /// everything.
+    /// Starts tracking changes for [`take_unsaved`](Self::take_unsaved). All keys are initially
+    /// marked as changed.
     #[cfg(feature = "persist")]
     pub(crate) fn begin_saving(&mut self) {
         self.unsaved = Some(self.by_change.values().cloned().collect());

@@ -57,7 +57,7 @@ impl World {
         self.rng.random_range(0..self.nodes.len())
     }
 
-    /// All nodes but one.
+    /// All nodes except `at`.
     fn others(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
         (0..self.nodes.len()).filter(move |&other| other != at)
     }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use self::cluster::LockCluster;
 use self::faults::FaultRound;
 
-/// The number of grants between some of the faults.
+/// The number of fault-free grants to wait for after a recovery.
 const CALM_GRANTS: usize = 40;
 /// The minimum number of grants in a run.
 const MIN_GRANTS: usize = 200;

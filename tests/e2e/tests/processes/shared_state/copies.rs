@@ -32,8 +32,8 @@ struct Logs {
 }
 
 impl Logs {
-    /// Reads what the nodes have logged since the last call, and checks what they had loaded after a crash at this
-    /// time.
+    /// Reads the log lines added since the last call, and checks the state that the nodes loaded
+    /// after the crash at `crashed_at`.
     fn read(&mut self, dir: &Path, crashed_at: u64) {
         let (mut counted, mut written) = (Vec::new(), Vec::new());
         // For each node, how many entries of each writer it had loaded.
