@@ -25,7 +25,7 @@ const SERVED: [(usize, usize); 6] = [(1, 1), (16, 1), (256, 1), (1, 16), (1, 256
 const FEW_CALLERS: usize = 16;
 /// The body size while another parameter varies.
 const SMALL_BODY: usize = 64;
-/// The idle time after the start of a node, in which all nodes receive each other's records.
+/// Idle time after a node starts, for the directory records to propagate to all nodes.
 const IDLE_TIME: Duration = Duration::from_secs(2);
 /// The warm-up time per measurement, in milliseconds.
 const WARM_UP: u64 = 100;

@@ -13,7 +13,7 @@ pub struct Sample {
     pub p50: f64,
     /// The 99th percentile of the latency in microseconds.
     pub p99: f64,
-    /// CPU time per call, over all processes of the candidate, in microseconds.
+    /// CPU time per call, over all processes of the system under test, in microseconds.
     pub cpu: f64,
     /// Resident memory of the servers, in MiB.
     pub server_memory: f64,
@@ -75,7 +75,7 @@ impl FromStr for Sample {
     }
 }
 
-/// The repetitions of one workload by one candidate.
+/// The repetitions of one workload by one system under test.
 #[derive(Clone, Debug, Default)]
 pub struct Series(Vec<Sample>);
 

@@ -65,7 +65,7 @@ const ROWS: [Row; 8] = [
     },
 ];
 
-/// Measures each size `rounds` times, and returns the table of the shortest times.
+/// Measures each size `rounds` times, and returns a table of the minimum times.
 ///
 /// # Errors
 /// A node fails to start, or rejects the operation.

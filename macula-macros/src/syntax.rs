@@ -185,7 +185,7 @@ pub(crate) fn is_context(ty: &Type) -> bool {
     }
 }
 
-/// Whether a type can always be sent; `()` is one of them.
+/// Whether a type is a primitive that is always serializable, including `()`.
 pub(crate) fn is_primitive(ty: &Type) -> bool {
     const NAMES: [&str; 17] = [
         "bool", "char", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64",

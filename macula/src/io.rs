@@ -26,8 +26,8 @@ pub enum Io {
     /// On a dedicated thread with its own runtime. The thread exits with the node, or at the latest
     /// with the runtime that started the node. The node responds to calls and gossip however busy
     /// that runtime is. Handlers still run there, except for their first poll: a handler that
-    /// computes for a long time before its first await delays all peers once. A handler of a method
-    /// marked `spawn` never does.
+    /// computes for a long time before its first await stalls I/O to all peers once. Methods marked
+    /// `spawn` never cause such a stall.
     ///
     /// This does not work on a runtime whose clock is paused. On a
     /// [`MemoryNetwork`](crate::MemoryNetwork), which uses the clock of the caller's runtime, it is

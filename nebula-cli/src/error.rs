@@ -3,7 +3,7 @@
 use nebula::{CallError, Executed};
 use serde_json::value::RawValue;
 
-/// Why a command failed.
+/// The cause of a failed command.
 pub(crate) enum CommandError {
     /// The method returned an application error, or a check found a problem.
     Failed(String),

@@ -58,8 +58,8 @@ impl Voters {
 
     /// Queries the status of all voters, waiting at most 4 s.
     ///
-    /// The result is sorted by name, and includes missing voters and voters that run without a
-    /// vote. It is empty if no voter is running.
+    /// The result is sorted by name, and includes missing voters and non-voting ones. It is empty
+    /// if no voter is running.
     pub async fn status(&self) -> Vec<VoterStatus> {
         summarize(&self.query_all().await)
     }
@@ -371,7 +371,7 @@ mod tests {
                 let leader = voters.iter().find(|voter| voter.leads()).unwrap();
                 let caller = voters[3].clone();
                 let change = tokio::spawn(async move { caller.set_voters(NAMES).await });
-                // The steps: the new voter is a learner, joint consensus, and the new
+                // The three phases: the new voter as a learner, joint consensus, and the final
                 // configuration.
                 let groups = |voter: &RunningVoter| {
                     let membership = voter.engine.raft.metrics().borrow().membership_config.clone();

@@ -18,7 +18,7 @@ pub struct Times {
     pub slice: Duration,
 }
 
-/// Starts a candidate's processes, measures the workload, and stops the processes.
+/// Starts the processes of a system under test, measures the workload, and stops them.
 ///
 /// # Errors
 /// A process fails.

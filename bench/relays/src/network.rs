@@ -87,8 +87,8 @@ pub fn run_inside(args: Args) -> Result<(), Failure> {
     Err(command.exec().into())
 }
 
-/// Starts this program on a machine, with a role and its arguments. Returns the process and its
-/// contact once the process is ready.
+/// Starts this program on a machine, with a role and its arguments. Once the process is ready,
+/// returns it with the connection details that it prints.
 ///
 /// # Errors
 /// The process does not start.

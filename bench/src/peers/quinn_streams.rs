@@ -22,7 +22,7 @@ pub struct QuinnStreams {
 }
 
 impl QuinnStreams {
-    /// Creates an endpoint for this candidate.
+    /// Creates an endpoint for this system under test.
     ///
     /// # Errors
     /// The socket cannot be created.

@@ -14,7 +14,7 @@ use crate::sync::Mutex;
 pub(crate) struct FakeResolver {
     hosts: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     services: BTreeMap<String, Vec<SrvRecord>>,
-    /// The name of each lookup.
+    /// The queried names, one entry per lookup.
     asked: Mutex<Vec<String>>,
     srv_fails: bool,
     srv_never: bool,

@@ -194,7 +194,7 @@ impl PeerLink {
         self.lane.close();
         self.connection.close(CLOSE_DONE, b"");
         if receiver.is_complete() {
-            // The peer's large messages arrived before its announcement that no more will follow.
+            // The peer's large messages arrived before it announced that it had finished sending.
             let _ = self.read_streams(&streams, receiver).now_or_never();
         }
         self.items.close();

@@ -75,7 +75,7 @@ async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
     }
 }
 
-/// Reads one item, and then claims that the method has not run.
+/// Reads one item, and then rejects the call as not executed.
 struct RejectsLate;
 
 impl Handler for RejectsLate {

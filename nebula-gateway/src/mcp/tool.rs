@@ -50,7 +50,8 @@ pub(super) fn definition(
             "inputSchema": { "type": "object" },
         });
     };
-    // Before 2026, a result had to be an object. References are relative to the schema root.
+    // MCP versions before 2026 require the result to be an object. References are relative to the
+    // schema root.
     let mut result = result_schema(service, method);
     let definitions = result.as_object_mut().and_then(|schema| schema.remove("$defs"));
     if method.returns_stream {

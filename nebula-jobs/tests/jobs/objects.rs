@@ -1,4 +1,4 @@
-//! Stored calls to keyed services, which act as timers for actors.
+//! Background jobs that call keyed services, and so act as timers for actors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ trait Cart {
     async fn plan(&mut self, other: Option<String>);
 }
 
-/// Where actors store their calls.
+/// Where actors enqueue their jobs.
 enum Store {
     Channel(mpsc::UnboundedSender<StoredCall>),
     Queue(Jobs),

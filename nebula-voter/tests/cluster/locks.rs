@@ -274,8 +274,8 @@ fn voter_is_replaced_while_locks_are_held() {
         while voters[2].1.voters() != among {
             sleep(SECOND).await;
         }
-        // Two leaders may have been lost. Only the loss of one at a time is guaranteed to be
-        // harmless.
+        // Two leaders may have been lost in quick succession. Locks are only guaranteed to survive
+        // one leader failure at a time.
         sleep(5 * SECOND).await;
         // Two of the three new voters form a majority.
         cluster.kill(&voters[0].0);

@@ -54,7 +54,7 @@ pub use render::Coloured;
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub struct Routes {
     view: RoutesSource,
-    /// The node that made the map.
+    /// The node that built the map.
     node: Option<String>,
     joined: bool,
     off_topology: bool,
@@ -126,7 +126,7 @@ pub enum RouteOrder {
     Locality,
 }
 
-/// A method of a map that is made from configuration only.
+/// A method to include in a map that is built from configuration only.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[must_use = "a `RouteMethod` does nothing until it is passed to `Routes::configured`"]
 pub struct RouteMethod {
@@ -149,8 +149,8 @@ impl RouteMethod {
 }
 
 impl Routes {
-    /// The expected map, made of the topology and the selectors of the methods only. A method
-    /// without a selector is expected on every node.
+    /// Builds the expected map from only the topology and the method selectors. A method without a
+    /// selector is expected on every node.
     pub fn configured(topology: &Topology, methods: impl IntoIterator<Item = RouteMethod>) -> Self {
         build::configured(None, topology, methods.into_iter().collect())
     }
@@ -199,13 +199,13 @@ impl Routes {
         row.cells.get(column).copied()
     }
 
-    /// Whether the node that made the map had joined its cluster. True for a map that was made from
+    /// Whether the node that built the map had joined its cluster. True for a map built from
     /// configuration.
     pub fn joined(&self) -> bool {
         self.joined
     }
 
-    /// Whether the node that made the map is missing from its own topology.
+    /// Whether the node that built the map is missing from its own topology.
     pub fn is_off_topology(&self) -> bool {
         self.off_topology
     }
@@ -230,8 +230,7 @@ impl Routes {
 }
 
 impl RouteCell {
-    /// Whether the node serves the method, or is expected to in a map that was made from
-    /// configuration.
+    /// Whether the node serves the method or, in a map built from configuration, is expected to.
     pub fn serves(self) -> bool {
         matches!(self, Self::Expected | Self::Available | Self::Local)
     }
@@ -275,7 +274,7 @@ impl Serialize for RoutesSource {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RouteNode {
-    /// The full name, or the start of the id while the name is unknown.
+    /// The full name, or a prefix of the node id while the name is unknown.
     pub name: String,
     /// The node's tags, from its own record if that is known, and otherwise from the topology.
     pub tags: BTreeSet<String>,
@@ -306,7 +305,7 @@ pub enum NodeState {
     Silent,
     /// The node is live.
     Up,
-    /// The node that made the map.
+    /// The node that built the map.
     Itself,
 }
 

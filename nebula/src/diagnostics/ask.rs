@@ -22,9 +22,9 @@ use crate::node::history::{ClusterHistory, merge};
 const HISTORY_FAN_OUT: usize = 3;
 /// How long to wait for further replies after the first.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
-/// Call timeout, on top of the time that a drain waits.
+/// Call timeout, in addition to the drain timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that a drain waits.
+/// Maximum drain timeout.
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallError> {

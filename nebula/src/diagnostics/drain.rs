@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::node::history::DrainedService;
 use crate::service::instance::ServiceHandle;
 
-/// The interval at which a drain checks its guards.
+/// Interval for polling whether all drain guards have been dropped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const DRAINED: &str = "an operator has drained the node";

@@ -168,7 +168,7 @@ impl<S: Contract> Handle<S> {
 
 struct KeyedDispatch<S, T: Send + 'static> {
     objects: Weak<Actors<T>>,
-    /// Keeps the actors alive, unless this value is [lent](Dispatch::lent).
+    /// Keeps the actors alive, unless this is a [weak reference](Dispatch::lent).
     _owner: Option<Arc<Actors<T>>>,
     service: PhantomData<fn() -> S>,
 }
@@ -212,8 +212,9 @@ impl<S: 'static, T: ServeKeyed<S>> Dispatch for KeyedDispatch<S, T> {
     }
 }
 
-/// A call that is queued, or runs under a lock. The method takes the arguments only once it has the
-/// turn, so that an in-process caller can still fail over to another node if the call is rejected.
+/// A call that is queued, or runs under a lock. The method takes the arguments only once it has
+/// exclusive access to the actor, so that an in-process caller can still fail over to another node
+/// if the call is rejected.
 struct KeyedHandler<T: Send + 'static> {
     turn: BoxFuture<'static, Result<Turn<T>, Refusal>>,
     cx: Context,

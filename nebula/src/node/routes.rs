@@ -23,9 +23,9 @@ impl ClusterHandle<'_> {
     /// The current routing map of this node: which node serves which method. Nothing is sent.
     ///
     /// It lists the methods that this node serves or has clients of, and those that other nodes
-    /// announce. Missing instances of the former are shown if there is a topology and their
-    /// attributes have a selector (`on = "…"`); for the latter they are shown on nodes that were
-    /// known to serve them.
+    /// announce. For the first group, missing instances are shown if there is a topology and the
+    /// method has a selector (`on = "…"`). For the second, they are shown on nodes that previously
+    /// served the method.
     pub fn routes(self) -> Routes {
         let mesh = self.0.mesh();
         let view = mesh.view();

@@ -100,7 +100,7 @@ fn find_error(
     let mut statuses = None::<BTreeSet<_>>;
     let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
         if let Some(status) = unlogged(|| read(from, written))? {
-            // Skip the status of an error that wraps one, because it only echoes the sample.
+            // Skip the status of an error that wraps a `Status`, because it only echoes the sample.
             let own = (status.code() != TEXT).then(|| (status.http(), status.code().to_owned()));
             statuses.get_or_insert_default().extend(own);
         }

@@ -46,21 +46,20 @@ use crate::status::withheld::for_service;
 
 /// The arguments and the reply of one call, on the client side.
 pub(crate) trait CallPayload: Any + Send {
-    /// Returns the arguments: a tuple, or a value in JSON. Returns `None` once a handler has taken
-    /// them.
+    /// Returns the arguments as a tuple or a JSON value, or `None` once a handler has taken them.
     fn args(&mut self) -> Option<&mut dyn Any>;
     /// Encodes the arguments, and appends them to `out`. Arguments that are given as JSON are
     /// always written as JSON.
     fn write_args(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
     /// Decodes a reply, and stores it.
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
-    /// Returns the key of the types of the method, if it is known: see [`types`](super::types).
+    /// Returns the hash of the method's types, if known: see [`types`](super::types).
     fn types(&self) -> TypesKey;
-    /// Whether the reply is a method error.
+    /// Whether the reply is an application error.
     fn is_error(&mut self) -> bool;
     /// Returns the typed values, or `None` if the values are JSON.
     fn values(&mut self) -> Option<&mut dyn TypedPayload>;
-    /// Returns the stream that the method takes, if it takes one.
+    /// Returns the method's input stream, if it has one.
     fn input(&self) -> Option<Arc<dyn InputSlot>> {
         None
     }
@@ -72,7 +71,7 @@ pub(crate) trait CallPayload: Any + Send {
 pub(crate) trait TypedPayload: CallPayload {
     /// Decodes the arguments, and stores them.
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
-    /// Receives the stream that the method takes from the caller on another node.
+    /// Starts receiving the method's input stream from a remote caller.
     fn receive_input(&mut self, call: &CallControl, codec: CallCodec);
     /// Encodes the reply, and appends it to `out`.
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
@@ -80,19 +79,19 @@ pub(crate) trait TypedPayload: CallPayload {
     /// of the method's stream.
     #[cfg(feature = "json")]
     fn item_status(&self) -> (&'static str, WriteStatus);
-    /// Returns samples of the reply, encoded with names.
+    /// Returns samples of the reply, encoded with field names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
     /// Returns the functions used to infer the method's schemas; `None` for nebula's internal
     /// methods.
     #[cfg(feature = "json")]
     fn schema_types(&self) -> Option<MethodTypes>;
-    /// Returns samples of all arguments, encoded with names.
+    /// Returns samples of all arguments, encoded with field names.
     #[cfg(feature = "testing")]
     fn arg_samples(&self) -> Vec<Vec<u8>>;
-    /// Returns samples of the items of the stream that the method takes, if it takes one.
+    /// Returns sample items of the method's input stream, if it has one.
     #[cfg(feature = "testing")]
     fn input_samples(&self) -> Option<Vec<Vec<u8>>>;
-    /// Checks that a sample, encoded with names, is an item of that stream.
+    /// Checks that a sample, encoded with field names, is a valid item of the input stream.
     #[cfg(feature = "testing")]
     fn read_input_sample(&self, bytes: &[u8]) -> Result<(), Malformed>;
     /// Returns the whole return value of the method.
@@ -135,7 +134,7 @@ impl<M: Method> CallValues<M> {
         self.args.take()
     }
 
-    /// Takes the stream for the handler with this context.
+    /// Takes the input stream for the handler with this context.
     pub(crate) fn take_input(&self, cx: &Context) -> Option<M::Input> {
         M::Input::take(&self.input, cx)
     }

@@ -174,8 +174,8 @@ mod tests {
         NodeId::from_bytes([number; 32])
     }
 
-    /// Handles an event that takes `time`. Returns when it started, or when the worker was found to
-    /// be busy.
+    /// Handles an event that takes `time`. Returns the time spent waiting for a slot, as `Err` if
+    /// the worker was busy.
     async fn handle(
         slots: &Arc<WorkerSlots>,
         from: u8,

@@ -12,7 +12,7 @@ fn billing() -> Domain {
     Registry::default().domain("billing")
 }
 
-/// KV.2: a taken name returns its value, and dropping the guard frees the name.
+/// KV.2: a registered name resolves to its value, and dropping the guard frees the name.
 #[test]
 fn name_belongs_to_one_value() {
     let registry = Registry::default();
@@ -146,7 +146,7 @@ fn domains_do_not_share_values() {
     assert!(!registry.domain("storage").contains("rate"));
 }
 
-/// KV.4: an increment needs an existing number, and a sum without overflow.
+/// KV.4: an increment fails unless the number exists and the sum does not overflow.
 #[test]
 fn increment_requires_an_existing_i64_and_rejects_overflow() {
     let billing = billing();

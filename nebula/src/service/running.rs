@@ -20,8 +20,8 @@ use crate::context::{Context, HandlerScope};
 use crate::payload::codec::CallCodec;
 use crate::payload::values::TypedPayload;
 
-/// The running part of a call. There is none before the call has started, or if a plugin has
-/// answered it.
+/// The handler future of a call. There is none before the call has started, or if a plugin has
+/// short-circuited it.
 pub(crate) enum HandlerExecution {
     Handler(Pin<Box<dyn ErasedHandlerFuture>>),
     /// A handler whose completion is reported to `after` hooks. They run after the handler has been
@@ -29,7 +29,7 @@ pub(crate) enum HandlerExecution {
     WithAfterHooks(Pin<Box<dyn ErasedHandlerFuture>>, AfterHooksGuard),
 }
 
-/// Polls the running part of a call. The reply is stored in `values`.
+/// Polls the handler future of a call. The reply is stored in `values`.
 fn poll_execution(
     execution: &mut Option<HandlerExecution>,
     values: &mut dyn TypedPayload,
@@ -139,8 +139,8 @@ pub(crate) struct RunningCall {
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
     span: Option<Box<ServerSpan>>,
-    /// Whether the first poll has just registered the current task, so that the next poll can be
-    /// skipped.
+    /// Whether the first poll has just registered the current task's waker, so that the next poll
+    /// can be skipped.
     is_registered: bool,
 }
 
@@ -152,8 +152,8 @@ struct UnstartedCall {
 }
 
 impl UnstartedCall {
-    /// Runs the `before` hooks of the service, and starts the handler unless a plugin has answered
-    /// the call.
+    /// Runs the `before` hooks of the service, and starts the handler unless a plugin has
+    /// short-circuited the call.
     fn begin(
         self,
         execution: &mut Option<HandlerExecution>,
@@ -170,8 +170,7 @@ impl UnstartedCall {
 }
 
 impl RunningCall {
-    /// Creates a call of a `local` caller, or of a caller on another node. Nothing runs before the
-    /// first poll.
+    /// Creates a call for a `local` or remote caller. Nothing runs before the first poll.
     pub(crate) fn new(
         served: Arc<ServedService>,
         position: u16,

@@ -40,13 +40,13 @@ pub(super) trait ExchangeProtocol: Send + 'static {
 
     fn peers(&mut self) -> &mut ExchangePeers<Self::PeerState>;
 
-    /// Sets the current peers. Returns the new ones.
+    /// Sets the current peers, and returns those that were added.
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>>;
 
     /// Flushes buffered writes into changes.
     fn write_gathered(&mut self) {}
 
-    /// The number of the last change of this node.
+    /// The sequence number of this node's last change.
     fn last_change(&self) -> u64;
 
     /// Decides what to send to a peer.
@@ -59,7 +59,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     fn stats(&self) -> ExchangeStats;
 }
 
-/// The nodes in the directory, with their runs.
+/// The nodes in the directory, with their run ids.
 pub(super) type DirectoryPeers = BTreeMap<NodeId, (NodeRef, u64)>;
 
 /// The other nodes.
@@ -72,7 +72,7 @@ pub(super) struct ExchangePeers<P> {
 #[derive(Debug)]
 pub(super) struct ExchangePeer<P> {
     pub(super) node: Arc<NodeRef>,
-    /// A random id that distinguishes the runs of the node.
+    /// A random id that distinguishes restarts of the node.
     pub(super) run: u64,
     /// The last local change that the peer has acknowledged. `None` until it has reported one.
     pub(super) confirmed: Option<u64>,
@@ -119,7 +119,7 @@ impl<P: Default> ExchangePeers<P> {
         self.get(node.id).is_some_and(|peer| Arc::ptr_eq(&peer.node, node))
     }
 
-    /// The number of nodes that have all changes up to this number.
+    /// The number of peers that have acknowledged all changes up to this sequence number.
     pub(super) fn count_confirmed(&self, number: u64) -> usize {
         self.all.values().filter(|peer| peer.confirmed >= Some(number)).count()
     }

@@ -14,8 +14,8 @@ use super::withheld;
 ///
 /// Derive it ([`derive@crate::IntoStatus`]), or implement [`status`](Self::status). A status is
 /// public unless it is marked as [`internal`](Status::internal) or is an
-/// [`internal_error`](Status::internal_error). [`CallError`](crate::CallError) and the other errors
-/// of calls implement it if the error of the method does.
+/// [`internal_error`](Status::internal_error). [`CallError`](crate::CallError) and the other call
+/// errors implement this trait if the application error does.
 ///
 /// ```
 /// use nebula::{IntoStatus, Status};

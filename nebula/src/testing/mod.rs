@@ -40,11 +40,12 @@
 //!
 //! # Determinism
 //! All random choices of this module come from the seed of the cluster: the keys of the nodes, the
-//! random choices of calls, and the fate of each datagram. Under the same faults, the n-th datagram
-//! from one node to another has the same fate in every run. The number and timing of datagrams are
-//! *not* exactly reproducible: TLS and QUIC take keys and connection ids from the operating system,
-//! and membership and gossip choose peers and intervals at random. A test must pass for every such
-//! run. A failure prints the seed; a run with that seed is similar, not identical.
+//! random choices of calls, and the faults applied to each datagram. Under the same fault settings,
+//! the n-th datagram from one node to another is treated the same in every run. The number and
+//! timing of datagrams are *not* exactly reproducible: TLS and QUIC take keys and connection ids
+//! from the operating system, and membership and gossip choose peers and intervals at random. A
+//! test must pass for every such run. A failure prints the seed; a run with that seed is similar,
+//! not identical.
 //!
 //! # Differences from a real cluster
 //! - **A pause only affects the network.** [`Cluster::pause`] drops the packets of a node and

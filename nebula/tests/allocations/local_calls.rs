@@ -67,7 +67,8 @@ async fn local_call_allocates_only_the_future_of_the_method() {
     assert_eq!(allocations(async |n| here.left(n).await.unwrap()).await, 1);
 }
 
-/// Only calls that set reply headers pay for them: with a lease of the call and the headers.
+/// Only calls that set reply headers pay for them, by allocating the call's control state and the
+/// headers.
 #[tokio::test]
 async fn call_without_reply_headers_allocates_nothing_for_them() {
     test_support::isolate!();
@@ -110,7 +111,7 @@ impl Plugin for ReadsReplyHeaders {
     }
 }
 
-/// A plugin without hooks on calls.
+/// A plugin without call hooks.
 struct NoCallHooks;
 
 #[plugin]
@@ -161,8 +162,8 @@ impl Plugin for Wraps {
 }
 
 /// A missing hook costs nothing, and a `before` hook allocates nothing. A hook that runs after the
-/// start needs one box for the whole call. Each `around` hook needs one box for itself, plus one
-/// for the method below them.
+/// handler has started needs one box for the whole call. Each `around` hook needs one box for
+/// itself, plus one shared box for the wrapped method.
 #[tokio::test]
 async fn only_around_hooks_add_allocations_to_a_local_call() {
     test_support::isolate!();

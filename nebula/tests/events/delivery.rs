@@ -43,7 +43,8 @@ async fn first_event_after_subscribing_arrives_without_waiting() {
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
     cluster.settle().await;
-    // The node is already publishing, so a subscription is ready once that node knows of it.
+    // The node is already a publisher, so a subscription is ready once it has propagated to that
+    // node.
     publisher.publish(Tick { number: 0 }).await.unwrap();
     cluster.settle().await;
     for number in 1..20 {

@@ -47,7 +47,7 @@ enum NewPlace {
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct Id(u32);
 
-/// Checks that a value means the same on two nodes with different types.
+/// Checks that two nodes with different types treat `old` and `new` as the same value.
 async fn check<A, B>(old: A, new: B, other: B)
 where
     A: Wire + Clone + PartialEq + Debug,

@@ -316,7 +316,7 @@ async fn plugins_limits_and_deadlines_hold_for_streams() {
         assert!(matches!(denied, CallError::Denied(_)), "{denied}");
         let files = files.with(|options| options.header("name", "Ada"));
         assert_eq!(all(files.tail(0, 5).await.unwrap()).await.unwrap().len(), 5);
-        // The plugin limits the time until the stream begins.
+        // The plugin's timeout covers the time until the stream starts.
         let late = files.late().timeout(10 * SECOND).await.unwrap_err();
         assert!(matches!(late, CallError::Deadline(_)), "{late}");
         let mut silent = files.stalls().await.unwrap();

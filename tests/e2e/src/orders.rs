@@ -1,4 +1,4 @@
-//! A contract in two releases, and callers that check each reply.
+//! Two releases of a service contract, and callers that check each reply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Detects values from code that would be lost because their type does not serialize them.
+//! Detects config values set in code that would be lost because their type does not serialize them.
 //!
 //! Layers are merged as TOML, so a value from code passes through its `Serialize` impl. Anything
 //! that the impl skips or masks would not survive the round trip.
@@ -85,8 +85,8 @@ impl<'a> LossCheck<'a> {
         check
     }
 
-    /// Checks the defaults; `code` is the section without other layers. Returns the section with
-    /// each `None` restored that would otherwise be lost.
+    /// Checks the defaults; `code` is the section without other layers. Returns the section after
+    /// restoring any `None` that would otherwise be lost.
     ///
     /// # Errors
     ///

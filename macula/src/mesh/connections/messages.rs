@@ -100,8 +100,8 @@ impl ControlMessageHandler for PeerMessageHandler {
 }
 
 /// With this many connections, a node gossips only on existing ones. With fewer, it dials the
-/// packets' random targets, so that the connections link all nodes, whichever seeds they joined
-/// through.
+/// packets' random targets, so that the connection graph stays connected whichever seeds the nodes
+/// joined through.
 const MIN_CONNECTIONS: usize = 16;
 /// Like [`MIN_CONNECTIONS`], for targets behind a relay. Such a connection costs the relay about 6
 /// KB, and relays link all nodes anyway.

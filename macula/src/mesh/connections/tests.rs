@@ -230,8 +230,8 @@ async fn connection_is_not_closed_as_unused_while_a_long_request_arrives() {
     assert!(result.is_ok(), "after {:?}: {:?}", began.elapsed(), result.map(|body| body.len()));
 }
 
-/// The call's deadline may be minutes away when the connection is no longer needed. If the caller
-/// received `Done` then, it would treat the call as not executed.
+/// The call's deadline may be minutes away when the connection is no longer needed. If the
+/// connection were then closed with `Done`, the caller would treat the call as not executed.
 #[tokio::test(start_paused = true)]
 async fn call_whose_reply_arrived_only_in_part_is_not_reported_as_not_executed() {
     let network = MemoryNetwork::new(1);

@@ -69,7 +69,7 @@ pub(super) enum Event {
         question: u64,
         alive: bool,
     },
-    /// A node receives a request for the record of another one.
+    /// A node receives a request for another node's record.
     Pulled {
         from: usize,
         to: usize,
@@ -381,7 +381,7 @@ fn check(packet: &[u8]) -> u16 {
     packet.iter().fold(7, |sum: u16, byte| sum.wrapping_mul(31).wrapping_add(u16::from(*byte)))
 }
 
-/// Creates a membership machine. The simulation creates all its machines through this function.
+/// Creates a membership state machine. The simulation creates all of them through this function.
 pub(super) fn machine(me: Member, seed: u64) -> MembershipMachine {
     MembershipMachine::new(me, seed, crate::Limits::default().max_members)
 }

@@ -45,7 +45,7 @@ pub(crate) struct TunnelSocket {
 #[derive(Debug)]
 struct Inbox {
     arrivals: mpsc::Receiver<Arrival>,
-    /// The unread remainder of the last arrival.
+    /// The unread remainder of the last received batch.
     rest: Option<Arrival>,
     /// The last read was from tunnels, so UDP is read first.
     is_turn_of_udp: bool,

@@ -82,7 +82,7 @@ pub(crate) struct Message {
     pub(crate) text: String,
 }
 
-/// The only nodes that the CLI discovers without a seed.
+/// A test's cluster. Its nodes are the only ones that the CLI discovers without a seed.
 pub(crate) struct TestCluster {
     pub(crate) node: Node,
     _voter: RunningVoter,

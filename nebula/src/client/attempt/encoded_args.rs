@@ -12,7 +12,7 @@ pub(crate) struct EncodedArgs {
     /// A copy for later attempts, including a local attempt after an earlier handler has consumed
     /// the payload's arguments.
     pub(crate) kept: Option<(CallCodec, Bytes)>,
-    /// Why the arguments cannot be encoded.
+    /// The error message, if the arguments cannot be encoded.
     fault: Option<String>,
 }
 

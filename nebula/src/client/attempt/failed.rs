@@ -81,7 +81,7 @@ fn consequences(
     let other_node =
         RetryFacts { executed, again: false, busy: None, refused: false, waits, lost: false };
     let any_node = RetryFacts { again: true, ..other_node };
-    // A decision by the local service is final for the call.
+    // A rejection or failure by the local service is never retried.
     let unless_here = |retry| (asked.path != Path::Local).then_some(retry);
     let (if_remote, refused) =
         (unless_here(other_node), unless_here(RetryFacts { refused: true, ..other_node }));

@@ -1,11 +1,11 @@
-//! Arguments that the macro recognises by their spelling.
+//! Arguments that the macro recognises syntactically, by their type name.
 
 use futures_util::stream::{self, Stream, StreamExt as _};
 
 use crate::context::Context;
 use crate::payload::streams::incoming::Incoming;
 
-/// Checks that a parameter which is spelled `&Context` is nebula's.
+/// Checks that a parameter declared as `&Context` is nebula's `Context`.
 #[diagnostic::on_unimplemented(
     message = "a `&Context` parameter is treated as the call context, but `{Self}` is a different type",
     label = "not `nebula::Context`",
@@ -24,7 +24,7 @@ impl IsContext for Context {
     }
 }
 
-/// Checks that a parameter which is spelled `Incoming<T>` is nebula's.
+/// Checks that a parameter declared as `Incoming<T>` is nebula's `Incoming`.
 #[diagnostic::on_unimplemented(
     message = "an `Incoming<T>` parameter is treated as a stream, but `{Self}` is a different type",
     label = "not `nebula::Incoming`",

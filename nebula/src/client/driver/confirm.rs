@@ -16,9 +16,9 @@ const PING_BATCH_SIZES: (usize, usize) = (3, 32);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl CallDriver {
-    /// Continues with the next candidate that answers a ping. Whatever killed one node may have
-    /// killed others. Attempts on those nodes would waste time, and each would count as lost while
-    /// running a call that it never received.
+    /// Continues with the next candidate that answers a ping, because node failures may be
+    /// correlated. An attempt on another dead node would waste time, and would be counted as lost
+    /// mid-call although the node never received the request.
     pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         let node = self.own_node.clone();
         let confirm = async move {

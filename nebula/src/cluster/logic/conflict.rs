@@ -108,7 +108,7 @@ mod tests {
         let alive = |_: &NodeId| true;
         assert_eq!(logged.take_new(&both, alive), both.iter().collect::<Vec<_>>());
         assert!(logged.take_new(&both, alive).is_empty());
-        // The topology of this node changes, then that of another one.
+        // The local topology changes, then a peer's.
         let ours = [conflict(1, 5, 3), conflict(2, 2, 4)];
         assert_eq!(logged.take_new(&ours, alive), [&ours[0]]);
         let theirs = [conflict(1, 5, 3), conflict(2, 2, 6)];
@@ -117,7 +117,7 @@ mod tests {
         let gone = |node: &NodeId| *node != theirs[1].node.id;
         assert!(logged.take_new(&theirs[..1], gone).is_empty());
         assert!(logged.take_new(&theirs, alive).is_empty());
-        // It had the same topology in the meantime.
+        // The peer's topology matches for a while, so its next conflict is logged again.
         assert!(logged.take_new(&theirs[..1], alive).is_empty());
         assert_eq!(logged.take_new(&theirs, alive), [&theirs[1]]);
     }

@@ -1,6 +1,6 @@
 //! Load balancing by the power of two choices.
 //!
-//! Of two random nodes, the less loaded goes first. This keeps callers with the same stale load
+//! Of two random nodes, the less loaded is tried first. This keeps callers with the same stale load
 //! metrics from herding onto one node.
 //!
 //! Source: M. Mitzenmacher, "The power of two choices in randomized load balancing" (2001).

@@ -103,7 +103,7 @@ impl<'a> RoutesPainter<'a> {
         self.legend(f)
     }
 
-    /// Writes a line for each node, at which its vertical line begins.
+    /// Writes a header row for each node, from which its vertical line descends.
     fn headers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { map, idle, .. } = self;
         let mut once = BTreeSet::new();

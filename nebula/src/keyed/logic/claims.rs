@@ -80,7 +80,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.knows_peers = true;
     }
 
-    /// Returns the next step for the call that holds this entry's turn.
+    /// Returns the next step for the call that has exclusive access to this entry.
     pub(crate) fn claim(&mut self, id: u32, has_lock: bool) -> Claim<N> {
         let ((me, life), epoch) = (self.me, self.epoch);
         let entry = self.slots.get(id as usize).and_then(Option::as_ref);
@@ -119,7 +119,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.entry(id).is_none_or(|entry| entry.leaving.is_some())
     }
 
-    /// Answers a peer's question. Never waits, so two claims cannot deadlock.
+    /// Responds to a peer's claim request. Never waits, so two claims cannot deadlock.
     pub(crate) fn answer(
         &mut self,
         from: N,
@@ -196,8 +196,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     /// Handles the notice that a peer has actors for these keys. The local actors are deactivated,
-    /// since the two nodes were partitioned and each may lack what the other has saved. Returns
-    /// whether this node is serving.
+    /// since the two nodes were partitioned and each actor may have missed the other's writes.
+    /// Returns whether this node is serving.
     pub(crate) fn had(&mut self, from: N, keys: &[impl AsRef<str>]) -> bool {
         if let Some(peer) = self.peers.get(from) {
             peer.has_ceded = false;

@@ -33,7 +33,7 @@ pub(crate) struct Outbox {
     pub(crate) groups: BTreeMap<String, WorkerGroup>,
     /// The retained events, if the type has `keep_last`.
     last: Option<LastEvents>,
-    /// Copies of all events, for operators.
+    /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
     needed: NeededEncodings,
     /// The version of the directory that the receivers were taken from.
@@ -214,7 +214,7 @@ impl Outbox {
         self.set_needed();
     }
 
-    /// The number of nodes that want events with this key, and of groups with workers.
+    /// The number of nodes subscribed to this key, plus the groups with workers.
     pub(crate) fn count_wanting(&self, key: &[u8]) -> usize {
         let nodes = self.peers.values().filter(|peer| peer.queue.filter.passes(key)).count();
         nodes + self.groups.values().filter(|group| group.has_workers).count()

@@ -1,4 +1,4 @@
-//! A plugin of a service, with its state and its children.
+//! A service's plugin, with its state and its child tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

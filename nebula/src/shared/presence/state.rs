@@ -28,7 +28,7 @@ use crate::shared::{MAX_BYTES, MAX_RECEIVED_BYTES, SharedError};
 #[derive(Debug)]
 pub(super) struct PresenceState {
     this_node: Arc<NodeRef>,
-    /// A random id that distinguishes the runs of a node.
+    /// A random id that distinguishes restarts of a node.
     run: u64,
     own: LocalEntries,
     pub(super) table: PresenceTable,
@@ -42,7 +42,7 @@ pub(super) struct PresenceState {
 pub(super) struct Message {
     /// The sender's random run id.
     run: u64,
-    /// The number of the sender's last change.
+    /// The sequence number of the sender's last change.
     last: u64,
     /// A piggybacked acknowledgement: the receiver's run id as known to the sender, and the number
     /// of the last change that the sender has from the receiver.
@@ -55,7 +55,7 @@ pub(super) struct Message {
 pub(super) enum Answer {
     /// The receiving node has all changes up to this number.
     Received(u64),
-    /// The receiver does not know the sender, or this run of it. That may change soon.
+    /// The receiver does not know the sender or its run id. This may be transient.
     Unknown,
     /// The receiver has no capacity for the changes.
     Full,

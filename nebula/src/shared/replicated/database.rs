@@ -33,7 +33,7 @@ const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values")
 pub(super) struct StoredFile {
     path: PathBuf,
     database: Database,
-    /// Whether the file holds the state that this run of the node has loaded and merged.
+    /// Whether the file holds the state that the node has loaded and merged since its last start.
     pub(super) is_current: AtomicBool,
 }
 

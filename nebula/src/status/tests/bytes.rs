@@ -14,7 +14,7 @@ fn from_bytes_rejects_malformed_input() {
     let more = [&bytes[..], &[0]].concat();
     assert_eq!(Status::from_bytes(&more), Err(MalformedStatus::Unreadable));
     assert_eq!(Status::from_bytes(&[0; 5000]), Err(MalformedStatus::TooLong(5000)));
-    // Lengths without content.
+    // A length prefix with no data after it.
     let lengths = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
     assert_eq!(Status::from_bytes(&lengths), Err(MalformedStatus::Unreadable));
     let written = |code: &str, http: u16| {

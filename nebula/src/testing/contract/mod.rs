@@ -117,7 +117,7 @@ fn describe(service: &dyn Dispatch, info: &MethodInfo) -> Option<MethodFile> {
     })
 }
 
-/// An empty container for values in the types of a method.
+/// Returns an empty typed payload for a method.
 fn values(service: &dyn Dispatch, info: &MethodInfo) -> Option<Box<dyn TypedPayload>> {
     match service.dispatch(info.position(), &mut Input::make_values()).0 {
         DispatchResult::Values(values) => Some(values),
@@ -190,7 +190,7 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
             });
             continue;
         }
-        // Old callers may not know the last arguments.
+        // Old callers may omit trailing arguments.
         let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
         let read_old_args = |values: &mut dyn TypedPayload, args: &[u8]| {
             let args = Bytes::copy_from_slice(args);
@@ -210,7 +210,7 @@ fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
     breaks
 }
 
-/// Lists the reasons why one side cannot read values of the other.
+/// Lists the reasons why one release cannot decode the other's values.
 fn compare_values(
     last: &Samples,
     (values, today): (&dyn TypedPayload, Vec<Vec<u8>>),

@@ -88,7 +88,8 @@ impl Plugin for RejectAll {
     }
 }
 
-/// The same holds for a call that a remote node rejected before it was retried locally.
+/// A call that a remote node rejected also goes through the current plugins when it is retried
+/// locally.
 #[tokio::test(start_paused = true)]
 async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let mut site = Site::new();
@@ -107,7 +108,7 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
             client.turn().policy(Policy::RoundRobin).timeout(60 * SECOND).await.unwrap()
         })
     };
-    // One of two calls begins on the other node.
+    // With round-robin, one of two calls is routed to the remote node first.
     let mut late = call();
     tokio::time::sleep(SECOND).await;
     if late.is_finished() {
@@ -122,7 +123,7 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     assert!(notes.take().is_empty(), "a removed plugin saw a call");
 }
 
-/// Keeps the contexts of calls.
+/// Records the context of each call.
 struct ContextRecorder(Arc<Mutex<Vec<Context>>>);
 
 impl Plugin for ContextRecorder {
@@ -150,7 +151,7 @@ impl Front for NestedCaller {
     }
 }
 
-/// A hook that keeps the context gets the context of the call that it sees, even for nested calls.
+/// A context retained by a hook belongs to the intercepted call, even if that call is nested.
 #[tokio::test(start_paused = true)]
 async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
     let node = Site::new().node("server").await;
@@ -166,7 +167,7 @@ async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
     let inner = kept.lock().unwrap().pop().unwrap();
     assert!(inner.remaining() <= SECOND);
     assert_eq!(inner.extend(SECOND), Ok(SECOND));
-    // The inner call has ended two seconds after it began, and the outer one continues.
+    // The inner call finishes after two seconds, and the outer call continues.
     let left = call.await.unwrap().unwrap();
     assert_eq!(left.as_secs_f64().round(), 58.0);
     inner.cancelled().await;
@@ -188,7 +189,7 @@ impl Plugin for Stuck {
     }
 }
 
-/// If only a plugin before the method has run, no error reports that the method ran.
+/// If only a plugin ran and the handler did not, the error never reports the method as executed.
 #[tokio::test(start_paused = true)]
 async fn failure_in_a_plugin_does_not_count_as_a_run_of_the_method() {
     for panics in [true, false] {

@@ -85,11 +85,11 @@ struct Item {
 pub(crate) struct Model {
     /// The plugins in the order in which they were added.
     listed: Vec<Item>,
-    /// The plugins in the order of their chain.
+    /// The plugins in chain order.
     items: Vec<Item>,
     limit: Option<u32>,
     size: Option<Size>,
-    /// The size that its plugin was added with.
+    /// The size that was supplied when plugin 1 was added.
     added: Option<Size>,
     pub(crate) admin: DesiredState,
     up: bool,
@@ -355,7 +355,7 @@ impl Model {
         OpResult::Done
     }
 
-    /// Returns the plugins in their order, if it is not cyclic.
+    /// Returns the plugins in topological order, or `None` if there is a cycle.
     fn resolve(&self) -> Option<Vec<Item>> {
         let mut all = self.listed.clone();
         let is_there = |all: &[Item], kind| all.iter().any(|item| item.kind == kind);

@@ -219,8 +219,9 @@ fn expect_missing_replies(
     }
 }
 
-/// The client knows that only these servers are available. Only they are called, and larger quorums
-/// are rejected before any request is sent. `most` is whether they are a majority of the five.
+/// Waits until the client sees only these servers as available. Checks that only they are called,
+/// and that larger quorums are rejected before any request is sent. `most` is whether they are a
+/// majority of the five.
 async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], most: bool) {
     let replica = five.replica().with(|options| options.timeout(PATIENCE));
 
@@ -279,8 +280,8 @@ fn unreachable(result: Result<Votes<u64>, QuorumError<u64>>, live: usize, needed
     }
 }
 
-/// Checks that the five servers work as before: all reply to a call, and earlier calls had no other
-/// effects than those in their results.
+/// Checks that the cluster has recovered: all five servers reply to a call, and earlier calls had
+/// no side effects beyond those in their results.
 async fn assert_recovered(five: &Five) {
     five.converges().await;
     let call = five.site().call();
@@ -367,14 +368,14 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_partitione
             calls.expect_all_replies(&five).await;
         }
 
-        // The pair receives datagrams, but those that it sends are dropped.
+        // One-way partition: the pair's outbound datagrams are dropped.
         let mut calls = Calls::begin(&five, PATIENCE).await;
         five.relay().cut(&pair, &others);
         calls.without(&five, pair).await;
         five.relay().heal();
         calls.expect_all_replies(&five).await;
 
-        // The pair receives no datagrams, but those that it sends arrive.
+        // One-way partition: the pair's inbound datagrams are dropped.
         let calls = Calls::begin(&five, PATIENCE).await;
         five.relay().cut(&others, &pair);
         calls.release(&five);
@@ -393,7 +394,7 @@ async fn fan_out_results_are_correct_when_any_two_of_five_servers_are_partitione
     assert_eq!(five.relay().strangers(), 0, "all datagrams must come from known nodes");
 }
 
-/// The client is on the side of the three servers, or of the two.
+/// `with_three` puts the client on the majority side (three servers) rather than with the pair.
 async fn long_partition(pair: Pair, with_three: bool) {
     let (_dir, five) = five(Some(Relay::new())).await;
     let three = Five::others(&pair);

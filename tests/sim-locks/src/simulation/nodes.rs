@@ -19,7 +19,7 @@ pub(super) struct SimulatedNode {
     pub(super) session: SessionId,
     /// `None` until the session is open.
     pub(super) lease: Option<Lease>,
-    /// When the node first asked to open the session.
+    /// The time of the node's first request to open the session.
     opening: Duration,
     ticket: u64,
     /// The fencing token, if the node believes that it holds the lock.

@@ -62,7 +62,7 @@ fn changes(table: &mut Table, next: &mut usize, rng: &mut SmallRng) {
     }
 }
 
-/// Builds the snapshot of a table, from facts in random order.
+/// Builds the snapshot of a table, adding its nodes in random order.
 fn snapshot(table: &Table, rng: &mut SmallRng) -> Nodes {
     let info = |(number, known): (&usize, &KnownNode)| {
         let tags = known.tags.iter().map(|tag| TAGS[*tag].to_owned()).collect();

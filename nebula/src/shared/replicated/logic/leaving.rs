@@ -1,7 +1,7 @@
 //! Progress tracking for the handover of a stopping node and the initial sync of a starting node.
 //!
-//! A stopping node compares with each peer until that peer has all of its state. While peers can
-//! still call the node, they fetch what they lack. Afterwards, the node pushes it.
+//! A stopping node compares version vectors with each peer until that peer has all of its state.
+//! While peers can still call the node, they pull what they lack. Afterwards, the node pushes it.
 
 use std::collections::BTreeMap;
 
@@ -138,8 +138,8 @@ impl SyncSources {
         self.0.values().any(|source| source.has_more)
     }
 
-    /// Records that a peer compares with this node. A stopping peer keeps comparing until this node
-    /// has everything.
+    /// Records that a peer is comparing version vectors with this node. A stopping peer keeps
+    /// comparing until this node has caught up.
     pub(crate) fn note_comparison(&mut self, with: NodeId) {
         if let Some(source) = self.0.get_mut(&with) {
             source.has_more = false;

@@ -16,8 +16,8 @@ use super::versions::{
 };
 use crate::shared::MAX_RECEIVED_BYTES;
 
-/// The limit on the number of values plus writers. It also covers what the byte limit does not
-/// count.
+/// The limit on the number of values plus writers. It also bounds the memory that the byte limit
+/// does not account for.
 pub(super) const MAX_COUNT: usize = 4 << 20;
 
 /// Why a delta was not merged. Nothing has changed.

@@ -1,4 +1,5 @@
-//! The removal log: records which change replaced or removed the value of which other change.
+//! The removal log: for each replaced or removed value, records the change that wrote it and the
+//! change that removed it.
 //!
 //! A node that has seen a change has also seen all values that the change removed, so these pairs
 //! are all that must be sent besides values. Old pairs are discarded. A node that lacks a discarded
@@ -9,8 +10,8 @@ use std::ops::Bound;
 
 use super::versions::{ChangeId, Removal, Seen};
 
-/// The log capacity for this many values: one removal per value, and at least 16,384. Tests keep
-/// few, so that they often need discarded removals.
+/// The log capacity for this many values: one removal per value, and at least 16,384. Tests use a
+/// tiny capacity, so that they often hit discarded removals.
 fn max_removals(values: usize) -> usize {
     if cfg!(test) { 4 } else { values.max(16 << 10) }
 }
