@@ -21,7 +21,7 @@ const MACHINE: &str = "Machine: ";
 /// A command that runs a benchmark.
 #[derive(Clone, Copy, Debug)]
 struct BenchmarkCommand {
-    /// The name for `--only`, and of the result file.
+    /// The name used for `--only` and for the result file.
     id: &'static str,
     /// The heading of the result file, and of the benchmark's rows in the table of targets.
     title: &'static str,
@@ -151,8 +151,8 @@ impl BenchmarkCommand {
     }
 }
 
-/// The table of the targets of all results, and the machines on which they were measured. `None` if
-/// there are no results.
+/// Builds the combined table of all results' targets, and lists the machines on which they were
+/// measured. `None` if there are no results.
 fn table() -> Option<String> {
     let (mut rows, mut machines) = (String::new(), BTreeSet::new());
     for one in BENCHMARKS {

@@ -1,8 +1,9 @@
 //! Parses and validates topologies, for `nebula::Topology` and for `topology!`.
 //!
 //! Limits: names have 1 to 255 bytes and tags 1 to 64, and only characters that a selector accepts
-//! without quotes (a full name also has one `@`). A node has at most 64 tags, and a file 1 MiB. The
-//! same limits apply to the names and tags of running nodes, so that each node can be declared.
+//! without quotes (a full name also has one `@`). A node has at most 64 tags, and a file is at most
+//! 1 MiB. The same limits apply to the names and tags of running nodes, so that any running node
+//! can be declared in a topology.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -18,7 +19,8 @@ use crate::unknown::{UnknownInSelector, closest};
 
 /// The maximum file size, in bytes.
 pub const MAX_FILE: u64 = 1 << 20;
-// The limits of `macula::directory`, which a macro cannot use. A test of nebula compares them.
+// Copied from `macula::directory`, which a macro cannot depend on. A test in nebula keeps them in
+// sync.
 const MAX_NODE_NAME_BYTES: usize = 255;
 const MAX_TAG_BYTES: usize = 64;
 const MAX_TAGS: usize = 64;
@@ -101,7 +103,7 @@ pub fn declare(
 ///
 /// # Errors
 ///
-/// Returns the first tag or name that is not configured, or else that no node matches.
+/// Returns the first tag or name that is not configured, or otherwise an error if no node matches.
 pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelector> {
     let tags: BTreeSet<&str> = nodes.values().flatten().map(String::as_str).collect();
     if let Some(tag) = selector.tags().find(|tag| !tags.contains(tag)) {

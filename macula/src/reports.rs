@@ -67,7 +67,7 @@ pub struct Traffic {
     pub facts: TrafficCount,
     /// The number of dials that this node started.
     pub dials: u64,
-    /// The number of connections that this node closed because no calls used them.
+    /// The number of idle connections that this node closed.
     pub unused: u64,
     /// Packets that this node forwarded as a relay.
     pub relayed: TrafficCount,

@@ -26,7 +26,7 @@ pub(crate) enum ListScope {
 }
 
 impl ListScope {
-    /// `all` wins, so that it still works when the environment sets `live`.
+    /// `all` takes precedence, so that it still works when the environment sets `live`.
     pub(crate) fn new(all: bool, live: bool) -> Self {
         match (all, live) {
             (true, _) => Self::All,

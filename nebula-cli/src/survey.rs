@@ -22,9 +22,9 @@ use crate::rows::{
 pub(crate) const MAX_CONCURRENT_QUERIES: usize = 32;
 /// Minimum number of nodes for showing a progress bar.
 const MIN_NODES_FOR_PROGRESS: usize = 32;
-/// Time within which the CLI learns that a node has left.
+/// Maximum time for the CLI to learn that a node has left.
 const DEPARTURE_DELAY: Duration = Duration::from_millis(1500);
-/// Time within which the voters elect a new leader.
+/// Maximum time for the voters to elect a new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a live view polls for departed nodes.
 const DEPARTURE_POLL_INTERVAL: Duration = Duration::from_secs(2);

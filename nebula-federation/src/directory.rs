@@ -50,7 +50,7 @@ impl Offered {
             mesh.remove_service(name);
         }
         let mut new = Vec::from_iter(self.wanted.iter().filter(|(name, _)| !is_kept(name)));
-        // If the node record cannot hold all offers, prefer those for calls that name no cluster.
+        // If the node record cannot hold all offers, prefer names without an `@cluster` qualifier.
         new.sort_by_key(|(name, _)| name.contains('@'));
         for (name, offer) in new {
             if let Err(error) = mesh.serve(forward::service(bridge, direction, name, offer)) {
@@ -96,7 +96,8 @@ impl DirectoryWatcher {
         let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
         let mut ticks = interval(PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // If the application shuts down only one of the nodes, no call can cross any more.
+        // If the application shuts down just one of the two nodes, the bridge can no longer forward
+        // calls.
         while !inner.is_draining() && !outer.is_draining() {
             tokio::select! {
                 biased;

@@ -1,8 +1,8 @@
 //! Forwards a call from one realm to the other, without decoding it.
 //!
 //! Guarantee: the caller gets an accurate report of whether the method ran. A call fails over to
-//! another node only if the method has not run, or once after a lost node if the caller marked the
-//! call as idempotent.
+//! another node only if the method has not run. A call that the caller marked as idempotent may
+//! also fail over once after its node is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -109,14 +109,14 @@ impl Route {
         let via = Via::read(call.headers.get(VIA_HEADER));
         let object = call.headers.get(KEY_HEADER);
         let turn = if object.is_some() { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) };
-        // A type key that matches no signature identifies the caller's types, and can be validated
-        // only by a node that has those types.
+        // A type key that is not a known signature key identifies the caller's types, and can be
+        // validated only by a node that has those types.
         let is_signature =
             ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
         let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
         let clusters = self.clusters.iter().zip(ids).enumerate();
         for (cluster, (_, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
-            // Actor calls try the nodes in the order ranked for the actor key, regardless of load.
+            // Actor calls try the nodes in the actor key's ranking order, regardless of load.
             let ranked = object.map(|object| keyed::ranked_providers(view, method, object));
             let providers = ranked.as_deref().unwrap_or(view.providers(method));
             let is_only_one = ids.len() == 1 && providers.len() == 1;

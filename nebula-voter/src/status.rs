@@ -54,7 +54,7 @@ pub enum VoterState {
 }
 
 impl VoterState {
-    /// Whether the voter is a member of the Raft group, of which a majority is needed.
+    /// Whether the voter is a member of the Raft group, and so counts towards the quorum size.
     pub fn has_vote(self) -> bool {
         self != Self::NoVote
     }
@@ -96,7 +96,7 @@ pub(crate) fn most_authoritative(listed: &[ListedVoter]) -> Option<&VoterInfo> {
     let infos = listed.iter().filter_map(|voter| voter.info.as_ref());
     let is_expelled = |id| infos.clone().any(|info| info.expelled.contains(&id));
     let members = infos.clone().filter(|info| !info.voters.is_empty() && !is_expelled(info.id));
-    // After a restart, a voter does not know when its group began.
+    // After a restart, a voter does not know its Raft group's creation timestamp.
     members
         .max_by_key(|info| (info.began != 0, Reverse(info.began), info.changed, info.last_entry()))
 }

@@ -26,7 +26,7 @@ use crate::workload::Traffic;
 /// | `calls WARM-UP SLICE` | the same for calls |
 ///
 /// # Errors
-/// The candidate fails to start, or stdout is closed.
+/// The system under test fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().ok_or("missing the candidate")?;
     let traffic = args.next().ok_or("missing the traffic pattern")?.parse()?;
@@ -70,7 +70,7 @@ struct Source<C: Connection> {
     answers: Option<C::Subscriber>,
 }
 
-/// A task that publishes as fast as the candidate accepts events.
+/// A task that publishes as fast as the system under test accepts events.
 struct Stream<C: Connection> {
     progress: Arc<Progress>,
     task: JoinHandle<Result<Source<C>, Failure>>,

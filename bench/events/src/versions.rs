@@ -1,10 +1,10 @@
-//! The versions of the candidates.
+//! The versions of the systems under test.
 
 use harness::versions::locked;
 
 use crate::candidates::nats;
 
-/// The version of a candidate, including the version of its broker.
+/// The version of a system under test, including the version of its broker.
 pub fn of(candidate: &str) -> String {
     if candidate != "nats" {
         return locked(candidate);

@@ -42,7 +42,7 @@ fn children() -> Result<f64, Failure> {
     Ok(times.iter().map(|time| time.tv_sec() as f64 + time.tv_usec() as f64 / 1e6).sum())
 }
 
-/// Describes the load of the machine during each step.
+/// Formats the machine's load during each step.
 pub fn text(loads: &[f64]) -> String {
     let loads: Vec<_> = loads.iter().map(|load| format!("{load:.2}")).collect();
     format!("Cores kept busy by other programs in each step: {}.\n", loads.join(", "))

@@ -1,4 +1,4 @@
-//! The candidate `nebula-jobs`.
+//! `nebula-jobs` as the system under test.
 
 use std::time::{Duration, Instant};
 

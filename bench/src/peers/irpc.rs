@@ -1,5 +1,5 @@
-//! irpc over its fork of quinn, with one stream per call. Keys and limits are the same as for the
-//! raw candidates.
+//! irpc over its fork of quinn, with one stream per call. Keys and limits are the same as in the
+//! raw transport benchmarks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::{Peer, Served, ServerOptions};
 
 const STREAMS: u32 = 256;
 const WINDOW: u32 = 24 << 20;
-/// Requests that are queued for the actor.
+/// The capacity of the actor's request queue.
 const QUEUE: usize = 1024;
 
 /// The requests of the protocol.

@@ -32,7 +32,7 @@ impl Scale {
     }
 }
 
-/// A workload for some candidates.
+/// A workload, run against several systems under test.
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// The name on the command line.
@@ -55,7 +55,7 @@ type Measure = fn(&mut Pair, Scale) -> Result<Vec<f64>, Failure>;
 pub struct Column {
     /// The column heading.
     pub name: &'static str,
-    /// The candidate whose processes are measured.
+    /// The system under test.
     pub candidate: &'static Candidate,
     /// The function that measures a round.
     pub measure: Measure,
@@ -110,7 +110,7 @@ const MIXED: &[Metric] = &[
 /// All workloads.
 ///
 /// # Errors
-/// A candidate is missing.
+/// A system under test is missing.
 pub fn all() -> Result<Vec<Workload>, Failure> {
     let each = |measure| {
         let column = |candidate: &'static Candidate| column(candidate, candidate.name, measure);

@@ -169,8 +169,8 @@ impl TypeGenerator {
     }
 }
 
-/// Returns the value that serde guarantees for the type of the other release, or `None` if that
-/// type has no such value.
+/// Returns the value that serde must decode for the other release's type, or `None` if that type
+/// cannot represent the value.
 fn changed(value: &RandomValue, from: &RandomType, to: &RandomType) -> Option<RandomValue> {
     Some(match (value, &from.1, &to.1) {
         (RandomValue::Option(None), _, RandomTypeKind::Option(_)) => RandomValue::Option(None),

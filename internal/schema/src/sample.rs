@@ -1,4 +1,4 @@
-//! The values that are offered to a type.
+//! The sample values that are fed to a type's `Deserialize` implementation.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ pub(super) const PROBE: char = '§';
 pub(super) const END: char = '¤';
 /// A name that no field and no variant has.
 pub(super) const UNKNOWN: &str = "¿";
-/// The first string that is offered. Types that parse a number accept it too.
+/// The first string to try. Types that parse a number accept it too.
 pub const TEXT: &str = "1";
 
 /// A JSON value whose objects preserve order and may have duplicate keys.

@@ -91,7 +91,7 @@ impl Explorer<'_, '_> {
         }
     }
 
-    /// Offers each JSON type that is not in `known`, and adds the accepted types to `found`.
+    /// Tries each JSON type that is not in `known`, and adds the accepted types to `found`.
     pub(super) fn by_trial(
         &mut self,
         place: &Place,

@@ -1,5 +1,5 @@
-//! Generates the code of a service. The user's trait comes first, with its own tokens. The rest is
-//! small, since generics in nebula do the work.
+//! Generates the code of a service. The user's trait is emitted first, with its original tokens.
+//! The rest is small, since generics in nebula do the work.
 
 mod client;
 mod contract;

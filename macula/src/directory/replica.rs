@@ -28,7 +28,7 @@ pub(crate) const TOMBSTONE_TIME: Duration = Duration::from_secs(600);
 /// How long the record of a non-member is kept.
 pub(crate) const ABSENCE_TIME: Duration = Duration::from_secs(30);
 
-/// The smallest entry: an id, and two integers of at least a byte.
+/// The minimum size of a digest entry: an id, and two integers of at least a byte.
 const MIN_DIGEST_ENTRY_BYTES: usize = 34;
 
 /// The known records of all nodes, by node.
@@ -44,7 +44,7 @@ pub(crate) struct DirectoryReplica {
 struct ReplicaEntry {
     sealed: SignedRecord,
     absent_since: Option<Instant>,
-    /// The node has been a member since its record arrived.
+    /// Whether the node has been a member at any time since its record arrived.
     was_member: bool,
 }
 
@@ -450,7 +450,7 @@ mod tests {
         assert_eq!(replica.expire(first_alive, at(129)), []);
         assert_eq!(replica.expire(|_| true, at(129)), []);
         assert_eq!(replica.expire(first_alive, at(131)), []);
-        // A copy from another node does not show that the node is alive.
+        // A record gossiped by another node does not prove that its owner is alive.
         replica.insert(sealed(2, 1, 2), at(150));
         assert_eq!(replica.expire(first_alive, at(160)), []);
         assert_eq!(replica.expire(first_alive, at(161)), [id(2)]);

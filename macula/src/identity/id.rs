@@ -1,4 +1,4 @@
-//! Node ids, and the member identity of one run of a node.
+//! Node ids, and the member identity of one generation of a node.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -76,7 +76,7 @@ pub(super) fn parse_hex(digits: &[u8], bytes: &mut [u8; 32]) -> Option<()> {
     Some(())
 }
 
-/// One run of a node, as membership identifies it.
+/// The membership identity of one generation of a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::identity::NodeId;
 
-/// Initial and maximum backoff for a seed at which no member is known.
+/// Initial and maximum backoff for a seed that is not a known member.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 /// Minimum interval for re-resolving a name with a known member and dialling its other addresses.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -29,9 +29,9 @@ pub(crate) struct JoinRetries {
     is_name: bool,
     known_addrs: KnownAddrs,
     failures: u32,
-    /// The time of the next attempt if no member is known there.
+    /// The time of the next attempt if no known member is at these addresses.
     retry: Instant,
-    /// The time of the next attempt if a member is known there.
+    /// The time of the next attempt if a known member is at these addresses.
     recheck: Instant,
     outcome: Option<String>,
     /// The failure has been logged.
@@ -327,7 +327,7 @@ mod tests {
         assert_eq!(wait(&seed, &half, now), Some(30));
         assert!(!seed.finish(result(&[1, 2], &[], &[2]), &half, now, 0.0), "not a join failure");
         assert_eq!((wait(&seed, &half, now), seed.outcome()), (Some(15), None));
-        // Members are known at all addresses, and the name may get more addresses.
+        // All addresses belong to known members, but the name may later resolve to more.
         assert_eq!(wait(&seed, &live_nodes(&[1], &[2]), now), Some(15));
         // No member is known at any address, so the attempt is due immediately.
         assert_eq!(wait(&seed, &live_nodes(&[], &[]), now + SECOND * 2), Some(0));

@@ -15,7 +15,7 @@ use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput};
 use crate::transport::DialError;
 
-/// The number of members that are contacted after one comparison.
+/// Maximum number of members contacted per directory comparison.
 const MAX_CONTACTED: usize = 4;
 
 impl MeshInner {
@@ -75,7 +75,7 @@ mod tests {
             sleep(Duration::from_millis(1)).await;
         }
         node.0.check_members_missing_in(&[]);
-        // Probes take longer to declare a node dead.
+        // Too short for regular probing to declare the node dead.
         sleep(Duration::from_secs(4)).await;
         assert!(!knows(&dead.id) && knows(&alive.id()));
     }

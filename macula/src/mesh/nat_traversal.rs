@@ -111,7 +111,7 @@ impl MeshInner {
     }
 
     /// Whether the peer may be dialled through relays: its record is known, and either it is not a
-    /// relay or this node lacks UDP.
+    /// relay or UDP is blocked on this node.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         let view = self.view.load();
         let record = view.node(node).and_then(|node| node.record.as_deref());

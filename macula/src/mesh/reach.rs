@@ -67,13 +67,13 @@ pub(crate) struct Reachability {
     tcp_port: Option<u16>,
     /// This node reaches a relay through a tunnel.
     pub(super) uses_tcp: watch::Sender<bool>,
-    /// Some relay has had a TCP port.
+    /// Whether any relay has ever advertised a TCP port.
     pub(super) has_tcp_relays: AtomicBool,
     /// An acknowledgement check is in progress. One at a time is enough.
     pub(super) expects_acknowledgement: AtomicBool,
     /// The target of the last tunnel to each relay.
     pub(super) tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
-    /// Some nodes have relays. Read for each call.
+    /// Whether any node advertises relays. Read on every call.
     has_relayed_nodes: AtomicBool,
     /// The connected relays, and this node's address as each observes it.
     relays: Mutex<BTreeMap<NodeId, ObservedAddr>>,
@@ -190,17 +190,17 @@ impl NodeRecord {
         self.addrs.contains(&NodeIdPrefix::new(&self.node).relay_addr())
     }
 
-    /// The port at which the node is a [relay over TCP](crate::MeshBuilder::relay_tcp), if it is one.
+    /// The node's TCP port, if it is a [relay over TCP](crate::MeshBuilder::relay_tcp).
     pub fn tcp_port(&self) -> Option<u16> {
         self.addrs.iter().find(|addr| addr.ip() == TCP_PORT_MARK).map(SocketAddr::port)
     }
 }
 
 impl MeshInner {
-    /// Runs before this node introduces itself to a peer on another machine. If the advertised
-    /// address is only a guess and the peer is a seed, the node switches to the local address of
-    /// its connection to that peer. Any other peer may be on a network that the other nodes cannot
-    /// reach, so it changes nothing unless the current address is valid only on this machine.
+    /// Updates the advertised address before the handshake with a peer on another machine. If the
+    /// advertised address is only a guess and the peer is a seed, the node switches to the local
+    /// address of its connection to that peer. Any other peer may be on a network that the other
+    /// nodes cannot reach, so it triggers a switch only if the current address is host-local.
     pub(super) async fn settle_addr(&self, peer: SocketAddr, is_seed: bool) {
         let is_far = !peer.ip().to_canonical().is_loopback() && !is_tunnel(&peer);
         if !is_far || !self.is_addr_guess.load(Ordering::Acquire) {
@@ -288,7 +288,7 @@ pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
     bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_elsewhere)
 }
 
-/// Returns whether an address is valid on other machines too.
+/// Returns whether an address is usable from other hosts.
 fn is_global(ip: IpAddr) -> bool {
     let is_of_one_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     !ip.is_loopback() && !ip.is_unspecified() && !is_of_one_link
@@ -332,7 +332,7 @@ mod tests {
         for seed in ["[2001:db8::1]:1", "site:1", "site", "users@site"] {
             assert_eq!(listens(&["10.0.0.1:1", seed]), "[::]:0", "{seed}");
         }
-        // A file may contain a seed on another machine later.
+        // A remote seed may be added to the seed file later.
         let file = tempfile::NamedTempFile::new().unwrap();
         for seeds in [&[][..], &["127.0.0.1:1"], &["10.0.0.1:1"]] {
             assert_eq!(listens_with(seeds, &[file.path()]), "[::]:0", "{seeds:?}");
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(four, bound);
         let six = reachable("[::]:7".parse().unwrap(), &[far("127.0.0.1:9")], true);
         assert_eq!(six, bound);
-        // Seeds on this machine are ignored if there is a seed on another one.
+        // Local seeds are ignored if there is a remote seed.
         let all = "0.0.0.0:7".parse().unwrap();
         assert_eq!(reachable(all, &[far("127.0.0.1:9")], false), reachable(all, &[], false));
         assert!(!is_global("fe80::1".parse().unwrap()));

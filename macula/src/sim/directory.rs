@@ -155,7 +155,7 @@ impl Directory {
         (0..self.nodes.len()).for_each(|other| self.schedule_membership_update(other, index));
     }
 
-    /// Publishes the last record of a node that leaves.
+    /// Publishes a node's final `Left` record, and stops the node.
     fn leave(&mut self, index: usize) {
         self.update(index, |record| record.status = NodeStatus::Left);
         self.stop(index);

@@ -16,13 +16,12 @@ pub(super) struct Conditions {
     pub(super) loss: u32,
     /// Loss bursts, during which all packets are dropped.
     pub(super) bursts: Option<Bursts>,
-    /// The smallest delay of a packet, and the largest additional random delay, which reorders
-    /// packets.
+    /// The base packet delay, and the maximum jitter added to it. Jitter reorders packets.
     pub(super) delay: Time,
     pub(super) jitter: Time,
-    /// The duplicated packets, per thousand.
+    /// The packet duplication rate, per thousand.
     pub(super) duplicates: u32,
-    /// The packets with five times the delay, per thousand.
+    /// The rate of packets with five times the delay, per thousand.
     pub(super) late: u32,
     /// The number of connections that a node keeps.
     pub(super) kept_links: usize,

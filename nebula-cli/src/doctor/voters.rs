@@ -23,7 +23,8 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
         let remedy = "to bootstrap the group, start all voters with the same list of voter names";
         return vec![problem("voters", text, remedy)];
     }
-    // Without a majority, no voter can be replaced or added, and the last finding lists them all.
+    // Without a majority, no voter can be replaced or added, so the final finding covers all such
+    // voters.
     let lacking_majority = VoterRow::lacking_majority(voters);
     let has_own_remedy = |voter: &&VoterRow| {
         use VoterState::{LostDirectory, Missing, NoVote};

@@ -97,7 +97,8 @@ impl TargetCluster {
     /// Targets the cluster of the first of `nodes`.
     fn with_local_nodes(self, nodes: &[NodeProcess]) -> Self {
         let Some(first) = nodes.first() else { return self };
-        // A node with a different cluster secret must not learn anything about this secret.
+        // Skip nodes with a different cluster secret, so that nothing about this secret leaks to
+        // them.
         let same = nodes.iter().filter(|node| node.cookie == first.cookie);
         let seeds = BTreeSet::from_iter(same.map(|node| node.addr.to_string()));
         let (realm, cookie) = (first.realm.clone(), first.cookie.clone());

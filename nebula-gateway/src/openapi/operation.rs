@@ -68,7 +68,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
         "summary": docs.lines().next().unwrap_or_default(),
         "description": format!("{docs}{gaps}").trim_start(),
         "requestBody": {
-            // Without a body, clients would omit the content type, which is required.
+            // Without a body, clients would omit the required `Content-Type` header.
             "required": true,
             "content": { "application/json": { "schema": method.map_or_else(unknown, arguments) } },
         },

@@ -6,7 +6,7 @@ use sqlx::Connection as _;
 
 use crate::fixture::{TestQueue, client, eventually, node_in};
 
-/// Waits until the runner has queried the table after everything enqueued so far.
+/// Waits until the runner has queried the table since the last enqueue.
 async fn wait_for_runner_query(site: &TestQueue) {
     site.add("marker").await.unwrap();
     site.runs.expect("marker").await.succeed();

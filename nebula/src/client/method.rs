@@ -1,4 +1,4 @@
-//! The method of a call.
+//! Identifies the method that a call targets.
 
 use std::any::TypeId;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use crate::contract::{MethodInfo, ServiceInfo};
 use crate::service::served::ServedService;
 use crate::service::slot::{ServedServiceRef, ServiceSlot};
 
-/// The method of a call, as far as the caller knows it.
+/// The target method of a call, with the metadata available to the caller.
 #[derive(Clone, Debug)]
 pub(crate) enum CalledMethod {
-    /// A method of a generated client, with its information under the name of the called service.
+    /// A method of a generated client, with its `MethodInfo` for the called service name.
     Typed(&'static ClientType, &'static MethodInfo),
     /// A method that is called by name.
     Named(Arc<NamedMethod>),
 }
 
-/// The client of a method, for code that does not depend on the type of the method.
+/// A type-erased descriptor of the generated client that a method belongs to.
 #[derive(Debug)]
 pub(crate) struct ClientType {
     pub(crate) service: &'static ServiceInfo,
@@ -28,7 +28,7 @@ pub(crate) struct ClientType {
     pub(crate) client: TypeId,
 }
 
-/// A method by its wire names.
+/// A method identified by its service and method wire names.
 #[derive(Debug)]
 pub(crate) struct NamedMethod {
     service: Box<str>,
@@ -50,15 +50,15 @@ impl CalledMethod {
         Self::Named(Arc::new(NamedMethod { service, name, id, contract, signature: None }))
     }
 
-    /// Creates the method of a stored call. Without a contract it does not count as idempotent, so
-    /// no second node is tried while the first may still be running it.
+    /// Creates the method of a stored call. Without a contract it is treated as non-idempotent, so
+    /// the call does not fail over while the first node may still be running it.
     pub(crate) fn stored(service: &str, name: &str, signature: StoredSignature) -> Self {
         let (id, signature) = (method_id(service, name), Some(signature));
         let (service, name) = (service.into(), name.into());
         Self::Named(Arc::new(NamedMethod { service, name, id, contract: None, signature }))
     }
 
-    /// The signature with which the call was stored, if it was.
+    /// The signature saved with a stored call; `None` for other calls.
     #[inline]
     pub(crate) fn stored_signature(&self) -> Option<&StoredSignature> {
         match self {
@@ -67,7 +67,7 @@ impl CalledMethod {
         }
     }
 
-    /// The wire names of its service and of the method.
+    /// The wire names of the service and the method.
     pub(crate) fn names(&self) -> (&str, &str) {
         match self {
             Self::Typed(_, info) => (info.service_name(), info.method_name()),

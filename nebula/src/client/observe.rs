@@ -29,7 +29,7 @@ pub(crate) struct CallObservers {
 }
 
 thread_local! {
-    /// The number of attempts of the call that is polled on this thread.
+    /// The attempt count of the call currently being polled on this thread.
     static ATTEMPTS: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -101,7 +101,7 @@ impl Drop for CallObservers {
     }
 }
 
-/// Whether there may be a subscriber or an interceptor.
+/// Whether a `tracing` subscriber or an interceptor may be installed.
 #[inline]
 pub(crate) fn is_observed() -> bool {
     wanted() || any_interceptor()

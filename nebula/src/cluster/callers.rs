@@ -26,7 +26,7 @@ struct CallerTables {
 type RecordLookup = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync>;
 
 impl CallerDirectory {
-    /// Replaces the cached callers with the nodes that are live now.
+    /// Replaces the cached callers with the currently live nodes.
     pub(crate) fn store(&self, known: BTreeMap<NodeId, Arc<Caller>>) {
         self.0.known.store(Arc::new(known));
     }

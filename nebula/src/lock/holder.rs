@@ -108,7 +108,7 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// The lock was lost before the future was ready.
+    /// The lock was lost before the future completed.
     pub async fn hold<F: Future>(&self, work: F) -> Result<F::Output, LockLost> {
         let (mut work, mut lost) = (pin!(work), pin!(self.lost()));
         poll_fn(|task| {
@@ -186,7 +186,7 @@ pub struct HeldLock {
 /// All locks that are currently held.
 pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     if !node.cluster().services().iter().any(|service| service == SERVICE) {
-        // The query would otherwise wait for the first voter.
+        // The query would otherwise block until a voter appears.
         return Ok(Vec::new());
     }
     let hub = LockHub::for_node(node);
@@ -210,7 +210,8 @@ pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, 
     Ok(run_in_task(node, ask).await?.map(Leader::new))
 }
 
-/// The changes of a lock's holder: see [`ClusterHandle::watch_leader`](nebula::ClusterHandle::watch_leader).
+/// Watches a lock for changes of its holder: see
+/// [`ClusterHandle::watch_leader`](nebula::ClusterHandle::watch_leader).
 #[derive(Debug)]
 pub struct LeaderWatch {
     leader: watch::Receiver<Option<Leader>>,

@@ -21,7 +21,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) enum LockLimit<'n> {
     Nodes,
     Locks,
-    /// The requests that wait for the lock of this name.
+    /// The length of the named lock's wait queue.
     Queue(&'n str),
     AllQueues,
 }

@@ -62,7 +62,7 @@ pub(super) struct LocalClaim {
     pub(super) purpose: LockPurpose,
 }
 
-/// Returns this claim, and an earlier one of a job or a singleton with the same name.
+/// Returns the claim for `ticket`, and an earlier claim on the same name by a job or a singleton.
 fn same_name(
     claims: &BTreeMap<u64, LocalClaim>,
     ticket: u64,
@@ -80,7 +80,7 @@ fn same_name(
 pub(super) struct VoterSession {
     pub(super) id: SessionId,
     lease: Mutex<Lease>,
-    /// Cancelled when the session is over. [`LockHub::is_held`] may detect that earlier.
+    /// Cancelled when the session expires or closes. [`LockHub::is_held`] may detect that earlier.
     pub(super) ended: CancellationToken,
 }
 
@@ -115,7 +115,7 @@ pub(super) struct LockHub {
 }
 
 impl LockHub {
-    /// The locks of a node. The first call starts the task of the session.
+    /// Returns the node's hub. The first call spawns the session task.
     pub(super) fn for_node(node: &Node) -> Arc<Self> {
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {

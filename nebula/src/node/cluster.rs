@@ -164,8 +164,8 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the usual call errors. A node of a release without descriptions gives
-    /// [`CallError::Protocol`](crate::CallError::Protocol).
+    /// Returns the usual call errors, or [`CallError::Protocol`](crate::CallError::Protocol) if the
+    /// provider runs a release without reflection.
     #[cfg(feature = "json")]
     pub async fn describe(self, service: &str) -> Result<ServiceDescription, CallError> {
         if let Some(served) = self.0.calls().slots.served(service) {
@@ -184,7 +184,7 @@ impl ClusterHandle<'_> {
         RawCall::new(self.0.calls(), service, method, Value::Null).describe().await
     }
 
-    /// The changes that may affect service discovery.
+    /// Watches for changes that may affect service discovery.
     pub(crate) fn changes(self) -> DiscoveryChanges {
         DiscoveryChanges { cluster: self.0.mesh().watch_view(), here: self.0.watch_services_here() }
     }

@@ -1,4 +1,4 @@
-//! Converts the error in a reply for the caller and for the gateway.
+//! Converts application errors for the caller and for the gateway.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -62,8 +62,8 @@ impl<E: IntoStatus + Send + 'static> ErrorCodec<E> for StatusError {
     }
 
     fn status(error: &E) -> Option<Status> {
-        // The status of a string is internal, but a method that returns a `String` error intends it
-        // to be read.
+        // A string converts to an internal status, but a method that returns a `String` error
+        // intends clients to see it.
         (TypeId::of::<E>() != TypeId::of::<String>()).then(|| error.public())
     }
 }

@@ -1,7 +1,7 @@
 //! Sample replies of a method, for callers whose types differ.
 //!
 //! Protocol: a call with the header `nebula-codec: samples` does not run the method. Its reply is a
-//! CBOR list of byte strings. Each of them is a reply of the method, encoded with names.
+//! CBOR list of byte strings, each a sample reply in the self-describing format.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -109,7 +109,7 @@ impl Status {
     }
 
     /// Sets a message that is not shown outside the cluster, even if the rest of the status is
-    /// public. An entry in the data marks it, so that the mark is sent with the status.
+    /// public. The flag is stored as a data entry, so that it is sent with the status.
     pub(crate) fn with_internal_message(mut self, message: impl fmt::Display) -> Self {
         self.0.message = message.to_string().into();
         self.with(MESSAGE_VISIBILITY_KEY, INTERNAL_MESSAGE_MARKER)
@@ -222,8 +222,8 @@ fn as_code(text: Cow<'static, str>) -> Cow<'static, str> {
 /// A row of the table: code, HTTP status code, default message.
 pub(super) type BuiltinStatus = (&'static str, u16, &'static str);
 
-/// Constructors of `plain` statuses take a message, those of `named` ones the name that the message
-/// is about, and those of `fixed` ones nothing.
+/// Constructors of `plain` statuses take a message, constructors of `named` statuses take a name to
+/// insert into the message, and constructors of `fixed` statuses take no argument.
 macro_rules! table {
     (
         fixed { $($fixed:ident $fixed_http:literal $fixed_text:literal,)* }

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::keyed::report::{ActorList, ErasedActors};
 use crate::node::Node;
 
-/// The minimum time for which the clock is observed to check whether it is paused.
+/// The minimum duration of the check for a paused clock.
 const CLOCK_CHECK: Duration = Duration::from_micros(20);
 
 /// A simulated cluster: nodes in this process, on an in-memory network and in virtual time.
@@ -43,8 +43,8 @@ pub(super) struct SimulatedCluster {
 }
 
 impl Cluster {
-    /// Creates a cluster without nodes. The seed determines the fate of each datagram and the keys
-    /// of the nodes.
+    /// Creates a cluster without nodes. The seed determines the node keys and the random faults
+    /// applied to each datagram.
     ///
     /// # Panics
     /// If tokio's clock is not paused: the test needs `#[tokio::test(start_paused = true)]` or
@@ -80,7 +80,7 @@ impl Cluster {
     /// Prepares a node with this name, on its own machine: see [`Node::builder`].
     ///
     /// # Panics
-    /// At the 65,536th machine.
+    /// If this is the 65,536th machine.
     pub fn node(&mut self, name: impl Into<String>) -> TestNodeBuilder {
         let mut machines = self.shared.machines.lock();
         let place = machines.len();
@@ -188,7 +188,7 @@ impl Cluster {
     pub fn kill(&self, node: &TestNode) {
         let running = self.machine(node, |machine| machine.node.take());
         if let Some(running) = running {
-            // Before the crash, so that no connection is closed gracefully.
+            // Disconnect before the crash, so that no connection is closed gracefully.
             self.network().unplug(self.addr(node));
             running.crash();
         }
@@ -267,9 +267,9 @@ impl Cluster {
         }
     }
 
-    /// Waits until the views of all running nodes are complete: the members of each node are
-    /// exactly those that it can reach, directly or through others, it has their latest records,
-    /// and [`Node::nodes`] contains them. A link that is cut in one direction counts as cut.
+    /// Waits until the views of all running nodes have converged: each node's members are exactly
+    /// the nodes that it can reach, directly or through others, it has their latest records, and
+    /// [`Node::nodes`] contains them. A link that is cut in one direction counts as cut.
     ///
     /// After a partition, a cut or a pause begins or ends, this must hold for eight virtual seconds
     /// (longer in clusters of ten and more nodes), since a node that was unreachable for a moment

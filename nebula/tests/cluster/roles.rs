@@ -1,5 +1,5 @@
-//! A build that omits some roles, started on a node whose roles match it and on one whose roles do
-//! not.
+//! Starts a build that omits some roles, on a node with matching roles and on a node with
+//! mismatched roles.
 
 use std::io;
 use std::net::SocketAddr;
@@ -68,7 +68,7 @@ async fn boot_07_only_a_node_that_matches_the_build_starts() {
          node without services, set `.generic_on_mismatch(true)`"
     );
     assert!(builder(&network, 3, "idle").start().await.is_err());
-    // The option has no effect on a node that matches.
+    // The option has no effect if the node's roles match the build.
     let fits = builder(&network, 4, "db@h").generic_on_mismatch(true).start().await.unwrap();
     assert!(!fits.is_generic());
 }
@@ -88,7 +88,7 @@ async fn boot_08_generic_node_serves_nothing_and_calls_others() {
     }
     let error = shelf.of().to(generic.id()).await.unwrap_err();
     assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
-    // Other nodes find no service there either.
+    // Other nodes also see no services on the mismatched node.
     while db.nodes().len() != 2 {
         sleep(Duration::from_millis(10)).await;
     }

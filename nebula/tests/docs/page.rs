@@ -33,7 +33,7 @@ pub(crate) fn code(text: &str) -> impl Iterator<Item = &str> {
 
 /// A Markdown document.
 pub(crate) struct Page {
-    /// The lines outside the samples.
+    /// The lines outside fenced code blocks.
     pub(crate) lines: Vec<String>,
     /// The info string of each fenced code block, such as `rust,no_run`.
     pub(crate) sample_kinds: Vec<String>,

@@ -60,7 +60,7 @@ async fn each_status_change_of_a_service_is_one_event() {
     assert!(node.events().next().await.is_none(), "a stopped node has no events");
 }
 
-/// Joining and leaving nodes are events, too.
+/// Nodes that join or leave also produce events.
 #[tokio::test(start_paused = true)]
 async fn joining_and_leaving_nodes_are_events() {
     let mut site = Site::new();

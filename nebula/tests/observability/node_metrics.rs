@@ -22,7 +22,7 @@ pub(crate) struct TestRecorder {
     described: Mutex<Vec<String>>,
 }
 
-/// The values of one series, in order: the increasing counts, or the recorded values.
+/// The values of one series, in order: a counter's running totals, or the recorded values.
 #[derive(Default)]
 struct Series(Mutex<Vec<f64>>);
 

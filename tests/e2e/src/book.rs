@@ -8,7 +8,8 @@ use nebula::Context;
 
 use crate::contract::{Ledger, Overdrawn, Who};
 
-/// A ledger that logs every call it executes: `method call`, one line each, in its own file.
+/// A `Ledger` implementation that appends a `method call` line to its own log file for every call
+/// it executes.
 #[derive(Clone, Debug)]
 pub struct Book {
     name: String,

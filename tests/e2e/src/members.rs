@@ -30,7 +30,7 @@ impl Members {
         let file = dir.join(format!("{}.log", node.name()));
         let log = File::options().create(true).append(true).open(file)?;
         let mut events = node.mesh().watch_members();
-        // A node that joins in between is written twice.
+        // A node that joins between subscribing and taking this snapshot is logged twice.
         let view = node.mesh().view();
         let known: String = view.nodes().iter().map(|node| format!("up {}\n", node.id)).collect();
         (&log).write_all(known.as_bytes())?;

@@ -17,7 +17,7 @@ const PROCESSES: usize = 4;
 /// The settling time before a measurement, and the measurement's duration.
 const SETTLE: Duration = Duration::from_secs(10);
 const MEASUREMENT_TIME: Duration = Duration::from_secs(30);
-/// The target in per cent of a core.
+/// The CPU usage target, in per cent of a core.
 const CPU: f64 = 5.0;
 
 const MIB: f64 = 1024.0 * 1024.0;

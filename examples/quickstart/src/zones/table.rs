@@ -15,7 +15,7 @@ pub const MAX_COMMENT: usize = 200;
 pub struct Zone {
     /// Its name, as in the environment variable `TZ`: `Europe/Berlin`.
     pub name: String,
-    /// ISO 3166 codes of the countries it overlaps, that of the named place first.
+    /// ISO 3166 codes of the countries it overlaps, starting with the named place's country.
     pub countries: Vec<String>,
     /// Latitude of the named place in degrees, north is positive.
     pub lat: f64,

@@ -225,7 +225,7 @@ fn storage_example_serves_reads_while_one_node_is_paused() {
 /// A timeout that expires only if the test is failing.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A running program with input and output; killed when dropped.
+/// A running program with piped input and output; killed when dropped.
 struct Running {
     child: Child,
     lines: Receiver<String>,
@@ -273,7 +273,7 @@ impl Drop for Running {
     }
 }
 
-/// The lines of a stream, read on a thread, so that waiting for one can have a timeout.
+/// Reads a stream's lines on a separate thread, so that they can be received with a timeout.
 fn lines_of(stream: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, lines) = channel();
     std::thread::spawn(move || {

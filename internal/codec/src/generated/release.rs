@@ -179,8 +179,8 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
     }
 }
 
-/// Reads a member's index, given as either the index or the name. Yields `None` for an unknown
-/// member.
+/// Deserializes a member identifier, given by index or by name, to its index. Yields `None` for an
+/// unknown member.
 struct NameIndexVisitor(RandomMemberNames);
 
 impl<'de> DeserializeSeed<'de> for NameIndexVisitor {

@@ -103,7 +103,8 @@ impl ConfigValue {
         })
     }
 
-    /// Sets the value at a path. Does nothing if there is no table or element for it.
+    /// Sets the value at a path. Does nothing if the parent table or the array element does not
+    /// exist.
     pub(crate) fn put(&mut self, path: &[KeyStep], kind: ValueKind) {
         let Some((step, rest)) = path.split_first() else {
             *self = Self::new(kind, self.origin.clone());
@@ -163,7 +164,7 @@ impl ConfigValue {
                     }
                 }
                 self.origin = origin;
-                // The raw text belongs only to a part of the table.
+                // The raw text no longer represents the whole merged table.
                 self.raw = None;
             }
             (_, over) => *self = Self { replaces: true, ..over },

@@ -76,7 +76,7 @@ struct LifecycleDriver {
     initial: Option<DesiredState>,
     /// The operation in progress. Its result is the next event for the state machine.
     work: Option<BoxFuture<'static, LifecycleEvent>>,
-    /// Receives the first failure of the parts launched by the most recent start.
+    /// Receives the first failure of the child tasks spawned by the most recent start.
     reports: Option<mpsc::Receiver<FailureCause>>,
     waiters: Vec<LifecycleRequest>,
     finished: bool,
@@ -272,8 +272,8 @@ pub enum LifecycleError {
     /// A newer request superseded this one before it completed. The last request wins.
     #[error("the request was superseded by a newer state change request")]
     Superseded,
-    /// These parts still had work in flight at the timeout. The service keeps rejecting new calls:
-    /// drain it again, or stop it.
+    /// These components still had work in flight at the timeout. The service keeps rejecting new
+    /// calls: drain it again, or stop it.
     #[error("the service is not drained: {}", NotReady::list(.0))]
     NotDrained(Vec<NotReady>),
     /// The operation was called in a hook of the same service, where it would deadlock. Nothing was

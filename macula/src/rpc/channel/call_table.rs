@@ -6,8 +6,9 @@ use std::task::{Poll, Waker};
 /// A connection's in-flight requests, and the results that their callers have not polled yet.
 ///
 /// Ids are never reused within a table, so a late, duplicate or unexpected reply matches no call
-/// and is only counted. Requests on dedicated streams have odd ids, and requests on the lane have
-/// even ids. A cancellation is always sent on the lane, so it can overtake only the former.
+/// and is only counted. Requests on dedicated streams have odd ids, and requests on the lane (the
+/// shared stream) have even ids. A cancellation is always sent on the lane, so it can overtake only
+/// a request on a dedicated stream.
 ///
 /// Results are stored in the table, so that a call needs no channel of its own.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ enum CallTableEntry<W, E> {
     Ended(E),
 }
 
-/// An empty table with a larger capacity frees its memory.
+/// A table above this capacity frees its memory when it becomes empty.
 const MAX_IDLE_CAPACITY: usize = 1024;
 
 impl<W, E> CallTable<W, E> {

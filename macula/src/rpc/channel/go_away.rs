@@ -1,7 +1,7 @@
 //! Graceful close of a connection that the peer may still be using.
 //!
-//! New requests are not started, and each is rejected with the reason. After an abrupt close, the
-//! peer could not know which of its calls have run.
+//! New requests are rejected with the reason for the close. After an abrupt close, the peer could
+//! not know which of its calls have run.
 //!
 //! The last message on the wire is [`Message::Done`]: the peer has received all replies, and later
 //! requests have not run. A request that arrives too late is answered with `Replaced` or
@@ -64,7 +64,7 @@ impl Channel {
     pub(crate) fn forget_unanswered(&self) {
         let until = self.go_away.unanswered.load(Ordering::SeqCst);
         if until < self.link.age_ms() {
-            // The exchange fails if another request was concurrently left unanswered.
+            // The compare-exchange fails if another request was concurrently left unanswered.
             let unanswered = &self.go_away.unanswered;
             let _ = unanswered.compare_exchange(until, 0, Ordering::SeqCst, Ordering::SeqCst);
         }
@@ -88,7 +88,7 @@ impl Channel {
     pub(crate) fn finish(&self) {
         let unanswered = self.go_away.unanswered.load(Ordering::SeqCst) != 0;
         if self.going_away().is_some() && self.is_idle() && !unanswered {
-            // On a closed lane nothing can be sent.
+            // Sending fails if the lane is already closed.
             let _ = self.link.lane.push(&Message::Done);
         }
         self.link.lane.close();
@@ -116,7 +116,7 @@ impl Channel {
 pub(super) struct LastCallTime {
     /// A call was made since the last check.
     used: AtomicBool,
-    /// The time at which a call was last noticed, in milliseconds since the link was created.
+    /// When a check last observed a call, in milliseconds since the link was created.
     at: AtomicU64,
 }
 

@@ -57,8 +57,7 @@ fn notify_all(all: &mut Directory) {
     }
 }
 
-/// Ends all faults, and informs all nodes which nodes are alive. Stopped nodes are not started
-/// again.
+/// Clears all faults, and sends every node the current membership. Stopped nodes are not restarted.
 fn repair(all: &mut Directory) -> Result<(), String> {
     all.network.repair();
     all.network.conditions = Conditions::good();
@@ -77,7 +76,7 @@ fn current(all: &Directory) -> bool {
         .all(|node| running().all(|other| node.replica.get(&other.key.id()) == Some(&other.own)))
 }
 
-/// Returns whether the replicas also have no other records.
+/// Returns whether the replicas are [`current`] and contain no other records.
 fn equal(all: &Directory) -> bool {
     let running = || all.nodes.iter().filter(|node| node.up);
     let first = running().next().unwrap().replica.summary();

@@ -50,7 +50,7 @@ fn print_detection(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64,
     verdicts.check(&case, "false deaths", found.false_deaths as f64, 0.0, crashes);
 }
 
-/// Returns the bytes that a node sends in a period.
+/// Prints and checks the metrics of an idle cluster. Returns the bytes sent per node and period.
 fn print_quiet(
     verdicts: &mut Verdicts,
     what: &str,
@@ -153,8 +153,8 @@ fn print_leaves(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64) {
 }
 
 /// Rows 1 and 2: all nodes detect a crash within 10 T with 10 nodes and within 16 T with 100 nodes,
-/// and within 1.5 times as long at 10 % loss. The usual run has too few crashes for a percentile,
-/// so all of them are compared with 1.5 times the target.
+/// and within 1.5 times as long at 10 % loss. The default run has too few crashes for a percentile,
+/// so every detection time is checked against 1.5 times the target.
 #[test]
 #[ignore = "slow"]
 fn crashes_are_detected_in_time_without_false_deaths() {
@@ -202,7 +202,7 @@ fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {
     assert!(dials * 20 < idle.node_periods, "{dials} dials in {} periods", idle.node_periods);
 }
 
-/// Row 5: all nodes know of a leaving node within 2 T.
+/// Row 5: all nodes detect a graceful leave within 2 T.
 #[test]
 fn all_nodes_know_of_a_goodbye_within_two_probe_periods() {
     for loss in [0, 100] {
@@ -211,8 +211,8 @@ fn all_nodes_know_of_a_goodbye_within_two_probe_periods() {
     }
 }
 
-/// Rows 6 and 7: all nodes know of a restart within 3 T. A partitioned cluster recovers within 30 T
-/// after the end of the partition.
+/// Rows 6 and 7: all nodes detect a restart within 3 T. A partitioned cluster recovers within 30 T
+/// after the partition heals.
 #[test]
 fn restart_is_known_in_3_periods_and_a_partition_heals_in_30() {
     seeds::each(

@@ -33,7 +33,7 @@ fn send_segments(
     socket.try_send(&transmit).unwrap();
 }
 
-/// Waits for a datagram, and returns the sender, ECN mark and content of up to eight.
+/// Receives one to eight datagrams, and returns the sender, ECN mark and content of each.
 async fn receive_some(
     socket: &dyn AsyncUdpSocket,
 ) -> Vec<(SocketAddr, Option<EcnCodepoint>, Vec<u8>)> {

@@ -247,7 +247,8 @@ impl RelaySocket {
             Some(RelayFrame::Probe { link, from }) => {
                 let Some(is_found) = self.probes.lock().is_found(link, from) else { return };
                 self.send_frame(from_addr, &RelayFrame::ProbeReply { link, from: self.me });
-                // The peer may stop probing, and this node must learn the path too.
+                // Probe back, because the peer may stop probing before this node has found the
+                // path.
                 if !is_found {
                     self.probe(link, from_addr);
                 }

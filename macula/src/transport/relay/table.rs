@@ -15,7 +15,7 @@ use super::node_addr::NodeIdPrefix;
 
 /// Maximum number of relayed routes. Above this limit, the least recently used half is evicted.
 const MAX_ROUTES: usize = 8192;
-/// Maximum number of unconnected destinations that a relay records until it dials them.
+/// Maximum number of unconnected destinations that a relay queues for dialling.
 const MAX_UNCONNECTED: usize = 64;
 
 /// A node's direct connections, and its routes through relays.
@@ -27,7 +27,7 @@ pub(crate) struct RelayTable {
     /// Destinations of received packets to which there is no connection.
     unconnected: BTreeSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
-    /// Increases with each use of a route.
+    /// Logical clock for LRU eviction, incremented on each use of a route.
     uses: u64,
 }
 
@@ -411,7 +411,7 @@ mod tests {
         assert_eq!(table.relay_for(node(7)), Some((addr(1).into(), [1; 8])));
         assert!(table.learn_return_route([2; 8], addr(2), node(7)));
         assert_eq!(table.relay_for(node(7)), Some((addr(2).into(), [2; 8])));
-        // The relay has another connection now.
+        // The relay has reconnected.
         table.add_link([3; 8], node(2), addr(3).into());
         table.remove_link([2; 8]);
         assert_eq!(table.relay_for(node(7)), Some((addr(3).into(), [3; 8])));

@@ -134,7 +134,7 @@ fn empty_headers_take_no_bytes_and_invalid_headers_are_rejected() {
     let refused = |bytes: &[u8], error| {
         assert_eq!(Message::decode(Bytes::copy_from_slice(bytes)), Err(error), "{bytes:?}");
     };
-    // An empty header block where the kind requires headers, then lengths beyond the input.
+    // An empty header block where the kind requires headers, then lengths that exceed the input.
     refused(&[15, 5, 2, 0, 0, 0, b'i', b't'], WireError::BadField);
     refused(&[15, 5, 2, 0, 0, 8, 1, 1, 0, b'k', b'v', b'i', b't'], WireError::Truncated);
     let endless = [&[15, 5, 2, 0, 0][..], &[0xff; 9], &[1]].concat();

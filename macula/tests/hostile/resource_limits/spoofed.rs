@@ -162,7 +162,7 @@ async fn address_must_be_validated_when_half_of_the_slots_are_taken() {
         assert!((1..=sent / 4).contains(&got), "{got} bytes to address {number}");
     }
     let grown = in_use() - memory;
-    // The in-memory network itself stores each pair of addresses.
+    // Measure the in-memory network's own overhead, since it stores each pair of addresses.
     let (memory, sink) = (in_use(), victim.network.bind(unused_addr(5)).unwrap());
     for number in 10..10 + crowd {
         let from = victim.network.bind(unused_addr(number)).unwrap();

@@ -25,7 +25,7 @@ struct KeptAttempts {
     /// The number of attempts beyond `MAX_KEPT`.
     left_out: usize,
     executed: Executed,
-    /// No retry followed, because the node's retry budget was exhausted.
+    /// The call was not retried, because the node's retry budget was exhausted.
     lacks_budget: bool,
     /// The service and method that were called: `Users.find`.
     method: Option<Box<str>>,
@@ -79,7 +79,7 @@ impl AttemptLog {
         }
     }
 
-    /// Records that no retry follows, because the node's retry budget is exhausted.
+    /// Records that the call is not retried, because the node's retry budget is exhausted.
     pub(crate) fn set_lacks_budget(&mut self) {
         self.0.get_or_insert_default().lacks_budget = true;
     }

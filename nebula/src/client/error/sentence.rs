@@ -16,7 +16,7 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
 }
 
 impl<E> CallError<E> {
-    /// Formats the message of a call failure. Writes nothing for the method's own error.
+    /// Formats the message of a call failure. Writes nothing for an application error.
     pub(crate) fn sentence(&self) -> impl fmt::Display {
         fmt::from_fn(|f| self.write(f, |_, _| Ok(())))
     }
@@ -215,7 +215,7 @@ fn type_advice(why: &str) -> &'static str {
             "; the other side uses `deny_unknown_fields`: remove it before adding a field",
         ),
         ("unknown argument `", "; pass `None` until all nodes are upgraded"),
-        // Older releases report an unknown argument in these words.
+        // Older releases use this wording for an unknown argument.
         ("does not know the argument", "; pass `None` until all nodes are upgraded"),
     ];
     let known = table.iter().find(|(reason, _)| why.contains(reason));

@@ -1,7 +1,7 @@
-//! The wire format of a [`CallError`] inside a method's error.
+//! The wire format of a [`CallError`] nested in an application error.
 //!
-//! It has the message instead of the attempts, and the variant as a string, so that a later release
-//! can add outcomes and variants. An unknown variant is read as `Protocol`.
+//! It carries the message instead of the attempt log, and the variant as a string, so that a later
+//! release can add outcomes and variants. An unknown variant is deserialized as `Protocol`.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -22,7 +22,7 @@ use crate::status::{IntoStatus as _, Status};
 struct Serialized {
     kind: String,
     message: String,
-    /// `None` if it is unknown.
+    /// Whether the method ran; `None` if unknown.
     executed: Option<bool>,
     retry_after_micros: Option<u64>,
     limit: Option<u64>,
@@ -111,8 +111,8 @@ impl Serialized {
     }
 }
 
-/// In a reply for a client of the gateway, the message is that of the public status, because the
-/// original names nodes.
+/// A reply to a gateway client uses the public status message, because the original would leak node
+/// names.
 impl Serialize for CallError {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut serialized = Serialized::new(self);

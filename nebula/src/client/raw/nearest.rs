@@ -1,4 +1,4 @@
-//! Suggests a known method for a name that no node is known to have.
+//! "Did you mean" suggestions for an unknown service or method name.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -9,7 +9,7 @@ use macula_selector::closest;
 
 use crate::client::calling_node::CallingNode;
 
-/// The known methods, by the names of their services.
+/// The known method names, by service name.
 type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns a known name that differs by at most two letters: a method name, or a service name if
@@ -59,7 +59,7 @@ mod tests {
             ("order", "pt", Some("Orders.put")),
             ("Order", "remove", Some("Orders")),
             ("Orders", "remove", None),
-            // The name is known, so something else prevents the call.
+            // The name exists, so the call failed for another reason.
             ("Orders", "get", None),
             ("Invoices", "get", None),
             ("", "", None),

@@ -1,4 +1,5 @@
-//! Multicast calls, as `client::driver` makes them, checked against an independent count.
+//! Simulates the multicast calls of `client::driver`, and checks them against an independent tally
+//! of the responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,7 +97,7 @@ impl FanoutStrategy {
 }
 
 impl Cluster {
-    /// Handles responses of several servers at the same time.
+    /// Handles simultaneous responses from several servers.
     pub(super) fn on_fanout_responses(
         &mut self,
         call: usize,

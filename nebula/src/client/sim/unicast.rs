@@ -1,4 +1,4 @@
-//! Unicast calls, as `client::driver` makes them.
+//! Simulates the unicast calls of `client::driver`.
 
 use std::time::Duration;
 
@@ -189,8 +189,8 @@ impl Cluster {
     }
 }
 
-/// Classifies a failure with the production retry rule. Returns the facts that decide a retry, and
-/// whether the method ran.
+/// Classifies a failure with the production retry rule. Returns the inputs to the retry decision,
+/// and whether the method ran.
 pub(super) fn classify(
     failure: macula::rpc::RpcError,
     here: bool,

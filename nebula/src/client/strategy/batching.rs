@@ -22,12 +22,12 @@ const MAX_BATCHED_RUN_MICROS: u32 = 20;
 /// One in this many calls requests the run time.
 const RUN_TIME_INTERVAL: u32 = 64;
 
-/// Batches the concurrent calls of one method: those of a batch go to the same node.
+/// Batches the concurrent calls of one method. All calls in a batch go to the same node.
 #[derive(Debug)]
 pub(crate) struct CallBatcher {
     /// The last known run time of the method, in microseconds.
     run_time: AtomicU32,
-    /// The number of calls that could request the run time. Concurrent calls may lose increments.
+    /// The number of calls eligible for run time sampling. Concurrent calls may lose increments.
     calls: AtomicU32,
     open: Mutex<Option<CallBatch>>,
 }
@@ -71,11 +71,11 @@ impl CallBatcher {
     }
 
     /// Adds a call that started at `began` to the current batch. Returns the batch's node and its
-    /// index among the first call's candidates, or `None` if no batch is open to the call.
+    /// index among the first call's candidates, or `None` if the call cannot join a batch.
     pub(crate) fn join(&self, began: Instant) -> Option<(NodeId, usize)> {
         let mut batch = self.open.lock();
         let open = batch.as_mut()?;
-        // A call that began earlier may have waited until candidates were known.
+        // The call may predate the batch, if it had to wait for candidate nodes.
         let apart = began.saturating_duration_since(open.since)
             + open.since.saturating_duration_since(began);
         let is_open = open.calls < MAX_CALLS && apart <= BATCH_WINDOW;

@@ -51,10 +51,7 @@ impl Topology {
     ///
     /// # Errors
     ///
-    /// [`Duplicate`](TopologyError::Duplicate) if it is there already,
-    /// [`Name`](TopologyError::Name), [`Tag`](TopologyError::Tag) and
-    /// [`TooManyTags`](TopologyError::TooManyTags) for names over 255 bytes, tags over 64 bytes,
-    /// more than 64 tags, and names and tags that would need quotes in a selector.
+    /// [`Duplicate`](TopologyError::Duplicate) if the node was already added, [`Name`](TopologyError::Name), [`Tag`](TopologyError::Tag) and [`TooManyTags`](TopologyError::TooManyTags) for names over 255 bytes, tags over 64 bytes, more than 64 tags, and names and tags that would need quotes in a selector.
     pub fn node<T: Into<String>>(
         mut self,
         name: impl Into<String>,
@@ -91,7 +88,7 @@ impl Topology {
         let path = path.as_ref();
         let read = || -> io::Result<String> {
             let mut bytes = Vec::new();
-            // One byte more than the limit shows that the file is too large.
+            // Read one byte past the limit to detect an oversized file.
             File::open(path)?.take(MAX_FILE + 1).read_to_end(&mut bytes)?;
             if bytes.len() as u64 > MAX_FILE {
                 return Ok(String::from_utf8_lossy(&bytes).into_owned());
@@ -130,7 +127,7 @@ impl Topology {
     ///
     /// # Errors
     ///
-    /// Returns the first tag or name that is not configured, with the most similar one that is, or
+    /// Returns the first unknown tag or name, with the closest configured one as a suggestion, or
     /// [`NoMatch`](UnknownInSelector::NoMatch).
     pub fn check(&self, selector: &Selector) -> Result<(), UnknownInSelector> {
         check(&self.nodes, selector)

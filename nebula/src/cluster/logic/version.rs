@@ -11,7 +11,7 @@ use semver::{Version, VersionReq};
 
 use crate::error::Error;
 
-/// The maximum length of the invalid text in the error, in bytes.
+/// The maximum number of bytes of invalid input quoted in the error.
 const MAX_QUOTED_BYTES: usize = 64;
 
 /// The versions of a service that a client accepts: `>=1.2`, `^1.4`, `>=1.2, <2`.

@@ -116,7 +116,7 @@ impl HandlerOutput {
     }
 }
 
-/// Sends the items of a stream to the caller, until the stream ends or the reader is gone.
+/// Sends the items of a stream to the caller, until the stream ends or the reader is dropped.
 pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     cx: &Context,
     stream: impl Stream<Item = R>,

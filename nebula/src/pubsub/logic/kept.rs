@@ -40,7 +40,7 @@ impl LastEvents {
         self.events.insert(number, event);
         while self.events.len() > 1 && (self.events.len() > MAX_KEYS || self.bytes > MAX_BYTES) {
             let Some((&oldest, event)) = self.events.first_key_value() else { break };
-            // A copy, so that the rest of the event is not kept.
+            // Copy the key, so that it does not keep the event's buffer alive.
             let key = Bytes::copy_from_slice(&event.key());
             self.numbers.remove(&key);
             if self.forgotten.len() < MAX_EVICTED_KEYS {

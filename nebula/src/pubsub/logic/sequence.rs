@@ -32,7 +32,7 @@ pub(crate) struct OrderedBatch {
     /// How many events were lost before the batch because the nodes were disconnected.
     pub(crate) missed: u64,
     pub(crate) batch: EventBatch,
-    /// Events with smaller numbers were delivered before.
+    /// Events with lower sequence numbers were already delivered.
     pub(crate) from: u64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct OrderedBatch {
 pub(crate) struct UnknownSession;
 
 impl BatchSequencer {
-    /// The next number that is expected; zero before the first batch.
+    /// The next expected sequence number; zero before the first batch.
     pub(crate) fn next(&self) -> u64 {
         self.0.as_ref().map_or(0, |session| session.next)
     }
@@ -110,7 +110,8 @@ impl ReceiveSession {
         count: impl Fn(Range<u64>) -> u64,
     ) -> Vec<OrderedBatch> {
         let mut in_order = Vec::new();
-        // The publisher does not resend these, and the gaps between them are lost.
+        // Flush the reorder buffer: the publisher does not resend these batches, and the events in
+        // the gaps between them are lost.
         while let Some((first, early)) = self.early.pop_first() {
             if early.head.end > self.next {
                 let missed = first.saturating_sub(self.next);

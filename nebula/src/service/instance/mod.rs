@@ -1,8 +1,8 @@
 //! A service on a node, with its name, state, plugins and configuration.
 //!
-//! Guarantee: an operation on a running service is applied completely or changes nothing. Callers
-//! see the plugins, and whether the service accepts calls, change atomically. In-flight calls keep
-//! the plugins they started with.
+//! Guarantee: an operation on a running service is applied completely or changes nothing. Changes
+//! to the plugin chain and to call admission appear atomic to callers. In-flight calls keep the
+//! plugins they started with.
 //!
 //! Modules: [`builder`] describes a service and [`launch`] starts it on a node. [`handle`] is the
 //! public handle. [`change_plugins`] changes the plugins and [`reconfigure`] the configuration. An
@@ -47,7 +47,7 @@ use installed_plugin::InstalledPlugin;
 /// One service on one node, from its start to its stop.
 pub(crate) struct Instance {
     name: Arc<str>,
-    /// What [`ServiceHandle::info`] shows, except the status.
+    /// The data for [`ServiceHandle::info`], except the status.
     profile: ServiceInstance,
     node: Weak<ServingNode>,
     /// Whether the service is advertised in the cluster.
@@ -96,7 +96,7 @@ impl Instance {
         self.cell.hook_scope()
     }
 
-    /// Creates the [`Host`] for one part of the service.
+    /// Creates the [`Host`] for the service itself or for one of its plugins.
     fn host(self: &Arc<Self>, part: SectionId) -> Host {
         let hosted = Arc::downgrade(self);
         Host::new(hosted, Arc::clone(&self.name), self.profile.node, part)
@@ -105,7 +105,7 @@ impl Instance {
     /// Removes the service from its node permanently, after the current change.
     async fn remove_from_node(&self) {
         let _guard = self.change_lock.lock().await;
-        // Only once, because another service may use the name afterwards.
+        // Remove only once, because another service may reuse the name afterwards.
         if self.removed.swap(true, SeqCst) && !cfg!(mutant = "service_leaves_twice") {
             return;
         }
@@ -130,8 +130,8 @@ impl Instance {
         }
     }
 
-    /// Aborts everything that the service has started, without calling hooks, because its node is
-    /// gone.
+    /// Aborts everything that the service has started, without calling hooks, because its node no
+    /// longer exists.
     fn abandon(&self) {
         self.removed.store(true, SeqCst);
         self.core().close();

@@ -1,8 +1,8 @@
-//! A compacted, numbered change log of this node's entries, from which peers replicate them.
+//! A compacted change log of this node's entries, which peers replicate by sequence number.
 //!
-//! Only the newest change of each entry is kept, so a peer that has all changes up to some number
-//! lacks exactly those with greater numbers. Tombstones are kept as long as there are few of them.
-//! A peer that lacks a discarded tombstone gets a full resync.
+//! Only the newest change of each entry is kept, so a peer that has all changes up to some sequence
+//! number lacks exactly the later ones. Tombstones are kept up to a limit. A peer that lacks a
+//! discarded tombstone gets a full resync.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -24,15 +24,15 @@ const MAX_BATCH_BYTES: usize = if cfg!(test) { 256 } else { 256 << 10 };
 /// The changes of this node's entries.
 #[derive(Debug, Default)]
 pub(super) struct LocalEntries {
-    /// The number of the last change.
+    /// The sequence number of the last change.
     last: u64,
     changes: BTreeMap<u64, LocalChange>,
-    /// The number of the newest change of each updated entry, by id. For other entries, that number
-    /// is their id.
+    /// The sequence number of each updated entry's newest change, by id. For an entry that was
+    /// never updated, the sequence number equals its id.
     updated: BTreeMap<u64, u64>,
-    /// The numbers of the retained tombstones.
+    /// The sequence numbers of the retained tombstones.
     removals: VecDeque<u64>,
-    /// The number of the last discarded tombstone.
+    /// The sequence number of the last discarded tombstone.
     forgotten: u64,
 }
 
@@ -45,7 +45,7 @@ struct LocalChange {
 /// A batch of one node's changes, sent to a peer.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Batch {
-    /// The batch follows the change with this number. With 0, it starts a full resync.
+    /// The sequence number that precedes this batch. 0 starts a full resync.
     pub(super) after: u64,
     /// After this batch, the receiver has all changes up to this number.
     pub(super) until: u64,
@@ -63,7 +63,7 @@ pub(super) struct EntryChange {
 }
 
 impl LocalEntries {
-    /// The number of the last change.
+    /// The sequence number of the last change.
     pub(super) fn last(&self) -> u64 {
         self.last
     }
@@ -157,7 +157,7 @@ struct ResyncEntries {
 }
 
 impl ReceivedEntries {
-    /// The number of the last change received.
+    /// The sequence number of the last change received.
     pub(super) fn number(&self) -> u64 {
         self.resent.as_ref().map_or(self.shown, |resent| resent.number)
     }

@@ -215,7 +215,7 @@ impl DiskCopy {
 
 /// Flushes the remaining changes before the node stops.
 async fn flush_on_shutdown(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
-    // The objects accept no writes after this, so nothing is missing on disk.
+    // The CRDTs reject writes after this, so the final flush is complete.
     finish(Arc::clone(&copy.hub), node).await?;
     Ok(copy.finish().await?)
 }

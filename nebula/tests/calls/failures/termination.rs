@@ -1,5 +1,5 @@
 //! Call termination in edge cases of a handler, its caller or its node. Local and remote calls
-//! terminate the same way, and never late.
+//! terminate the same way, and always on time.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};

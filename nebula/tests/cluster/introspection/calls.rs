@@ -106,7 +106,8 @@ async fn available_and_configured_nodes_follow_the_most_specific_selector_of_a_c
     // A call to one node by its id.
     assert_eq!(told!(shop.put().to(db2.id())), pair("db2@h2", "db2@h2"));
     assert_eq!(told!(shop.put().to(web.id())), pair("", "web@h4"));
-    // A closure chooses among these nodes. It does not run here, and no node is configured for it.
+    // With `pick`, these nodes are the closure's candidates. The closure is not called, and the
+    // list of configured nodes is empty.
     assert_eq!(told!(shop.put().pick(|_| panic!("must not run"))), pair(db, ""));
     // An invalid selector selects no node, as when the call is made.
     let senseless = shop.any().on(!tag("cahce"));
@@ -154,7 +155,7 @@ async fn method_is_unavailable_until_a_node_serves_it() {
         shop.any().why().to_string(),
         "1 of 2 known nodes eligible for `Shop.any`: self@h1 (eligible), web (does not serve it)"
     );
-    // Without a topology the expected nodes are unknown.
+    // Without a topology, there are no configured nodes.
     assert_eq!(shop.any().configured_nodes(), [""; 0]);
     assert_eq!(web.cluster().configured_nodes("Shop", "any"), [""; 0]);
 }

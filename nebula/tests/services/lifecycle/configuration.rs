@@ -110,7 +110,7 @@ async fn rounding(notes: &Notes) -> (Node, ServiceHandle) {
     (node.clone(), node.serve(service).await.unwrap())
 }
 
-/// CFG-14: a changed number of decimals takes effect with the next call.
+/// CFG-14: a change to `decimals` takes effect on the next call.
 #[tokio::test(start_paused = true)]
 async fn plugin_applies_its_new_configuration() {
     let notes = Notes::default();

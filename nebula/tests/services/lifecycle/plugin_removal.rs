@@ -1,4 +1,4 @@
-//! Plugins that are removed, and services that stop.
+//! Plugin removal and service shutdown.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -122,7 +122,7 @@ async fn extensions_of_a_stopped_service_are_dropped_before_its_name_is_free() {
     assert_eq!(notes.take(), ["taken"]);
 }
 
-/// A watch of the configuration ends with the service, even if its handle still exists.
+/// A configuration watch closes when the service stops, even if the service handle still exists.
 #[tokio::test(start_paused = true)]
 async fn configuration_watch_ends_with_the_service() {
     let node = Site::new().node("server").await;
@@ -139,7 +139,7 @@ async fn configuration_watch_ends_with_the_service() {
     drop(service);
 }
 
-/// The configuration given with `add_plugin_with` is removed with the plugin, and not by a reset.
+/// The configuration passed to `add_plugin_with` survives a reset, and is removed with the plugin.
 #[tokio::test(start_paused = true)]
 async fn reset_keeps_the_configuration_that_a_plugin_was_added_with() {
     let node = Site::new().node("server").await;

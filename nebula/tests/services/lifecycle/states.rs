@@ -282,7 +282,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     assert_eq!(far.add(1.0, 1.0).await.unwrap(), 2.0);
 }
 
-/// DISC-1, DISC-4: pauses and stops reach the other nodes, which never see local services.
+/// DISC-1, DISC-4: pauses and stops propagate to the other nodes, which never see local services.
 #[tokio::test(start_paused = true)]
 async fn pause_activation_and_stop_of_a_service_reach_other_nodes() {
     let mut site = Site::new();
@@ -358,7 +358,7 @@ async fn started_service_accepts_calls_immediately() {
 async fn singleton_stands_by_unless_it_is_deactivated() {
     let mut site = Site::new();
     let node = site.node("web").await;
-    // Without Raft voters, the singleton runs nowhere.
+    // Without Raft voters, no node runs the singleton.
     let service = node.serve(Service::new(Plain::new()).singleton()).await.unwrap();
     let paused = Service::new(Plain::new()).name("paused").singleton().paused();
     let paused = node.serve(paused).await.unwrap();

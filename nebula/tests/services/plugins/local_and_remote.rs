@@ -7,14 +7,14 @@ use nebula::{NodeId, Service, ServiceHandle};
 
 use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 
-/// The service, its callers, and the notes of its methods.
+/// The service, its clients, and the log that its methods write to.
 pub(crate) struct Fixture {
     pub(crate) service: ServiceHandle,
     /// Clients on the serving node and on another one.
     pub(crate) near: SumsClient,
     pub(crate) far: SumsClient,
     pub(crate) notes: Notes,
-    /// The node of `near`, and that of `far`.
+    /// The nodes of `near` and `far`, in that order.
     pub(crate) nodes: [Node; 2],
 }
 
@@ -39,7 +39,7 @@ impl Fixture {
     }
 }
 
-/// Starts a service with these plugins, which must fail, and returns the error.
+/// Starts a service with these plugins, expects the start to fail, and returns the error.
 pub(crate) async fn refused(plugins: impl FnOnce(Service) -> Service) -> String {
     let node = Site::new().node("server").await;
     node.serve(plugins(Service::new(Plain::new()))).await.unwrap_err().to_string()

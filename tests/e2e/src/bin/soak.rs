@@ -9,11 +9,11 @@
 //! directory.
 //!
 //! The test fails if an idempotent call failed. It also fails if, after the last call, calls are
-//! still running or more tasks are alive than before. The slope is fitted to the second half of the
-//! run and does not decide the result: a short run says little, so the slope is printed with its
-//! standard error. (Samples a minute apart are not independent, so the true error is rather
-//! larger.) The slope is given for resident memory, which the allocator retains, and for heap
-//! usage; a leak shows in both.
+//! still running or more tasks are alive than before. The memory slope is fitted to the second half
+//! of the run and does not affect pass or fail: a short run is inconclusive, so the slope is
+//! printed with its standard error. (Samples a minute apart are not independent, so the true error
+//! is somewhat larger.) The slope is given for resident memory, which the allocator retains, and
+//! for heap usage; a leak shows in both.
 
 use std::alloc::System;
 use std::error::Error;
@@ -34,7 +34,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The number of servers that leave and return.
+/// The number of servers that are repeatedly stopped and restarted.
 const CHURN: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -113,9 +113,9 @@ async fn upgrade(
     let upgraded = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros();
     let is_held = held.is_held();
 
-    // The voters now record the runs of a job, using a command that the old voters do not know. The
-    // next leader therefore knows that it may raise fencing tokens above the current time, which is
-    // another such command.
+    // The voters now record job runs, using a Raft command that the old voters do not support. This
+    // tells the next leader that it may use another new command, which raises fencing tokens above
+    // the current time.
     let mut restarts = 0;
     let last = loop {
         let voter = &mut voters[restarts % 3];

@@ -10,10 +10,10 @@ use crate::shop::{ShopClient, ShopHandler};
 
 use crate::HEAP;
 
-/// The number of times a node leaves and returns before the heap is measured.
+/// The number of leave/rejoin cycles before the heap is measured.
 const TIMES: usize = 4;
-/// Longer than a connection or a record of a dead node is kept. Tombstones last ten minutes, and
-/// foca's entries for nodes that left permanently last a day; both are small.
+/// Longer than the retention of a dead node's connection and record. Tombstones last ten minutes,
+/// and foca's entries for nodes that left permanently last a day; both are small.
 const RETENTION_TIME: Duration = Duration::from_secs(90);
 /// The normal variation of the heap, since nodes exchange messages all the time. A leaked
 /// connection takes 30 KiB.
@@ -64,7 +64,7 @@ async fn nodes_that_leave_and_return_leave_no_memory_behind() {
         if times % 2 == 0 {
             cluster.shutdown(go).await.expect("no call should be in flight");
         }
-        // A running node is killed.
+        // `restart` kills the node first if it is still running.
         let back = cluster.restart(go).await;
         cluster.settle().await;
         back

@@ -33,7 +33,7 @@ impl Lives for Life {
     }
 }
 
-/// Starts ten nodes, each of which returns the number of its restarts.
+/// Starts ten nodes, each of which serves its own restart count.
 async fn ten(cluster: &mut Cluster) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for n in 0..NODES {
@@ -46,8 +46,7 @@ async fn ten(cluster: &mut Cluster) -> Vec<TestNode> {
     nodes
 }
 
-/// Runs an action, and returns the time until the last of the other nodes knows that this node is
-/// gone.
+/// Runs an action, and returns the time until all other nodes have detected this node's departure.
 async fn known_everywhere(
     nodes: &[TestNode],
     gone: &TestNode,
@@ -130,7 +129,7 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
         let usable = usable_everywhere(&nodes, &back, lives[place]).await;
         times.push(started + usable);
         nodes[place] = back;
-        // From then on no node uses the former generation again.
+        // The old generation must never reappear on any node.
         let incarnation =
             nodes[place].mesh().record(&victim.id()).expect("the local record").incarnation;
         for _ in 0..20 {

@@ -245,8 +245,8 @@ async fn stop_cancels_the_pending_restart_of_a_child() {
     assert_eq!(journal.read(), "");
 }
 
-/// Children that are being stopped because a sibling failed also share one grace period, once all
-/// children are stopped concurrently.
+/// Stopping all children concurrently uses one shared grace period, even for children that are
+/// already being stopped because a sibling failed.
 #[tokio::test(start_paused = true)]
 async fn children_share_one_grace_period_when_stopped_during_a_one_for_all_restart() {
     let (journal, fails) = (Journal::default(), PendingFailures::default());

@@ -1,4 +1,4 @@
-//! Handlers that exceed their timeout and extend it in time, and handlers that hang.
+//! Slow handlers that extend their deadline before it expires, and handlers that hang.
 
 use rand::RngExt;
 
@@ -12,7 +12,7 @@ use crate::contract::policy::Policy;
 
 /// Calls with a timeout of 60 ms that can be extended by 300 ms. The invariants check that the
 /// caller waits for extended calls and receives their responses while the server is up, and that
-/// calls without an extension end.
+/// calls without an extension terminate.
 fn plan(seed: u64) -> Plan {
     let policies = [Policy::LeastLoaded, Policy::Random, Policy::RoundRobin];
     let steps = 1 + (seed % 7) as u32;
@@ -33,7 +33,7 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
     let name = "scenarios::leases::extended_calls_are_awaited_and_hanging_ones_stopped";
     let figures = seeds::each(name, 50, |seed| {
         let mut all = Cluster::new(seed, plan(seed));
-        // Most calls need more than their timeout, and some more than the limit of extensions.
+        // Most calls outlast their timeout, and some also outlast the maximum extension.
         for server in 0..all.plan.servers {
             let times = all.world.rng.random_range(2..30);
             all.set_health(server, Health::Slow(times))?;
@@ -66,7 +66,7 @@ fn extended_calls_are_awaited_and_hanging_ones_stopped() {
     assert!(!seeds::are_many() || in_time > calls / 2, "{in_time} of {calls} finished in time");
 }
 
-/// Without faults no call fails, however long it takes, while the extensions suffice.
+/// Without faults, no call fails as long as it finishes within the maximum extension.
 #[test]
 fn an_extended_call_is_not_lost_while_its_server_lives() {
     let name = "scenarios::leases::an_extended_call_is_not_lost_while_its_server_lives";

@@ -1,4 +1,4 @@
-//! One server of four that fails and recovers.
+//! One of four servers fails and recovers.
 
 use rand::RngExt;
 
@@ -85,8 +85,8 @@ fn server_that_is_down_gets_few_attempts_and_fails_no_new_call() {
                 }
             }
             for caller in 0..all.plan.callers {
-                // Two failures, a probe after two seconds, another after four more, and two attempts
-                // that began together with one of these.
+                // At most six attempts: two failures, a probe after two seconds, another after four
+                // more, and two attempts that started concurrently with one of these.
                 let tries = attempts(&all, caller, FAULT_START, FAULT_END);
                 if tries > 6 {
                     return Err(format!("caller {caller} tried the faulty server {tries} times"));
@@ -234,8 +234,8 @@ fn restarting_server_fails_no_idempotent_call() {
 }
 
 /// Three of four servers are down. At most two are ejected, so one call in two tries a failed
-/// server first, which exceeds the retry budget of one in five. Calls without budget fail without
-/// having run; after the fault no call fails.
+/// server first, which exceeds the retry budget of one in five. Once the budget is exhausted, calls
+/// fail without having run; after the fault no call fails.
 #[test]
 fn fewer_than_half_of_the_calls_fail_when_three_of_four_servers_are_down() {
     let name =

@@ -15,7 +15,7 @@ const SERVERS: usize = 5;
 /// one call with one of that server's keys.
 const RECOVERY_TIME: Time = 4 * SECOND;
 
-/// The servers that responded to calls for each key that began in `[from, to)`.
+/// For each key, the servers that responded to calls started in `[from, to)`.
 fn owners(all: &Cluster, from: Time, to: Time) -> BTreeMap<u64, BTreeSet<usize>> {
     let mut owners: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
     for call in all.begun(from, to) {

@@ -35,7 +35,7 @@ const TABLE: &[Row] = &[
             ("shutdown", "[inactive]"),
         ],
     ),
-    // A request during a start is executed after it.
+    // A request that arrives during a start is deferred until the start finishes.
     (
         "paused starting",
         &["active", "paused"],
