@@ -14,7 +14,7 @@ use nebula::nodes::{NodeFacts, NodeInfo, Nodes};
 use nebula::plugin::{Around, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 
-/// The number of rounds. The fastest round counts, because background load only adds time.
+/// The number of rounds. The fastest round is reported, because background load only adds time.
 pub const ROUNDS: usize = 15;
 /// The selectors that are measured.
 pub const SELECTORS: [&str; 3] =
@@ -94,7 +94,7 @@ pub struct Local {
     pub client: f64,
     /// Through a node that serves the method.
     pub node: f64,
-    /// The slowest of the [`SELECTORS`] over a thousand nodes.
+    /// Evaluating the slowest of the [`SELECTORS`] over a thousand nodes.
     pub selector: f64,
 }
 

@@ -28,7 +28,7 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// Follows the flags, and otherwise prints tables only on a terminal.
+    /// Uses the format that the flags select. Without flags, prints tables only on a terminal.
     pub(crate) fn new(json: bool, table: bool) -> Self {
         match json || !table && !io::stdout().is_terminal() {
             true => Self::Json,

@@ -1,4 +1,5 @@
-//! Computes the services that a bridge offers in one realm from the directory of the other.
+//! Computes the services that a bridge offers in one realm, based on the other realm's service
+//! directory.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

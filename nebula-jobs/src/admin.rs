@@ -161,8 +161,8 @@ impl FromStr for JobState {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Change {
-    /// Makes a job due now and releases any hold. A permanently failed job gets all its attempts
-    /// back. For a running job, this only releases the hold.
+    /// Makes a job due now and releases any hold. For a permanently failed job, this resets its
+    /// attempts. For a running job, this only releases the hold.
     Repeat,
     /// Prevents further attempts until `Repeat` is applied. An attempt in flight continues.
     Hold,

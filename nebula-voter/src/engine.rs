@@ -191,7 +191,7 @@ impl VoterEngine {
         }
     }
 
-    /// Whether this voter is the leader, even if an obstacle prevents it from granting locks.
+    /// Whether this voter is the leader, even if `obstacle` prevents it from granting locks.
     pub(crate) fn is_leader(&self) -> bool {
         matches!(*self.role.borrow(), VoterRole::Leader(_))
     }
@@ -238,7 +238,7 @@ impl VoterEngine {
     }
 
     /// Whether `other` may belong to the same Raft group. After a restart, this voter does not know
-    /// when its group began.
+    /// its Raft group's creation timestamp.
     fn may_belong(&self, other: &VoterInfo) -> bool {
         let began = self.state.borrow().table.began();
         began == 0 || began == other.began
@@ -261,7 +261,7 @@ impl VoterEngine {
         all_know || cfg!(mutant = "old_voter_gets_new_command")
     }
 
-    /// Returns this voter's description, without the names that it was started with.
+    /// Returns this voter's `VoterInfo`, without the bootstrap voter list.
     pub(crate) fn describe(&self) -> VoterInfo {
         let (began, expelled, agreed) = {
             let state = self.state.borrow();
@@ -382,8 +382,8 @@ impl VoterEngine {
     async fn confirm(&self) -> bool {
         match self.raft.ensure_linearizable().await {
             Ok(last) => {
-                // `openraft` has only waited for an entry with this index, whichever leader wrote
-                // it.
+                // `openraft` has only waited for the log index, regardless of which leader wrote
+                // that entry.
                 let mut state = self.state.subscribe();
                 state.wait_for(|state| state.applied >= last).await.is_ok()
             }

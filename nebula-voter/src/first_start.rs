@@ -129,7 +129,8 @@ async fn describe_others(
 fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
     let infos = others.values().flatten().flatten();
     let older = infos
-        // After a recovery, the surviving voters receive the earlier `began` with the log.
+        // After a recovery, the surviving voters receive the earlier creation timestamp (`began`)
+        // with the log.
         .filter(|info| {
             own.began > info.began && info.began > 0 && !info.voters.contains_key(&own.id)
         })

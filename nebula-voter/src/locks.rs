@@ -77,7 +77,7 @@ impl LockVoters for LockService {
         loop {
             self.0.leader()?;
             let state = |table: &LockTable| table.claim_state(claim, &name);
-            // A claim that has waited before is already in the table.
+            // A claim that was queued earlier is already in the lock table.
             let mut outcome = state(&self.0.state.borrow().table);
             if outcome == Outcome::NoSession {
                 let command = Command::Acquire { claim, name: name.clone(), wait };

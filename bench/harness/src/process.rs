@@ -1,4 +1,4 @@
-//! Child processes that run this program in another role.
+//! Child processes that re-execute this binary in another role.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

@@ -1,5 +1,5 @@
-//! The table of targets, which all benchmarks print in the same format. The `all` command merges
-//! their tables.
+//! The performance targets table, which all benchmarks print in the same format. The `all` command
+//! merges their tables.
 
 use std::fmt::Write;
 

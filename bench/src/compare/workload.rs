@@ -1,6 +1,6 @@
 use super::super::peers::Candidate;
 
-/// A workload that all candidates run, interleaved.
+/// A workload that all systems under test run, interleaved.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
     /// The name in results.
@@ -19,8 +19,8 @@ pub struct Workload {
 
 /// The largest body: it fits into 16 MiB together with all headers.
 const LARGE: usize = (16 << 20) - 1024;
-/// The body size of the bulk transfer that accompanies small calls. Below the limits of all
-/// candidates.
+/// The body size of the bulk transfer that runs alongside small calls. Below the limits of all
+/// systems under test.
 const BULK: usize = 512 << 10;
 
 /// All workloads.
@@ -44,7 +44,7 @@ const fn calls(id: &'static str, title: &'static str, callers: usize, bytes: usi
 }
 
 impl Workload {
-    /// Whether the candidate supports bodies of this size.
+    /// Whether the system under test supports this workload's body size.
     pub fn suits(&self, candidate: &Candidate) -> bool {
         self.bytes.max(self.beside.unwrap_or(0)) <= candidate.largest
     }

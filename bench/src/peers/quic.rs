@@ -1,5 +1,5 @@
-//! The endpoint of the raw candidates, with the settings of a node for an admitted peer
-//! (`macula/src/transport/endpoint.rs` and `macula/src/limits.rs`).
+//! The QUIC endpoint for the raw QUIC baselines, with the settings that a node uses for an admitted
+//! peer (`macula/src/transport/endpoint.rs` and `macula/src/limits.rs`).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The frames of [`mux`](super::mux) on TLS over TCP.
+//! The [`mux`](super::mux) framing over TLS and TCP.
 
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use harness::Failure;
 const LARGEST: usize = 32 << 20;
 const WINDOW: u32 = 24 << 20;
 
-/// The message, in both directions.
+/// The request and response message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Body {
     /// The bytes.

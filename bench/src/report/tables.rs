@@ -8,7 +8,7 @@ use crate::sample::Sample;
 /// Minimum body size for which MB/s are also shown.
 const BODIES: usize = 4 << 10;
 
-/// All tables except the table of targets.
+/// Renders all tables except the performance targets table.
 pub fn figures(results: &Results) -> String {
     let mut text = String::new();
     for workload in &WORKLOADS {

@@ -39,7 +39,7 @@ const KILL_TITLE: &str = "Failover: no call fails when a server is killed with S
 #[cfg(windows)]
 const KILL_TITLE: &str = "Failover: no call fails when a server is killed with TerminateProcess";
 
-/// Runs all steps with `servers` that are not started yet.
+/// Runs all steps. `servers` must not be started yet.
 ///
 /// # Errors
 /// The first step that failed.
@@ -80,7 +80,7 @@ async fn join(role: &Role) -> Result<StepOutput<Stage>, DemoError> {
     }
     let node = Node::builder("client").realm(&role.realm).topology(topology).start().await?;
     let table = Table::load(&role.data)?;
-    // The zone for the queries; other files may not contain this one.
+    // The zone to query. A custom data file may not contain Europe/Berlin.
     let subject = table.zone("Europe/Berlin").or_else(|| table.zones().first().cloned());
     let subject = subject.ok_or_else(|| DemoError::new("the table is empty"))?;
     let stage = Stage { zones: TimeZonesClient::new(&node), node, table, subject };

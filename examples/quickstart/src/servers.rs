@@ -22,8 +22,8 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Creates a list without running servers. They will run this program, with the environment of
-    /// this process.
+    /// Creates an empty server set. Each server will run this executable with this process's
+    /// environment.
     ///
     /// # Errors
     /// The path of this program is unknown.

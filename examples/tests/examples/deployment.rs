@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const COOKIE: &str = "test cluster secret";
 
-/// A command that only connects to nodes of its own test.
+/// Builds a command whose process connects only to nodes of the same test.
 fn program(path: &str, home: &Path) -> Command {
     let mut command = Command::new(path);
     command

@@ -155,7 +155,7 @@ impl TypeProbe {
         position
     }
 
-    /// Adds the requested type as a child of the current one. Returns its number and its position.
+    /// Adds the requested type as a child of the current type. Returns its index and its position.
     fn add_child(
         &mut self,
         kind: TypeKind,
@@ -287,7 +287,7 @@ impl TypeProbe {
         }
     }
 
-    /// Records the form of the current variant.
+    /// Records the kind of the current variant.
     #[cold]
     pub(super) fn set_form(&mut self, form: &'static str, names: MemberNames) {
         if let Some(frame) = self.frames.last() {
@@ -297,7 +297,7 @@ impl TypeProbe {
     }
 }
 
-/// The form of an `alias` of another variant.
+/// The variant kind recorded for an `alias` of another variant.
 const ALIAS: &str = "alias";
 
 fn refused() -> ReadError {

@@ -128,7 +128,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     /// Offers [`Sample::Probe`], to discover what the type expects. Returns `place`, adjusted to
-    /// watch the right value.
+    /// point at the value to observe.
     pub(super) fn probe(&mut self, place: Place) -> (Place, Observations) {
         if let Some(watched) = place.watched() {
             let watch = self.offer(&watched, Sample::Probe);
@@ -141,7 +141,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         (place, watch)
     }
 
-    /// Explores a part of the value at this place.
+    /// Explores a child of the value at `place`.
     pub(super) fn part(&mut self, place: &Place, step: Step, name: &str) -> Inferred {
         let (place, probed) = self.probe(place.child(step, name));
         self.explore(place, &probed)
@@ -183,8 +183,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
         })
     }
 
-    /// The expected types of a buffered struct's fields, and of their items. In a buffer, nothing
-    /// else distinguishes `Page<A>` from `Page<B>`.
+    /// The expected types of a buffered struct's fields, and of their items. When serde buffers the
+    /// input, nothing else distinguishes `Page<A>` from `Page<B>`.
     fn field_types(&mut self, place: &Place) -> Vec<String> {
         let mut types = Vec::new();
         for index in 0..MAX_COMPARED {
@@ -252,7 +252,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
             distinct.retain(|wanted| !is_object(wanted));
         }
         let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
-        // Errors do not reveal which of the types that deserialize from a list an item belongs to.
+        // When several types deserialize from a list, errors do not reveal which type an item
+        // belongs to.
         let reads_list =
             |it: &&ExpectedType| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
         if all.iter().filter(reads_list).count() > 1 {

@@ -31,7 +31,7 @@ type FieldNames = Option<&'static [&'static str]>;
 #[derive(Clone, Default)]
 struct Form {
     name: String,
-    /// The required fields first.
+    /// The fields, with the required fields first.
     fields: Vec<(String, Rc<Inferred>)>,
     required: usize,
     /// Values of the required fields.
@@ -234,7 +234,7 @@ impl Explorer<'_, '_> {
             .collect()
     }
 
-    /// Whether some type has read the probe in a field of the form.
+    /// Whether the probe value in a field of `form` was consumed by some type's deserializer.
     fn is_read(&mut self, place: &Place, form: &Form, probed: &Observations) -> bool {
         let is_read = |note: &Note| match note {
             Note::Asked(_) | Note::Expected(_) | Note::DeclaredSchema(_) | Note::Duplicate(_) => {

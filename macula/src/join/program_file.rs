@@ -1,8 +1,8 @@
 //! Records which program each node on this machine belongs to, so that a node can report nodes of
 //! another program.
 //!
-//! The file has the name of the address file of the node, but ends in `.program`. Older releases
-//! write no such file, and ignore those of others.
+//! The file is named like the node's address file, with the extension `.program`. Older releases
+//! neither write nor read these files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -70,7 +70,7 @@ mod tests {
         fs::write(&address, "127.0.0.1:1\n").unwrap();
         write_sibling(&address);
         assert_eq!(list(dir.path()), [(id, "macula".to_owned())].into());
-        // A killed node leaves both files, and any reader removes the first.
+        // A killed node leaves both files behind, and any reader removes the address file.
         fs::remove_file(&address).unwrap();
         assert_eq!(list(dir.path()), BTreeMap::new());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -94,7 +94,8 @@ async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
     until(&hidden, PATIENCE, "the new one is known", |mesh| sees(mesh, 2)).await;
 }
 
-/// Returns keys sorted by id. The contact is the first connected member in that order.
+/// Returns keys sorted by id. A hidden node uses the first connected member in that order as its
+/// contact node.
 fn ordered_keys<const N: usize>() -> [SecretKey; N] {
     let mut keys = std::array::from_fn(|_| SecretKey::generate());
     keys.sort_by_key(SecretKey::id);
@@ -116,7 +117,7 @@ async fn call_of_a_hidden_node_continues_while_its_contact_does_not_know_the_res
     former.abort();
     until(&contact, PATIENCE, "the server has gone", |mesh| sees(mesh, 1)).await;
 
-    // Without a seed, the new generation stays unknown to the contact.
+    // The server restarts without a seed, so the contact node does not learn of its new generation.
     let later = Arc::new(Semaphore::new(0));
     let server = site.server_until("server", later.clone()).0.identity_in_life(key, 1000);
     let server = server.memory(network.clone(), addr(3)).start().await.unwrap();

@@ -16,7 +16,7 @@ use crate::survey::MAX_CONCURRENT_QUERIES;
 /// The number of time steps that a node retains.
 const MAX_STEPS: usize = 960;
 const SPAN: Duration = PastFigures::STEP.saturating_mul(MAX_STEPS as u32);
-/// How long a response is cached for all browsers.
+/// Time to live of the cached response, which all browsers share.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// Cluster-wide metrics, oldest first. Only the steps since the last query are fetched again, so

@@ -1,6 +1,6 @@
 //! Every way a call through a gateway can terminate, in every phase, for a local and a remote
-//! service. Each part ends within its time limit, and the client learns correctly whether the
-//! method ran.
+//! service. The response and the handler must finish within their time limit, and the client must
+//! be told correctly whether the method ran.
 //!
 //! Times refer to a paused clock. Tests that need a real connection are in [`connections`].
 
@@ -79,7 +79,7 @@ impl Case {
         match self.end {
             End::Timeout | End::ClientTimeout => !self.is_open(),
             End::Idle => self.is_open(),
-            // With a single node, these are the same as the gateway cases.
+            // On a single node, these cases duplicate the corresponding gateway cases.
             End::ServerStops | End::ServerIsKilled | End::NetworkIsPartitioned => !self.is_local,
             _ => true,
         }
@@ -271,7 +271,7 @@ async fn stream_is_sent_when_its_service_has_just_appeared() {
     let mut cluster = Cluster::new(7);
     let gateway = cluster.node("gateway").start().await;
     let app = Gateway::new(&gateway).expose("Stage", METHODS).router();
-    // The gateway looks for the description, and finds none.
+    // The gateway looks up the service description before the service exists.
     let document = Request::get("/openapi.json").body(Body::empty()).unwrap();
     app.clone().oneshot(document).await.unwrap();
     let actor = Actor::default();

@@ -1,4 +1,4 @@
-//! Simulations of voters in virtual time, and their disk.
+//! Voter simulations in virtual time, and the simulated disk that they use.
 
 pub(crate) mod forgetful_disk;
 pub(crate) mod power_loss;

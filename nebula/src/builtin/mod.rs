@@ -93,7 +93,7 @@ pub(crate) async fn other_services_stopped(node: &Node) {
 pub(crate) struct StopHook<T, F> {
     name: &'static str,
     state: Arc<T>,
-    /// Also receives the node, unless the node has been dropped.
+    /// The callback. Also receives the node, unless the node has been dropped.
     stop: fn(Arc<T>, Option<Node>) -> F,
 }
 

@@ -1,4 +1,4 @@
-//! A compiler error that names the remedy where a builder is used as a future.
+//! A custom compile error that suggests the fix when a builder is used as a future.
 //!
 //! Builders such as `Call` implement `IntoFuture`, so they cannot implement `Future`. The
 //! implementation here has a bound that never holds, and the compiler prints the message of that
@@ -19,7 +19,7 @@ pub trait NeedsIntoFuture {
     fn never<T>(&self) -> T;
 }
 
-/// Adds the error to a type that implements `IntoFuture`.
+/// Enables the custom compile error for a type that implements `IntoFuture`.
 macro_rules! not_a_future {
     ([$($generics:tt)*] $builder:ty) => {
         #[doc(hidden)]

@@ -1,4 +1,5 @@
-//! Lookup by name of the contracts that a node serves or calls, and renamed contracts.
+//! A by-name registry of the contracts that a node serves or calls, and support for renamed
+//! contracts.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -189,7 +190,7 @@ mod tests {
         assert!(contracts.find("Users", "put").is_none() && contracts.find("X", "find").is_none());
         contracts.serve(&LATER);
         assert_eq!(contracts.find("Users", "find").unwrap().0.selector(), None);
-        // Without the served contract, that of the client is used.
+        // Once the served contract is withdrawn, lookups fall back to the client's contract.
         contracts.withdraw("Users");
         assert!(contracts.find("Users", "find").is_none());
         contracts.serve(&LATER);

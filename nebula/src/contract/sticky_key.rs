@@ -168,7 +168,7 @@ mod tests {
                 }
             }
             let share = keys / (count + 1);
-            // Six standard deviations of a fair draw.
+            // Six standard deviations, assuming uniform assignment.
             let slack = 6.0 * (share as f64).sqrt();
             prop_assert!((moved as f64 - share as f64).abs() < slack + 1.0, "{moved} of {share}");
         }

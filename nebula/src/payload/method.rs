@@ -21,7 +21,7 @@ pub trait Method: Sized + Send + Sync + 'static {
     const INFO: &'static MethodInfo;
 }
 
-/// One service. Its generated client is its marker.
+/// One service. The generated client type serves as the marker type.
 pub trait Service: Sized + Send + Sync + 'static {
     /// The description of the contract: its names, methods and attributes.
     const INFO: &'static ServiceInfo;

@@ -188,7 +188,8 @@ impl Cache {
         self.with(|config| config.max_bytes = bytes)
     }
 
-    /// Caches replies separately for each caller. All callers without a node count as one caller.
+    /// Caches replies separately for each caller. All callers without a node identity count as one
+    /// caller.
     #[must_use]
     pub fn per_caller(self) -> Self {
         self.with(|config| config.per_caller = true)
@@ -212,7 +213,8 @@ impl Cache {
         self.with(|config| config.single_flight = true)
     }
 
-    /// Settings are changed before the cache is in use, so this creates a new one.
+    /// Returns a new cache with changed settings. Settings are changed only before the cache is in
+    /// use.
     fn with(self, change: impl FnOnce(&mut CacheConfig)) -> Self {
         let mut config = CacheConfig::clone(&self.0.settings.current());
         change(&mut config);

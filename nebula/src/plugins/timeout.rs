@@ -75,7 +75,7 @@ impl Timeout {
         Self::with_limit(Some(millis(limit)))
     }
 
-    /// Sets no limit, except for the [methods](Self::method) that are named.
+    /// Sets no default limit; only methods configured with [`method`](Self::method) have a limit.
     pub fn by_method() -> Self {
         Self::with_limit(None)
     }

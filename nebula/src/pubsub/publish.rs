@@ -70,7 +70,7 @@ impl<'n, E: Event> Publish<'n, E> {
         Self::checked(node, Ok(event))
     }
 
-    /// An event, or the reason why it cannot be published.
+    /// Creates a builder from an event, or from the error that prevents publishing it.
     pub(super) fn checked(node: &'n Node, event: Result<E, PublishError>) -> Self {
         let options =
             Options { waits: false, at_least: 0, acknowledged: false, timeout: DEFAULT_TIMEOUT };
@@ -83,8 +83,8 @@ impl<'n, E: Event> Publish<'n, E> {
         self
     }
 
-    /// Waits until at least this many receivers want the event. Receivers are nodes with
-    /// subscriptions, including this node, and groups with workers.
+    /// Waits until at least this many receivers are subscribed to the event. Receivers are nodes
+    /// with subscriptions, including this node, and groups with workers.
     pub fn at_least(mut self, nodes: usize) -> Self {
         self.options.at_least = nodes;
         self

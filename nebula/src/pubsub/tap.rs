@@ -1,4 +1,4 @@
-//! Taps: copies of the events that this node publishes, for operators.
+//! Event taps, which mirror the events that this node publishes to operators.
 //!
 //! A tap is not a subscriber: publishers neither wait for it nor count it, and a slow tap misses
 //! events.

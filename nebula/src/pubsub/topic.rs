@@ -54,7 +54,7 @@ pub(super) struct Topic {
     pub(super) subscribers: RwLock<LocalSubscriptions>,
     /// The newest event times, if the type has `keep_last`.
     pub(super) newest: Mutex<NewestEventTimes>,
-    /// Whether the key type mismatch warning about a subscribing node was logged.
+    /// Whether a warning about a subscribing node's mismatched key type was already logged.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
     /// Notified when capacity may be available, and when subscribers join or leave. All waiters are
@@ -69,7 +69,7 @@ pub(super) struct Topic {
     pub(super) endings: AtomicU64,
 }
 
-/// Identifies the keys of an event type by their type key and the name of the key field.
+/// A fingerprint of an event's key type, hashed from its type key and the name of the key field.
 fn key_type(type_key: u64, field: &str) -> u64 {
     fnv1a(type_key, field.as_bytes())
 }
@@ -79,7 +79,8 @@ fn key_type(type_key: u64, field: &str) -> u64 {
 pub(super) enum NotPublished {
     /// A queue that may not drop events is full.
     NoRoom,
-    /// An encoding that a receiver needs is missing, or the event itself for local subscriptions.
+    /// The event lacks an encoding that a receiver needs, or the unencoded value that local
+    /// subscriptions need.
     Incomplete,
     /// The node has stopped.
     Stopped,
@@ -127,7 +128,7 @@ impl Topic {
         self.is_published.load(Ordering::Acquire)
     }
 
-    /// The time of an event that is published now, in nanoseconds since the Unix epoch.
+    /// The timestamp for an event published now, in nanoseconds since the Unix epoch.
     pub(super) fn time_of_next(&self, key: &[u8]) -> u64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         self.newest.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
@@ -206,7 +207,8 @@ impl Topic {
         self.has_subscribers.store(self.subscribers.read().len() > 0, Ordering::Relaxed);
     }
 
-    /// The number of nodes that want events with this key, this node included, and of groups with workers.
+    /// The number of nodes subscribed to this key, including this node, plus the number of groups
+    /// with workers.
     pub(super) fn count_wanting(&self, key: &[u8]) -> usize {
         let peers = self.outbox.lock().count_wanting(key);
         peers + usize::from(self.subscribers.read().wants_from(self.this_node.id, key))

@@ -174,7 +174,7 @@ mod tests {
         NodeId::from_bytes([number; 32])
     }
 
-    /// A node that knows these members in their first version.
+    /// Builds a node's view that contains these members, each at its initial record version.
     fn knows(number: u8, members: &[u8]) -> MembershipView {
         MembershipView {
             id: id(number),

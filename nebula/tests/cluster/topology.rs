@@ -85,7 +85,7 @@ fn replicas(count: usize) -> Topology {
     names.fold(Topology::new(), |all, name| all.node(name, ["replica"]).unwrap())
 }
 
-/// Waits until the condition holds. No result depends on how long that takes.
+/// Waits until the condition holds. No assertion depends on how long that takes.
 async fn until(what: &str, holds: impl Fn() -> bool) {
     let wait = async {
         while !holds() {
@@ -97,7 +97,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
         .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
-/// Waits until each of these nodes knows exactly these nodes.
+/// Waits until each node's membership view contains exactly `nodes`.
 async fn wait_for_membership(nodes: &[&Node]) {
     for node in nodes {
         let knows = || node.nodes().len() == nodes.len() && node.mesh().view().is_complete();
@@ -254,7 +254,7 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
     let all = [&r1, &r2, &r3, &web];
     wait_for_membership(&all).await;
     let ledger = LedgerClient::new(&web);
-    // A node without a topology has no conflicts, and votes.
+    // A node without a topology has no conflicts, and counts toward the quorum.
     assert!(ledger.write().quorum(majority()).await.is_ok());
 
     let (old, new) = (replicas(3).hash(), replicas(4).hash());
@@ -281,10 +281,10 @@ async fn majority_is_rejected_until_all_nodes_have_the_same_topology() {
              `Node::reload_topology`"
         )
     );
-    // A node with another topology does not matter if it has no vote.
+    // A topology mismatch is ignored for a node that does not count toward the quorum.
     let one = ledger.write().on(node("r1")).quorum(majority()).await.unwrap();
     assert_eq!(one.required(), 1);
-    // Thresholds that do not count configured nodes still work.
+    // Quorum thresholds that do not depend on the configured node count still work.
     assert!(ledger.write().quorum(at_least(3)).await.is_ok());
     assert!(ledger.write().quorum(available_majority()).await.is_ok());
     // A caller without a topology can count a majority only if the targets agree on a topology.
@@ -378,7 +378,7 @@ async fn warning_about_a_client_without_targets_is_logged_once_per_service() {
     let told = warnings.with("invalid selector `&ledger` on service `Tagged`");
     assert!(told.len() == 1 && told[0].contains("no configured node has the tag"), "{told:?}");
     assert_eq!(warnings.with("on service `Ledger`"), Vec::<String>::new());
-    // With the next topology the check runs again.
+    // Loading another topology runs the check again.
     web.reload_topology(Topology::new().node("r-1", ["ledger"]).unwrap()).unwrap();
     let _client = TaggedClient::new(&web);
     assert_eq!(warnings.with("on service `Tagged`").len(), 1);
@@ -409,7 +409,7 @@ async fn node_rejects_the_names_and_tags_that_a_topology_rejects() {
 }
 
 /// QUO-01, QUO-02, QUO-06, QUO-07, QUO-08 and QUO-10, on `R3`: this node is one of three configured
-/// replicas and serves nothing, and the other two never start.
+/// replicas and runs no services, and the other two never start.
 #[tokio::test(start_paused = true)]
 async fn quorum_is_unreachable_when_no_configured_replica_serves() {
     let mut cluster = Cluster::new();

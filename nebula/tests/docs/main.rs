@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A table: its file, its cases by group, and its numbers of features and complaints.
+/// A conformance table: its file, its cases by group, and its counts of features and pain points.
 struct Table {
     file: &'static str,
-    /// The numbers of the cases. Missing numbers never existed.
+    /// The case numbers by group. Gaps in the numbering were never assigned.
     cases: &'static [(&'static str, &'static [u8])],
     features: u8,
     pains: u8,

@@ -19,7 +19,7 @@ struct Booked {
 /// The outcome of each event, and which subscribers received it.
 #[derive(Default)]
 struct Records {
-    /// When publishing began and ended, and its result.
+    /// The start time, end time and result of each publish.
     published: BTreeMap<u64, (Instant, Instant, Result<usize, PublishError>)>,
     /// How many times workers have handled each event.
     handled: BTreeMap<u64, usize>,
@@ -30,7 +30,7 @@ struct Records {
 struct Reader {
     began: Instant,
     ended: Option<Instant>,
-    /// How often each event has arrived.
+    /// How many times each event was received.
     events: BTreeMap<u64, usize>,
     missed: u64,
 }

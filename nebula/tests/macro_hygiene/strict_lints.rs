@@ -16,7 +16,7 @@ pub trait Public {
     async fn find(&self, id: u64) -> Result<u64, Failure>;
 }
 
-/// Fails.
+/// An application error.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub struct Failure;
 
@@ -26,7 +26,7 @@ impl From<nebula::CallError> for Failure {
     }
 }
 
-/// Fails in several ways.
+/// An error with several variants.
 #[derive(Debug, thiserror::Error, nebula::IntoStatus)]
 pub enum Several<T> {
     /// An application error.
@@ -47,11 +47,11 @@ pub enum Several<T> {
     },
 }
 
-/// Never.
+/// An uninhabited error.
 #[derive(Debug, Clone, Copy, nebula::IntoStatus)]
 pub enum Never {}
 
-/// Fails in one way.
+/// A unit struct error.
 #[derive(Debug, Clone, Copy, nebula::IntoStatus)]
 #[status(code = 404, message = "Not found", public)]
 pub struct Missing;
@@ -94,12 +94,12 @@ mod unused {
 }
 
 nebula::on_nodes!(* {
-    /// Everywhere.
+    /// A function compiled for all nodes.
     #[must_use]
     pub fn everywhere() -> u8 {
         nebula::on_nodes!(if !* { 0 } else if * { 1 } else { 2 })
     }
-    /// There too.
+    /// A module compiled for all nodes.
     pub mod there {}
 } else {
     compile_error!("is left out");

@@ -35,13 +35,13 @@ fn cluster() -> Cluster {
     Cluster::new(1)
 }
 
-/// Takes the lines that were logged since the last call, and returns those with this text.
+/// Drains the lines logged since the last call, and returns those that contain `with`.
 fn take_lines(with: &str) -> Vec<String> {
     let log = String::from_utf8(LOG.take()).unwrap();
     log.lines().filter(|line| line.contains(with)).map(str::to_owned).collect()
 }
 
-/// Declares the same trait in a module of each name.
+/// Declares one module per name, each containing the same trait.
 macro_rules! queues {
     ($($module:ident)*) => {$(
         mod $module {

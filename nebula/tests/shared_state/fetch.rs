@@ -1,4 +1,4 @@
-//! A node that joins fetches many entries.
+//! Initial sync of a large map to a joining node.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +10,7 @@ use nebula::testing::Cluster;
 const MAP: Key<Map<u64, u64>> = Key::new("map");
 const ENTRIES: u64 = 5000;
 
-/// Counts the entries when it is first woken, which is when the map can be read again.
+/// A waker that counts the entries on its first wake-up, when the map becomes readable again.
 struct CountOnFirstWake(Map<u64, u64>, OnceLock<usize>);
 
 impl Wake for CountOnFirstWake {

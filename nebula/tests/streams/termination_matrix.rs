@@ -1,6 +1,6 @@
 //! Every way a streaming call can terminate, in every phase, for every kind of stream, and for
-//! every location of the service. Each part ends within its time limit, and the error correctly
-//! reports whether the method ran.
+//! every location of the service. Each side of the call must finish within its time limit, and the
+//! error must correctly report whether the method ran.
 
 mod parts;
 
@@ -14,7 +14,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE: Duration = Duration::from_secs(3);
-/// The timeout for calls that another cause is expected to terminate.
+/// The timeout for calls that are expected to terminate for another reason.
 const LONG_TIMEOUT: Duration = Duration::from_secs(100);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -63,7 +63,7 @@ enum Location {
 }
 
 impl Cause {
-    /// The time within which each part must end.
+    /// The time limit for each side of the call to finish.
     fn limit(self) -> Duration {
         match self {
             // A timer that is not reset by each item may need two periods.
@@ -230,7 +230,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
     let is_true = match ended.as_ref().map_or_else(CallError::executed, |_| Executed::Yes) {
         Executed::Yes => has_run,
         Executed::No => !has_run,
-        // Valid only if no reply can have arrived, and no item has.
+        // Valid only if no reply could have been received and no item was received.
         Executed::Unknown => {
             let is_unanswered =
                 case.end.limit() > 10 * SECOND || (case.end == Cause::Stall && has_run);

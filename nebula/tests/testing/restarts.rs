@@ -29,7 +29,7 @@ async fn crash_sends_no_goodbye_and_stops_running_calls() {
     assert!(!cluster.is_running(&db) && cluster.is_running(&web));
     assert_eq!(told.recv().await, Some("dropped"));
     assert_eq!(died.elapsed(), ms(0));
-    // The other nodes detect the crash themselves, and the caller cannot know how far its call got.
+    // The other nodes must detect the crash themselves, and the outcome of the call is unknown.
     assert_eq!(known(&web), ["db", "web"]);
     cluster.settle().await;
     assert!(died.elapsed() > ms(1000));
@@ -67,7 +67,7 @@ async fn restart_with_the_same_key_is_the_same_node() {
     let mut life = web.mesh().record(&id).unwrap().incarnation;
     let mut db = db;
     for count in 0..5 {
-        // The restart comes before the crash is noticed, or after it.
+        // Restart both before and after the crash is detected.
         cluster.kill(&db);
         if count % 2 == 1 {
             cluster.settle().await;
@@ -78,7 +78,7 @@ async fn restart_with_the_same_key_is_the_same_node() {
         let now = web.mesh().record(&id).unwrap().incarnation;
         assert!(now > life, "an old incarnation reappeared");
         life = now;
-        // The service is the same value as before.
+        // The restarted node reuses the same service instance.
         assert_eq!(notes.keep("after".into()).await, Ok(count + 2));
     }
     // No delayed message resurrects an old generation.
@@ -138,8 +138,7 @@ async fn changed_clock_does_not_prevent_a_restart() {
     let db = cluster.restart(&db).await;
     assert_eq!(usable(&db).await, ahead + 1, "incarnations must increase");
 
-    // A node that is declared dead while it runs increases its generation beyond the number in its
-    // file.
+    // A running node that is declared dead increases its generation beyond the persisted value.
     for _ in 0..2 {
         cluster.partition(&[&db], &[&web, &third]);
         cluster.settle().await;
@@ -231,7 +230,7 @@ async fn restarted_node_has_its_original_seeds() {
     cluster.settle().await;
     assert_eq!(known(&first), ["first", "fourth", "second", "third"]);
 
-    // A node with configured seeds gets no others.
+    // A node with explicitly configured seeds gets no additional seeds.
     for node in [&first, &second, &third] {
         cluster.kill(node);
     }

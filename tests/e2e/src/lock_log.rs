@@ -64,13 +64,13 @@ pub struct Grant {
     pub lock: String,
     /// The fencing token.
     pub token: u64,
-    /// The client did not hold the lock before this time.
+    /// The request time, a lower bound on when the client acquired the lock.
     pub asked: u64,
-    /// The client acquired the lock before this time.
+    /// An upper bound on when the client acquired the lock.
     pub granted: u64,
-    /// The client still held the lock at this time or later.
+    /// A lower bound on the last time at which the client held the lock.
     pub held_until: u64,
-    /// The lock's register first rejected the token before this time.
+    /// An upper bound on when the lock's register first rejected the token.
     pub refused: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The size of a test in each profile of `.config/nextest.toml`.
+//! Scales tests according to the profiles in `.config/nextest.toml`.
 
 use std::env;
 
@@ -18,7 +18,7 @@ pub fn by_profile<T>(quick: T, ci: T, nightly: T) -> T {
 /// Returns the number in this environment variable, such as a seed to replay.
 ///
 /// # Panics
-/// If the variable is set to something else.
+/// If the variable is set but is not a number.
 pub fn env_number(variable: &str) -> Option<u64> {
     let text = env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text:?}")))

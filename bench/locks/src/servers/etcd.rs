@@ -1,4 +1,4 @@
-//! Three members of etcd on free ports of the loopback interface, with the default settings.
+//! A three-member etcd cluster on free loopback ports, with the default settings.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Child, Command, Stdio};

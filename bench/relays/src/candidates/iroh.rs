@@ -39,7 +39,7 @@ impl Product for Iroh {
     type IdleNode = Endpoint;
     type Client = Client;
 
-    /// The contact is the certificate, in hexadecimal.
+    /// Starts the relay. The returned contact string is its hex-encoded certificate.
     async fn relay() -> Result<(Server, String), Failure> {
         let made = rcgen::generate_simple_self_signed([RELAY_IP.to_string()])?;
         let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());

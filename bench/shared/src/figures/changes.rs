@@ -11,7 +11,7 @@ use crate::redis;
 /// The number of rounds.
 const ROUNDS: usize = 10;
 const WATCHERS: usize = 4;
-/// The targets in ms.
+/// The latency targets, in ms.
 const P50: f64 = 25.0;
 const P99: f64 = 60.0;
 

@@ -12,7 +12,7 @@ const NEWCOMERS: usize = 9;
 /// The target in ms.
 const TARGET: f64 = 200.0;
 
-/// Measures new nodes joining a fully populated node.
+/// Measures the initial sync of new nodes from a node that has all entries.
 ///
 /// # Errors
 /// A process fails, or a joining node lacks entries.

@@ -1,5 +1,5 @@
-//! Tracks entries sequentially on one node, and measures their propagation delay to watchers on
-//! other nodes.
+//! Adds `Presence` entries sequentially on one node, and measures their propagation delay to
+//! watchers on other nodes.
 
 use harness::Failure;
 use harness::delays::{GAP, LIMIT, ROUND, now, since};
@@ -33,7 +33,7 @@ impl Changes {
     }
 }
 
-/// The numbers of the entries that have arrived, each with its delay.
+/// The sequence number and propagation delay of each received entry.
 pub(super) struct Delays(UnboundedReceiver<(u64, f64)>);
 
 impl Delays {

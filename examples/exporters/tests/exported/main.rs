@@ -37,7 +37,7 @@ const ABSENT_METRICS: [&str; 12] = [
     "nebula_shared_storage_failing",
 ];
 
-/// The failed calls for an unknown article.
+/// The counter of calls that failed because of an unknown article.
 const FAILED: &str = "nebula_calls_total{service=\"Stock\",method=\"left\",outcome=\"failed\"}";
 
 const GUIDE: &str = include_str!("../../../../docs/guide/observability.md");

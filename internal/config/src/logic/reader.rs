@@ -301,7 +301,7 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
         let read = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
         let read = read.map_err(|error| error.at(&self.table.key.field(name), node))?;
         if !self.fields.is_empty() {
-            // The derive reads a key as an enum with a variant for each field.
+            // Serde's derive deserializes a key as an enum with one variant per field.
             self.table.note_field(name, &discriminant(&read));
         }
         Ok(Some(read))

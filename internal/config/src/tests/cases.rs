@@ -1,4 +1,4 @@
-//! Tests the guarantees of a configuration, with their numbers in the conformance list (CFG).
+//! Tests the configuration guarantees. `CFG-n` refers to a case in the conformance list.
 
 use super::*;
 use crate::logic::parse::parse_text;
@@ -103,7 +103,7 @@ fn sum(cell: &ConfigCell) -> i64 {
 }
 
 /// CFG-8: a custom merge runs once for each layer, and at run time once for each update. Its result
-/// is not merged again: `plus` is not in it.
+/// is not merged again, so it does not contain `plus`.
 #[test]
 fn custom_merge_runs_once_for_each_layer_and_runtime_update() {
     let cell = ConfigCell::new(vec![
@@ -128,7 +128,7 @@ fn custom_merge_runs_once_for_each_layer_and_runtime_update() {
     assert_eq!(sum(&cell), 121);
 }
 
-/// Updates that are no longer stored separately still apply until a reset.
+/// Updates that have been compacted still apply until a reset.
 #[test]
 fn custom_merge_accepts_any_number_of_updates() {
     let cell = ConfigCell::new(vec![ConfigChange::Sections(adding())]).unwrap();
@@ -320,7 +320,7 @@ async fn config_change_wakes_a_waiting_watcher() {
     assert_eq!(seen.unwrap().per_second, 5);
 }
 
-/// Of two plans from one state, only the first can be committed.
+/// If two changes are planned from the same state, only the first can be committed.
 #[test]
 fn stale_plan_is_rejected() {
     let cell = cell(vec![]);
@@ -403,7 +403,7 @@ fn start_and_runtime_values_for_an_unknown_plugin_are_rejected() {
     assert_eq!(cell.get::<Limit>(&limits).unwrap().per_second, 9);
 }
 
-/// Unused keys are listed once, with a similar known key.
+/// Each unused key is listed once, with a similar known key as a suggestion.
 #[test]
 fn unused_keys_are_reported_with_suggestions() {
     let cell = cell(vec![file("decimls = 3\n[pool]\nmaxx = 1")]);

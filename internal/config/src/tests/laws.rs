@@ -209,7 +209,8 @@ proptest! {
         prop_assert_eq!(&*store(&cell), &expected);
     }
 
-    /// No variable causes a panic. A string field receives the text unchanged, unless it is quoted.
+    /// No environment variable causes a panic. A string field receives the raw value, unless it is
+    /// quoted.
     #[test]
     fn environment_variables_never_panic_and_strings_keep_their_text(names in prop::collection::vec("U__[A-C_]{0,6}", 0..4), raw in ".{0,12}|[\\[\\]{}=\"'0-9a.,\\-+: \n]{0,12}") {
         let variables = names.iter().map(|name| (name.into(), raw.clone().into()));

@@ -40,7 +40,8 @@ const COMMAND_QUEUE_CAPACITY: usize = 16;
 pub struct LifecycleHandle {
     commands: mpsc::Sender<LifecycleRequest>,
     cell: Arc<StatusCell>,
-    /// Weak, because the service may hold its own lifecycle. The driver holds the strong reference.
+    /// Weak, because the service may hold its own lifecycle handle. The driver holds the strong
+    /// reference.
     managed: Weak<dyn ManagedService>,
     driver: AbortHandle,
 }

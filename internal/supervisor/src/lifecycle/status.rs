@@ -12,8 +12,8 @@ use nebula_util::text::Safe;
 /// The maximum length of the invalid input quoted in an error, in bytes.
 const MAX_QUOTED_BYTES: usize = 64;
 
-/// The desired state of a service. The actual state, [`ServiceState`], follows asynchronously and
-/// may never reach it.
+/// The desired state of a service. The actual state, [`ServiceState`], converges to it
+/// asynchronously and may never reach it.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum DesiredState {
     /// Started, and accepting calls.

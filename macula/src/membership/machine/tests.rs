@@ -121,7 +121,7 @@ fn suspicious() -> (MembershipMachine, Instant, Member) {
     (one, now, member(2))
 }
 
-/// Returns a packet of node 2 in its present incarnation and generation.
+/// Returns a packet from node 2 with its current incarnation and generation.
 fn packet_of(two: &mut MembershipMachine, now: Instant) -> Bytes {
     let told = run(two, None, now, now + 2 * SECOND);
     packets_to(&told, 1).pop().unwrap()
@@ -189,8 +189,8 @@ fn asks_for(news: &MembershipOutput, member: &Member) -> bool {
     )
 }
 
-/// Failed probes alone do not make a node dead. A node that answers a ping on its connection
-/// remains a member, and is pinged again as long as the probes fail.
+/// Failed probes alone do not get a node declared dead. A node that answers a ping on its
+/// connection remains a member, and is pinged again as long as the probes fail.
 #[test]
 fn suspect_is_pinged_before_it_is_declared_dead() {
     let (mut one, mut now, two) = suspicious();
@@ -227,7 +227,7 @@ fn lost_members_are_contacted_again_but_those_that_left_are_not() {
     run(&mut one, Some(MembershipInput::Left(member(5))), now, now);
     let mut sought = std::collections::BTreeSet::new();
     for second in 1..=100_u32 {
-        // A known member connects, so that the node is not alone.
+        // A known member connects, so that the node is not isolated.
         let alive = MembershipInput::Alive(Member { generation: second.into(), ..member(2) });
         let moment = now + second * SECOND;
         for news in run(&mut one, Some(alive), moment, moment) {
@@ -336,7 +336,7 @@ fn member_that_answers_no_probes_is_pinged_at_a_constant_rate() {
     assert!(asked[50..].iter().all(|times| (1..=3).contains(times)), "pings per second: {asked:?}");
 }
 
-/// A cluster at its limit accepts no further node from any source. Its members can still restart.
+/// A cluster at its size limit admits no new node from any source. Its members can still restart.
 #[test]
 fn full_cluster_accepts_no_further_nodes() {
     let (now, mut one) = (start(), MembershipMachine::new(member(1), 1, 2));

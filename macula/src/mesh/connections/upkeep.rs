@@ -94,7 +94,7 @@ impl MeshInner {
                 let peer = channel.link.peer.id;
                 let change = channel.check_health();
                 if channel.link.has_hidden_node && !self.is_hidden {
-                    // The peer calls this node, never the other way round.
+                    // The peer is a hidden node: it calls this node, but is never called.
                     if matches!(change, PeerHealthChange::Ended) {
                         channel.link.close();
                     }
@@ -112,7 +112,7 @@ impl MeshInner {
                 lost |= matches!(change, PeerHealthChange::FellSilent | PeerHealthChange::Ended);
             }
             if lost {
-                // The same failure may affect other peers: a machine, a switch, a deployment.
+                // Other peers may share the failure domain: a machine, a switch or a deployment.
                 channels.iter().for_each(|channel| channel.check_peer());
             }
         }
@@ -204,9 +204,9 @@ impl MeshInner {
         });
     }
 
-    /// Closes the connection to a node that has left or died, or is reported to have. The goodbye
-    /// may overtake the node's last replies, so this waits for them. If the node is alive after
-    /// all, it may just have sent a request, whose caller must receive an error. An unresponsive
+    /// Closes the connection to a node that has left or died, or is reported to have. The leave
+    /// message may overtake the node's last replies, so this waits for them. If the node is in fact
+    /// alive, it may just have sent a request, whose caller must receive an error. An unresponsive
     /// connection is closed immediately.
     pub(in crate::mesh) fn close_after_replies(&self, channel: Arc<Channel>) {
         if channel.is_silent() {

@@ -47,7 +47,7 @@ impl SocketInbox {
         }
         let due = match delay {
             Duration::ZERO => None,
-            // A due time that overflows means never.
+            // If the due time overflows, the datagram is never delivered.
             delay => match Instant::now().checked_add(delay) {
                 None => return,
                 due => due,

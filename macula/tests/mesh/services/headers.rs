@@ -10,7 +10,7 @@ use super::*;
 const ECHO: u64 = 10;
 const FAILS: u64 = 11;
 
-/// Echoes the body, and the headers under changed names, once `may_end` allows it.
+/// Echoes the body, and the headers with reversed keys, once `may_end` allows it.
 #[derive(Default)]
 struct Recorder {
     received: Mutex<Vec<Headers>>,

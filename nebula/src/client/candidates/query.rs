@@ -1,6 +1,7 @@
 //! Finds the nodes that are currently eligible for a method, and why each other node is excluded.
 //!
-//! Calls and the functions that only inspect a call share this code, so that they agree.
+//! Call routing and the functions that only inspect a call share this code, so that their results
+//! agree.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

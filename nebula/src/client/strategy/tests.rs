@@ -1,5 +1,5 @@
-//! Helpers that the tests of the strategies share: every set of results of a few nodes, in every
-//! order.
+//! Shared helpers for the strategy tests: enumerates every combination of results from a few nodes,
+//! in every arrival order.
 
 mod exhaustive;
 mod harness;
@@ -11,12 +11,12 @@ use crate::client::error::attempt_log::AttemptLog;
 /// The result of one node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum NodeResult {
-    /// A value that counts.
+    /// A value that the predicate accepts.
     Success,
     /// A failure. For nodes with an even index it is a value that the predicate rejects, for the
     /// others a failed call for which the predicate wrongly returns true.
     Failure,
-    /// No reply until the deadline.
+    /// No reply before the deadline.
     Nothing,
 }
 

@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// The length of a version 00 header, in characters.
 const LENGTH: usize = 55;
 const SAMPLED: u8 = 1;
-/// The trace id is random.
+/// The flag that marks the trace id as random.
 const RANDOM: u8 = 2;
 /// Unknown flags are not propagated.
 const FLAGS: u8 = SAMPLED | RANDOM;
@@ -33,7 +33,7 @@ impl TraceContext {
         Self { trace: trace.to_be_bytes(), span: span.to_be_bytes(), flags: FLAGS }
     }
 
-    /// A child span in the same trace, sampled if this one is. It has another id.
+    /// A child span with a new span id in the same trace, sampled if this span is.
     pub fn child(&self, mut random: impl FnMut() -> u64) -> Self {
         let parent = u64::from_be_bytes(self.span);
         let mut span = random();
@@ -105,7 +105,7 @@ fn read(text: &[u8]) -> Option<TraceContext> {
     let fits = match version {
         0xff => false,
         0 => more.is_empty(),
-        // Additions of later versions follow after another dash.
+        // Later versions append their extra fields after another dash.
         _ => more.first().is_none_or(|byte| *byte == b'-'),
     };
     let dashes = [2, 35, 52].into_iter().all(|at| known.get(at) == Some(&b'-'));

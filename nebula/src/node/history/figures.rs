@@ -35,7 +35,7 @@ impl PastFigures {
     pub const STEP: Duration = Duration::from_secs(15);
 }
 
-/// The last steps, the oldest first.
+/// The most recent time steps, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct MetricsLog {
     steps: VecDeque<PastFigures>,

@@ -129,7 +129,7 @@ impl WorkerBalancer {
         })
     }
 
-    /// Forgets all in-flight probes.
+    /// Clears all in-flight probes.
     pub(crate) fn clear_probes(&mut self) {
         let asked = self.all.values_mut().filter(|worker| worker.state == WorkerState::Asked);
         asked.for_each(|worker| worker.state = WorkerState::Busy);

@@ -1,4 +1,4 @@
-//! Reconfigures a running service, all or nothing, and restarts plugins while the service receives
+//! Reconfigures a running service atomically, and restarts plugins while the service receives
 //! calls.
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Instance {
         let changed = planned.changed().to_vec();
         let committed = self.config.commit(planned)?;
         let Some(reporter) = self.plugin_set.lock().reporter.clone() else { return Ok(()) };
-        // The lowest plugin is notified first.
+        // The innermost plugin is notified first.
         let mut notified = self.entries();
         notified.reverse();
         notified.retain(|entry| {
@@ -115,8 +115,8 @@ impl Instance {
     }
 }
 
-/// A guard for the restart of some plugins. While it exists, no call is admitted if calls pass
-/// through one of them. If it is dropped before all plugins have started again, the service fails.
+/// A guard held while plugins restart. If any of them has call hooks, no call is admitted while the
+/// guard exists. If the guard is dropped before all plugins have restarted, the service fails.
 pub(super) struct PluginRestartGuard<'h> {
     instance: &'h Instance,
     entries: &'h [Arc<InstalledPlugin>],
@@ -137,7 +137,7 @@ impl Instance {
         PluginRestartGuard { instance: self, entries, reporter, is_complete: false }
     }
 
-    /// Makes the service fail, because a stopped plugin did not start again.
+    /// Marks the service as failed, because a stopped plugin did not restart.
     fn fail_service(&self, reporter: &FailureReporter, who: &str, message: &str) {
         // Plugins that are added from now on are started with the others, before calls pass through
         // them.
@@ -169,7 +169,7 @@ impl PluginRestartGuard<'_> {
 impl Drop for PluginRestartGuard<'_> {
     fn drop(&mut self) {
         if !self.is_complete {
-            // This has no effect after an earlier report.
+            // No-op if a failure was already reported.
             let message = "not all stopped plugins were restarted";
             self.instance.fail_service(self.reporter, SERVICE, message);
         }

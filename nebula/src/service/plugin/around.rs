@@ -1,4 +1,4 @@
-//! Calls inside the `around` hooks of plugins.
+//! The view of a call that a plugin's `around` hook receives.
 
 use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};

@@ -13,7 +13,8 @@ use crate::shared::handle::private::OpenObject;
 use crate::shared::key_forms::KeyReader;
 use crate::shared::{Key, SharedError, SharedObject, Watch};
 
-/// A replicated counter (a CRDT) that all nodes can add to concurrently. Every addition counts.
+/// A replicated counter (a CRDT) that all nodes can add to concurrently. Concurrent additions never
+/// overwrite each other.
 ///
 /// The counter starts at 0, and wraps around at the limits of an `i64`. It cannot enforce a lower
 /// bound, such as for the number of tickets left: two nodes could take the last one concurrently.

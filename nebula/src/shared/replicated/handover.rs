@@ -33,7 +33,8 @@ pub(crate) async fn hand_over(node: &Node) {
     }
 }
 
-/// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the code of replicas into every program.
+/// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the
+/// replication code into every program.
 pub(super) struct HandOver(pub(super) fn(&Node) -> BoxFuture<'_, ()>);
 
 pub(super) async fn hand_over_replica(node: &Node) {

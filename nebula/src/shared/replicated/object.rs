@@ -89,7 +89,7 @@ impl ReplicatedObject {
         })
     }
 
-    /// The number of keys that this program can read.
+    /// The number of keys that this program can decode.
     pub(super) fn len(&self) -> usize {
         self.handle.with_keys(|state, keys| {
             let objects = &state.replica.store.objects;
@@ -121,7 +121,7 @@ impl ReplicatedObject {
             hub.with(|state| match state.is_synced {
                 true => {
                     let mut missing = state.sources.expected(is_there);
-                    // Another node may have what was lost.
+                    // Another node may have a copy of the lost state.
                     let lost = state.sources.lost(is_there).filter(|_| !others.is_empty());
                     missing.extend(lost);
                     Some(missing).filter(|missing| !missing.is_empty())

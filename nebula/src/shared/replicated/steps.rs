@@ -1,4 +1,4 @@
-//! Incremental copies and merges, between whose steps the application can read and write.
+//! Incremental copies and merges. The application can read and write between steps.
 //!
 //! A small operation takes one step on the calling task. Larger ones run on a blocking thread,
 //! which continues if that task is dropped.

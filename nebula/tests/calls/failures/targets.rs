@@ -1,4 +1,4 @@
-//! The nodes that a call reaches.
+//! Tests which nodes a call is routed to.
 
 use macula::identity::NodeId;
 use nebula::call::{CallError, Executed};

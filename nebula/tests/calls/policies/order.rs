@@ -78,7 +78,7 @@ async fn least_loaded_avoids_busy_nodes_including_its_own() {
     }
 }
 
-/// Calls to the same node share packets.
+/// Routing concurrent calls to the same node lets them be batched into shared packets.
 #[tokio::test(start_paused = true)]
 async fn concurrent_calls_go_to_the_same_node_when_the_method_is_known_to_be_quick() {
     let mut cluster = Cluster::new();
@@ -127,7 +127,7 @@ async fn closest_chooses_the_shortest_round_trip() {
     let who = WhoClient::new(&web);
     assert_eq!(counts(&answers(&who, Policy::Closest, 50).await), [("b", 50)].into());
     assert_eq!(who.write().on(!node("b")).policy(Policy::Closest).await.unwrap(), "c");
-    // A hedge continues in this order, with the second closest node.
+    // A hedged request follows the same order, so it goes to the second closest node.
     near.hang(true);
     let hedged = who.read().policy(Policy::Closest).hedge().await.unwrap();
     assert_eq!(hedged, "c");

@@ -58,7 +58,7 @@ trait Borrows {
     }
 }
 
-/// The same contract as an earlier release had to write it.
+/// The same contract with owned types, as an earlier release required.
 #[service(global, name = "Echo")]
 trait Owns {
     #[api]

@@ -171,7 +171,7 @@ async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
     assert_eq!(seen.iter().filter(|note| note.ends_with("ends")).count(), 4);
 }
 
-/// A plugin that failed to restart is started again with the service, and not by the next
+/// A plugin that failed to restart is started again when the service restarts, not by the next
 /// operation.
 #[tokio::test(start_paused = true)]
 async fn plugin_can_be_removed_while_the_restart_of_another_fails() {

@@ -1,4 +1,4 @@
-//! Calls that their first node rejects or does not answer.
+//! Calls that are rejected or left unanswered by the first node tried.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -190,7 +190,7 @@ async fn idempotent_call_whose_method_is_stopped_goes_to_another_node() {
     for from in [&old, &web] {
         let desk = DeskClient::new(from);
         until("both providers are discovered", || desk.book(1).available_nodes().len() == 2).await;
-        // Some of these calls begin on the other node.
+        // Some of these calls are routed to the old node first.
         let mut stopped = 0;
         for number in 0..12 {
             assert_eq!(desk.ask("why".into()).await.unwrap(), "\"why\" answered by new");

@@ -65,7 +65,7 @@ fn patches() -> impl Strategy<Value = Patch> {
 
 fn ops() -> impl Strategy<Value = Op> {
     let names = || kinds().prop_map(|kind| if kind == 7 { "nobody" } else { name(kind) });
-    // Most plugins without a configuration get none.
+    // Non-configurable plugins are usually added without a configuration.
     let sized = |(kind, size, anyway)| (kind, if kind == 1 || anyway { size } else { None });
     let size = prop::option::weighted(0.3, sizes());
     let added = (kinds(), size, prop::bool::weighted(0.2)).prop_map(sized);
@@ -245,7 +245,7 @@ impl Fixture {
                 }
                 done = case.step(step).await;
             }
-            // The next case must find the node in the same state as this one.
+            // Restore the node's initial state for the next case.
             let ended = case.end().await;
             ends.store(true, SeqCst);
             done.and(ended)

@@ -4,8 +4,8 @@
 //!
 //! `NODE_ADVERTISE` overrides the advertised address. `NODE_TOPOLOGY` lists the servers that count
 //! toward a majority, separated by spaces. `NODE_VERSION` sets the version of the ledger, which is
-//! then managed through [`Ops`](e2e::Ops). With `NODE_RELEASE` (`old` or `new`) the server takes
-//! orders as that release.
+//! then managed through [`Ops`](e2e::Ops). `NODE_RELEASE` (`old` or `new`) makes the server run
+//! that release of the order service.
 
 use std::alloc::System;
 use std::env;

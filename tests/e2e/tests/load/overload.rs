@@ -1,4 +1,5 @@
-//! A service at twice its capacity runs as many calls as before, and sheds the rest immediately.
+//! A service under twice the load that it can handle keeps its throughput, and sheds the excess
+//! calls immediately.
 
 use std::time::Duration;
 

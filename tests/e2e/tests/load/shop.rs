@@ -7,7 +7,7 @@ use nebula::prelude::*;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The limits of each method for running and for queued calls.
+/// The per-method limits on concurrent and queued calls.
 pub(crate) const MAX_CONCURRENT: usize = 8;
 pub(crate) const MAX_QUEUED: usize = 16;
 
@@ -45,7 +45,7 @@ impl ShopHandler {
         *self.0.borrow()
     }
 
-    /// Returns a receiver of the count, to wait for a value.
+    /// Returns a watch receiver for the handler counts.
     pub(crate) fn watch(&self) -> watch::Receiver<Count> {
         self.0.subscribe()
     }

@@ -43,7 +43,7 @@ impl Calls {
     }
 }
 
-/// Returns how many calls of each kind a server has begun.
+/// Returns the total number of calls that a server has started, across all kinds.
 fn begun(site: &Site, server: &Process) -> usize {
     ["find", "add", "add_slowly"].map(|method| site.executions(server.name(), method)).iter().sum()
 }

@@ -1,4 +1,4 @@
-//! A simulated node: the real table, with events that perform the same steps as the tasks of
+//! A simulated node: the real actor table, driven by events that mirror the tasks in
 //! `nebula/src/keyed`.
 
 mod turns;
@@ -41,13 +41,14 @@ struct Actor {
 #[derive(Default)]
 pub(super) struct ShardLock {
     token: u64,
-    /// The node, its incarnation, and the grant, of which each actor and claim has a clone.
+    /// The holder's node index, incarnation and lock grant. Each actor and claim holds a clone of
+    /// the grant.
     holder: Option<(usize, u64, Arc<u64>)>,
     /// When the holder's lease expires, and when the voters grant the lock to another node.
     ends: Option<(u64, u64)>,
 }
 
-/// A task of some node.
+/// Identifies a task on a node.
 #[derive(Clone, Copy)]
 pub(super) struct Task {
     node: usize,
@@ -82,9 +83,9 @@ pub(super) struct Node {
     queued: Vec<Arc<Call>>,
     pub(super) is_shutting_down: bool,
     pub(super) ended_at: Option<u64>,
-    /// The time from which all observers know this incarnation.
+    /// The time at which all observers have discovered this incarnation.
     pub(super) known_from: u64,
-    /// The time from which this node has a connection to each node.
+    /// The time at which this node's connection to each node is established.
     pub(super) connected_from: [Option<u64>; NODES],
 }
 
@@ -149,7 +150,8 @@ impl World {
         calls.chain(queued.iter().map(|call| **call)).for_each(|call| self.lose(call));
     }
 
-    /// The node no longer reaches the voters. Its last renewal was sent up to a second ago.
+    /// Stops lease renewal because the voters are unreachable. The node's last renewal was sent up
+    /// to a second ago.
     pub(super) fn stop_renewing(&mut self, node: usize) {
         let renewed = self.now.saturating_sub(self.rng.random_range(0..1000));
         let [lease, expiry] = [LEASE_DURATION, EXPIRES_AFTER].map(|it| it.as_millis() as u64);

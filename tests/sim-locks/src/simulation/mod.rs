@@ -1,9 +1,9 @@
 //! Three Raft voters, three nodes that contend for one lock, and random faults, in simulated time.
 //!
-//! The voters run a minimal Raft that sends its whole log each time. The table and the leases are
-//! the real ones. After each event two invariants must hold: a session that a node relies on
-//! exists, and at most one node believes that it holds the lock. Each session rule is also disabled
-//! once, and the simulation must detect that.
+//! The voters run a minimal Raft that sends its whole log each time. The lock table and the leases
+//! use the production code. After each event two invariants must hold: every session that a node
+//! relies on exists, and at most one node believes that it holds the lock. Each session rule is
+//! also disabled in turn, and the simulation must detect the resulting violation.
 
 mod nodes;
 mod rolling;
@@ -15,7 +15,7 @@ use self::world::{Fault, World};
 /// The simulated duration of a run, in seconds.
 const RUN_SECONDS: u64 = 40;
 
-/// The first of these runs that violates an invariant.
+/// The first seed whose run violates an invariant, with the violation.
 fn first_failure(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
     seeds.find_map(|seed| Some((seed, World::new(seed, fault).run(RUN_SECONDS).err()?)))
 }

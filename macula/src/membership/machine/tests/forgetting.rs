@@ -1,4 +1,4 @@
-//! Tests which nodes are remembered, and for how long.
+//! Tests which nodes the membership state machine retains, and for how long.
 
 use super::super::*;
 use crate::membership::claims::MemberClaim;
@@ -13,7 +13,7 @@ fn member(n: u16) -> Member {
     Member { id: NodeId::from_bytes(id), addr, generation: 1 }
 }
 
-/// A machine, its clock, and its emitted events.
+/// A membership state machine, its clock, and its emitted events.
 struct Node {
     machine: MembershipMachine,
     now: Instant,
@@ -33,7 +33,7 @@ impl Node {
         self.machine.flush(self.now, &mut news);
     }
 
-    /// Returns the number of remembered nodes, including dead ones.
+    /// Returns the number of known nodes, including dead ones.
     fn known(&self) -> usize {
         self.machine.foca.iter_membership_state().len()
     }

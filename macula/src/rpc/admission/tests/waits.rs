@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Runs as many calls as a new gate samples, each of which holds its slot for `held`.
+/// Runs enough calls to fill a new gate's initial sample. Each call holds its slot for `held`.
 async fn sample_hold_time(gate: &Arc<Gate>, held: Duration) {
     for _ in SAMPLED_FROM..=255 {
         let running = admitted(gate);
@@ -68,7 +68,7 @@ async fn queue_rejects_no_calls_when_samples_are_few_or_stale() {
         }
         drop(running);
     }
-    // The first of these calls began before a new sample was requested.
+    // The first of these calls starts before the gate requests a new sample.
     for calls in 0..=8 {
         let running = admitted(&gate);
         assert!(matches!(gate.enter_for(|| 150 * MS), Entry::Queued(_)), "{calls} later");
@@ -144,7 +144,7 @@ async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_rejected(
     let mut rng = rand::rngs::StdRng::seed_from_u64(21);
     let gate = Gate::new(1, 30);
     sample_hold_time(&gate, HELD).await;
-    // The running call and its end; the waiting calls with their deadlines.
+    // The running call with its finish time, and the queued calls with their deadlines.
     let mut running: Option<(Instant, Permit)> = None;
     let mut line = std::collections::VecDeque::<(Instant, BoxFuture<'static, Permit>)>::new();
     let (mut waited, mut sent_away, mut full) = (0, 0, 0);
@@ -172,7 +172,7 @@ async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_rejected(
                 (Entry::Refused { .. }, Some(_)) if line.len() == 30 => full += 1,
                 (Entry::Refused { .. }, Some((until, _))) => {
                     let wait = *until - now + HELD * line.len() as u32;
-                    // The running call counts in full.
+                    // The estimate includes the running call's full hold time.
                     assert!((wait + HELD) * 5 / 4 + HELD > left, "step {step}");
                     sent_away += 1;
                 }

@@ -68,7 +68,7 @@ pub(crate) enum Content {
 /// The reply to a [`Message`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Answer {
-    /// The receiver has seen the sender's changes up to this number.
+    /// The receiver has seen the sender's changes up to this sequence number.
     Seen(u64),
     /// The receiver cannot apply the changes yet, because it lacks changes that they depend on.
     Behind,
@@ -231,8 +231,8 @@ impl ExchangeProtocol for ReplicatedState {
 
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>> {
         let new = self.peers.set(listed, drop);
-        // After a partition, new peers may have changes of departed nodes. Different nodes choose
-        // different peers.
+        // After a partition, new peers may hold changes made by departed nodes. Different nodes
+        // pick different peers to fetch from.
         let chosen = self.replica.writer() as usize % new.len().max(1);
         self.ahead = self.ahead.or(new.get(chosen).map(|node| node.id));
         new

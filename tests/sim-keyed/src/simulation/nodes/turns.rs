@@ -224,7 +224,7 @@ impl World {
             return self.refuse(node, turn);
         };
         if object.version != row.version {
-            // The actor discards itself.
+            // The actor's version is stale, so it deactivates itself.
             self.outcome.refused_writes += 1;
             return self.refuse(node, turn);
         }
@@ -232,14 +232,14 @@ impl World {
         row.version = object.version;
         self.outcome.calls += 1;
         self.reply(node, call, true);
-        // Some calls are aborted at their end, which deactivates the actor.
+        // Some calls are aborted just before they complete, which deactivates the actor.
         let object = turn.object.take().filter(|_| !self.rng.random_ratio(1, 30));
         let id = turn.id;
         drop(turn);
         self.finish(node, id, object);
     }
 
-    /// Finishes a `Turn` without its actor.
+    /// Finishes a `Turn` by rejecting its call, if any, and dropping its actor.
     fn refuse(&mut self, node: usize, turn: Turn) {
         let Turn { id, call, .. } = { turn };
         call.inspect(|call| self.reply(node, *call, false));

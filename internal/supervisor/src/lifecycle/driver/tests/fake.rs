@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::*;
 
-/// The behaviour of a start.
+/// The behaviour of one start attempt.
 #[derive(Clone, Copy)]
 pub(super) enum Start {
     Works,
@@ -22,7 +22,7 @@ pub(super) enum Start {
 
 pub(super) struct Fake {
     log: Mutex<Vec<String>>,
-    /// The behaviour of the next starts. Later starts succeed.
+    /// The behaviours of the upcoming start attempts. Further attempts succeed.
     pub(super) starts: Mutex<VecDeque<Start>>,
     pub(super) reporter: Mutex<Option<FailureReporter>>,
     pub(super) lifecycle: Mutex<Option<LifecycleHandle>>,
