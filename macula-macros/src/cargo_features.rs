@@ -65,7 +65,7 @@ impl CargoFeatures {
             names.insert(feature.to_owned());
             let enables = enables.as_array().into_iter().flatten();
             let enables = enables.filter_map(|entry| entry.get_ref().as_str());
-            // A dependency that is named with `dep:` is not a feature itself.
+            // A dependency referenced with `dep:` has no implicit feature.
             hidden
                 .extend(enables.filter_map(|entry| entry.strip_prefix("dep:")).map(str::to_owned));
         }

@@ -10,7 +10,7 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 
 const INDEX: &str = "docs/README.md";
-/// The pages for users that are not in `docs/guide`.
+/// The user-facing pages outside `docs/guide`.
 const FIRST_PAGES: [&str; 3] =
     ["docs/first-service.md", "docs/from-tonic.md", "docs/guarantees.md"];
 
@@ -52,8 +52,8 @@ fn module_name(file: &str) -> Option<String> {
     (file.starts_with("docs/guide/") || FIRST_PAGES.contains(&file)).then(|| name.replace('-', "_"))
 }
 
-/// The text of a page, with its title as the summary, and with links that rustdoc follows. A link
-/// to a file without a module becomes text that names the file.
+/// Converts a page for rustdoc: its title becomes the summary, and its links become intra-doc
+/// links. A link to a file that has no module becomes the plain file name.
 fn for_rustdoc(page: &str, text: &str) -> String {
     let mut done = String::new();
     for (index, part) in text.trim_start_matches("# ").split("```").enumerate() {

@@ -15,7 +15,7 @@ use crate::signature::reply::Reply;
 
 /// One annotated trait.
 pub(crate) struct ServiceTrait {
-    /// The trait without `#[api]`, with its members in the original order.
+    /// The trait with `#[api]` attributes stripped, and its members in the original order.
     pub(crate) item: ItemTrait,
     pub(crate) concrete: Concrete,
     /// The attribute `#[async_trait]`, if it is below `#[service]`.
@@ -84,7 +84,7 @@ pub(crate) struct ApiMethod {
 }
 
 impl ApiMethod {
-    /// The arguments that are sent with the request: all but a stream.
+    /// The arguments sent with the request: all except the stream argument.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Argument> {
         self.args.iter().filter(|argument| !argument.is_stream)
     }

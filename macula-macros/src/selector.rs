@@ -15,7 +15,7 @@ use crate::recover::between;
 #[derive(Debug)]
 pub(crate) struct SpannedSelector {
     pub(crate) selector: Selector,
-    /// In the order of the source.
+    /// The names, in source order.
     pub(crate) names: Vec<SpannedName>,
 }
 
@@ -42,8 +42,8 @@ pub(crate) fn from_tokens(tokens: TokenStream) -> syn::Result<SpannedSelector> {
 }
 
 impl SpannedSelector {
-    /// The predicate for `#[cfg(..)]`, in which each tag or node is the Cargo feature with its
-    /// name.
+    /// The predicate for `#[cfg(..)]`, in which each tag or node maps to the Cargo feature of the
+    /// same name.
     pub(crate) fn predicate(&self) -> TokenStream {
         self.predicate_for(&self.selector)
     }
@@ -74,7 +74,7 @@ impl SpannedName {
         }
     }
 
-    /// Creates an error at the whole name.
+    /// Creates an error that spans the whole name.
     pub(crate) fn error(&self, message: impl std::fmt::Display) -> Error {
         between(self.sigil, self.last, message)
     }
@@ -128,7 +128,8 @@ impl SourceText {
         self.text.push_str(text);
     }
 
-    /// The span of the token at an offset, or of the last one at the end.
+    /// The span of the token at an offset, or of the last token if the offset is at the end of the
+    /// input.
     fn span_at(&self, offset: usize) -> Span {
         let token = self.spans.iter().rfind(|(start, _)| *start <= offset);
         token.map_or_else(Span::call_site, |(_, span)| *span)

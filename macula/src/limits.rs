@@ -126,8 +126,7 @@ pub(crate) const HIDDEN_PEERS: usize = 256;
 pub(crate) const SEEDS: usize = 1024;
 /// Maximum size of a seed file: 256 KiB.
 pub(crate) const SEED_FILE: u64 = 256 << 10;
-/// Per seed, the maximum number of hosts from DNS that are resolved, and of addresses that are
-/// dialled: 64.
+/// Maximum number of SRV targets resolved, and of addresses dialled, per seed: 64.
 pub(crate) const MAX_SEED_ADDRS: usize = 64;
 /// Maximum number of seeds and local nodes dialled concurrently: 64.
 pub(crate) const MAX_CONCURRENT_ATTEMPTS: usize = 64;

@@ -106,7 +106,7 @@ pub(crate) async fn gateway(
     serve(listener, router, &node).await
 }
 
-/// Warns about methods and events that no node has yet, which may be typos.
+/// Warns about methods and events that no node provides yet, which may be typos.
 async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
     if others(node).is_empty() {
         return eprintln!("nebula: no other node of this realm has been found yet");

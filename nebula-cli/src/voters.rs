@@ -141,7 +141,7 @@ fn command_error(error: VoterError) -> CommandError {
     }
 }
 
-/// For a cluster with no running voter, a message that names the voters that ran in the last day.
+/// If no voter is running, returns a message that lists the voters that ran in the last day.
 pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
     let gone = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
     let names = Vec::from_iter(gone.iter().map(|voter| &voter.name));

@@ -38,7 +38,7 @@ pub(crate) const TRACEPARENT_HEADER: &str = "traceparent";
 pub(crate) const TRACESTATE_HEADER: &str = "tracestate";
 /// Maximum JSON nesting depth of a body. Every service rejects deeper nesting.
 const MAX_DEPTH: usize = 127;
-/// Some Windows programs prefix all text with this mark.
+/// The UTF-8 BOM, which some Windows programs prepend to all text.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Authenticates a request: see [`Gateway::caller`](crate::Gateway::caller).
@@ -144,7 +144,7 @@ pub(crate) struct RequestReader {
     pub(crate) max_body: usize,
 }
 
-/// A request whose caller is allowed to make calls.
+/// A request from an authorized caller.
 pub(crate) struct AdmittedRequest {
     pub(crate) parts: Parts,
     /// The client's timeout.
@@ -262,8 +262,8 @@ fn is_too_deep(json: &[u8]) -> bool {
     })
 }
 
-/// CSRF protection: rejects what a cross-site form could send. Browsers preflight cross-origin JSON
-/// requests.
+/// CSRF protection: rejects requests that a cross-site form could send. Browsers preflight
+/// cross-origin JSON requests.
 fn check_content_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
     let is_json = |value: &HeaderValue| {
         let kind = value.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 /// A description is refreshed after this time, since the service may have been replaced.
 pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
-/// Retry delay after no node described a service.
+/// Retry delay after no node returned a description for a service.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long a call waits for a description before proceeding without one.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -83,8 +83,9 @@ impl RunTimes {
         }
     }
 
-    /// If this voter was offline, the entries that it has applied since may have arrived late. An
-    /// entry's wall-clock time cannot reveal that, because the voters' clocks may differ.
+    /// Records that this voter was caught up to `entry` at `now`. If it had been offline, marks the
+    /// entries applied since then as possibly late. An entry's wall-clock time cannot reveal that,
+    /// because of clock skew between voters.
     fn note_up_to_date(&mut self, entry: u64, now: Instant) {
         let last = self.up_to_date.replace((entry, now));
         let was_there =

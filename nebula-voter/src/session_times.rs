@@ -10,7 +10,7 @@ use nebula::lock::contract::SessionId;
 
 use crate::table::LeaderId;
 
-/// When the leader last heard from each session, by its local clock.
+/// The time of each session's last renewal, by the leader's local clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionTimes {
     leader: Option<LeaderId>,

@@ -1,15 +1,15 @@
 //! Typed, layered service configuration that can be updated at run time.
 //!
-//! A service and each of its plugins have settings of their own type, which serde reads. Their
-//! value is merged from five layers; later layers override earlier ones:
+//! A service and each of its plugins have their own configuration type, deserialized with serde.
+//! The configuration is merged from five layers; later layers override earlier ones:
 //!
 //! | layer | what it is |
 //! |---|---|
 //! | [`Code`](Layer::Code) | the value that the service or the plugin is built with |
-//! | [`File`](Layer::File) | a file in TOML |
-//! | [`Environment`](Layer::Environment) | variables of the process under a prefix |
-//! | [`Start`](Layer::Start) | what is given when this instance is started, or the plugin is added |
-//! | [`Runtime`](Layer::Runtime) | each update while it runs |
+//! | [`File`](Layer::File) | a TOML file |
+//! | [`Environment`](Layer::Environment) | environment variables with a given prefix |
+//! | [`Start`](Layer::Start) | values passed when the instance is started or the plugin is added |
+//! | [`Runtime`](Layer::Runtime) | updates made while the service runs |
 //!
 //! Tables are merged key by key, to any depth; arrays and all other values are replaced. Keys at
 //! the top level belong to the service; the section of a plugin is `[plugins.<name>]`. The keys
@@ -18,9 +18,9 @@
 //! when the file is read again.
 //!
 //! A change is validated as a whole before any of it is applied. A value that does not match the
-//! type, or that fails `validate`, is rejected with the key, the layer, the value and what was
-//! expected ([`ConfigError`]). An unknown key is logged as a warning, with the most similar known
-//! key; a type with `#[serde(deny_unknown_fields)]` rejects it.
+//! type, or that fails `validate`, is rejected with a [`ConfigError`] that reports the key, the
+//! layer, the value and what was expected. An unknown key is logged as a warning, with the most
+//! similar known key; a type with `#[serde(deny_unknown_fields)]` rejects it.
 //!
 //! ```
 //! # use nebula::prelude::*;
@@ -51,7 +51,7 @@
 //! Defaults and [`Patch::of`] are merged in their serialized form. A value that would be lost
 //! because its `Serialize` skips or masks it is rejected with [`ConfigError::NotWritten`].
 //!
-//! # Variables
+//! # Environment variables
 //!
 //! With the prefix `USERS`, the variable `USERS__RATE_LIMIT__PER_SECOND` sets the key
 //! `rate_limit.per_second`: the part after the prefix is split at each `__` and converted to lower
@@ -61,9 +61,9 @@
 //!
 //! # Limits
 //!
-//! 1 MiB for a file, text or variable; 32 levels of nesting; 10 000 values in a layer. Integers are
-//! those of TOML, from `i64::MIN` to `i64::MAX`. `None` is an absent key, so a later layer cannot
-//! remove a value of an earlier one.
+//! 1 MiB per file, TOML string or environment variable; 32 levels of nesting; 10 000 values per
+//! layer. Integers have TOML's range, from `i64::MIN` to `i64::MAX`. `None` is represented as an
+//! absent key, so a later layer cannot unset a value from an earlier one.
 
 #[doc(no_inline)]
 pub use toml::{Table, Value};

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 const FIRST_REPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of attempts to get the first reply.
 const ATTEMPTS: usize = 100;
-/// Timeout after which a measurement without a reply fails.
+/// Reply timeout. The measurement fails if it expires.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request/reply exchange with another process.

@@ -23,7 +23,7 @@ use harness::Failure;
 
 use crate::load::Times;
 
-/// A client of one candidate; clones share its connection.
+/// A client of one library under test; clones share its connection.
 pub trait Peer: Clone + Send + Sync + 'static {
     /// Starts a server in this process. The server stops when the returned value is dropped.
     fn serve(place: ServerOptions) -> impl Future<Output = Result<Served, Failure>> + Send;

@@ -6,7 +6,7 @@ use crate::contract::{Order, OrderError, OrdersClient};
 
 #[derive(Debug, PartialEq)]
 pub enum Outcome {
-    /// The order has this number.
+    /// The order was placed, with this order number.
     Placed(i64),
     /// The order was rejected. A retry gets the same response.
     Rejected(OrderError),

@@ -1,4 +1,4 @@
-//! The contract and the service that are in production.
+//! The production version of the contract and its service.
 
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};

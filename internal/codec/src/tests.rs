@@ -11,7 +11,7 @@ use crate::shape::{ShapeError, shape_of};
 use crate::wire::Wire;
 use crate::write::{WriteError, write};
 
-/// Decodes a value in postcard.
+/// Decodes a postcard-encoded value.
 fn read<T: Wire>(bytes: &[u8]) -> Result<(T, &[u8]), read::ReadError> {
     take(bytes, Format::Postcard)
 }

@@ -53,7 +53,7 @@ pub(super) struct TypePosition {
 /// The types, indexed by number. The first is the root, whose only child is the probed type.
 pub(super) struct TypeGraph {
     types: Vec<TypeNode>,
-    /// The numbers of the types, by their kind, the type of their visitor, and their length.
+    /// Maps a type's kind, visitor type and length to its number.
     numbers: BTreeMap<(TypeKind, &'static str, usize), usize>,
 }
 

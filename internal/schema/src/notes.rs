@@ -32,7 +32,7 @@ pub(super) enum Note {
     /// The type reached [`END`].
     End,
     WrongType,
-    /// A list has only this number of items.
+    /// A list is too short; holds its length.
     TooShort(usize),
     Missing(&'static str),
     Duplicate(&'static str),

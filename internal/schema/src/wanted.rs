@@ -23,7 +23,7 @@ pub(super) enum Kind {
     Bytes,
     Option,
     List,
-    /// With its length, if that is known.
+    /// A tuple, with its length if known.
     Tuple(Option<usize>),
     Map,
     /// A struct with the names and aliases of its fields, or a type that does not list them.
@@ -40,7 +40,7 @@ pub(super) enum Kind {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct ExpectedType {
     pub(super) kind: Kind,
-    /// The name for its definition; empty if it has none of its own.
+    /// The name of the type's schema definition; empty if the type has no name of its own.
     pub(super) name: String,
     /// A string that distinguishes the type from others; empty if there is none.
     pub(super) identity: String,

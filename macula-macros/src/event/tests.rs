@@ -9,7 +9,7 @@ fn expanded(args: &str, item: &str) -> String {
     }
 }
 
-/// The messages of the errors.
+/// Returns the error messages.
 fn error_messages(args: &str, item: &str) -> Vec<String> {
     let tokens = expand(args.parse().unwrap(), item.parse().unwrap());
     let file: syn::File = syn::parse2(tokens).unwrap();

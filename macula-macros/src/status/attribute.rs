@@ -10,7 +10,7 @@ use crate::recover::CompileErrors;
 const OF_CASE: &str = "code, public, name, message, transparent";
 const OF_TYPE: &str = "crate";
 const OF_FIELD: &str = "data";
-/// The maximum length of a code, equal to nebula's.
+/// The maximum length of a status code. Must match nebula's limit.
 const CODE_BYTES: usize = 64;
 /// The longest key that nebula keeps when it truncates a status.
 const KEY_BYTES: usize = 64;
@@ -56,7 +56,7 @@ pub(super) fn take_crate(
     options.remove(at).path(errors)
 }
 
-/// Reports all remaining options: an enum has none but `crate`.
+/// Reports all remaining options as errors, because an enum accepts only `crate`.
 pub(super) fn reject_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
     for option in options {
         unknown(option, "an enum", OF_TYPE, errors);

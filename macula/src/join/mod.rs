@@ -21,13 +21,13 @@
 //!
 //! # Limits
 //! A node has at most 1024 seeds, dials at most 64 addresses of each, and dials up to 64 seeds and
-//! local nodes concurrently. A lookup times out after five seconds. Up to eight hosts of a service
-//! are resolved concurrently, and 64 hosts in total. A host lookup is not retried until the system
-//! resolver has answered, and all seeds of that host share the answer. An answer that arrives too
-//! late for all of them is used by the next lookup within a minute. Seed files are at most 256 KiB,
-//! and are reloaded every five seconds. SRV records are used only with the feature `dns`. If
-//! neither side of a partition has a seed on the other, they try to contact their lost members for
-//! a day, and do not find each other after that.
+//! local nodes concurrently. A lookup times out after five seconds. Up to eight targets per SRV
+//! lookup are resolved concurrently, and 64 in total. A host lookup is not retried until the system
+//! resolver has answered, and all seeds of that host share the answer. An answer that arrives after
+//! all of them have timed out is reused if the next lookup starts within a minute. Seed files are
+//! at most 256 KiB, and are reloaded every five seconds. SRV records are used only with the feature
+//! `dns`. If neither side of a partition has a seed on the other, they try to contact their lost
+//! members for a day, and do not find each other after that.
 
 pub(crate) mod attempt;
 #[cfg(feature = "dns")]

@@ -101,7 +101,7 @@ pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_millis(400);
 /// The share of SWIM's suspicion timeout reserved for pings: by the suspecting node, and then by
 /// the nodes that receive and forward its claim. Most nodes learn of a death from the latter.
 const PING_TIME: Duration = SUSPECT_TIMEOUT.saturating_add(CLAIM_TIMEOUT.saturating_mul(2));
-/// The interval at which a random node is asked for all members that it knows.
+/// Interval between requests for a random node's member list.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
 /// Interval between attempts to contact a down member.
 const SEEK_INTERVAL: Duration = Duration::from_secs(15);
@@ -110,7 +110,7 @@ fn config_for(size: u32) -> Config {
     let mut config = Config::new_lan(NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN));
     config.max_packet_size = packet_size();
     config.suspect_to_down_after = config.suspect_to_down_after.saturating_sub(PING_TIME);
-    // Each node retransmits an update `n` times, to random nodes, so a share of `e^-n` of the nodes
+    // Each node retransmits an update `n` times, to random nodes, so a fraction `e^-n` of the nodes
     // miss it. With `n = 4 * log10(size)`, each of a hundred nodes misses 3% of deaths, and keeps
     // the dead node until its own probe detects it.
     let transmissions = config.max_transmissions.get().saturating_mul(2).max(MIN_TRANSMISSIONS);

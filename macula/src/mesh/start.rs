@@ -55,7 +55,7 @@ pub(crate) fn start(
         if let Some(addr) = builder.advertise.filter(|addr| !can_be_reached(*addr)) {
             return Err(StartError::Advertise { addr });
         }
-        // The environment only applies to real networks.
+        // Environment variables apply only to real networks.
         let env = (builder.memory.is_none() && builder.seeds_from_env)
             .then(|| std::env::var_os(SEEDS_VARIABLE))
             .flatten();
@@ -63,7 +63,7 @@ pub(crate) fn start(
         let seeds = lists.seeds();
         let config_dir = builder.config_dir.clone().or_else(default_config_dir);
         let given = match (builder.cookie, std::env::var_os(COOKIE_VARIABLE)) {
-            // Any bytes are valid.
+            // The secret may contain arbitrary bytes.
             (None, Some(value)) => Some(Cookie::new(value.into_encoded_bytes())?),
             (given, _) => given,
         };
@@ -95,8 +95,8 @@ pub(crate) fn start(
         let is_in_lan = builder.lan;
         #[cfg(not(feature = "lan"))]
         let is_in_lan = false;
-        // A hidden node accepts no connections, and its local contact may list members on any
-        // machine.
+        // A hidden node accepts no connections, and the local peer that it joins through may list
+        // members on any machine.
         let looks_further = is_in_lan || builder.hidden;
         let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, looks_further));
         let has_thread = builder.memory.is_none() && builder.io == Io::Thread;

@@ -1,7 +1,7 @@
 //! [`Channel`] multiplexes calls in both directions over one connection.
 //!
-//! A [`Channel`] depends only on a transport link and the node's [`RpcServer`]. Messages that
-//! belong to no call go to a [`ControlMessageHandler`].
+//! A [`Channel`] depends only on a transport link and the node's [`RpcServer`]. Control-plane
+//! messages, which are not part of a call, go to a [`ControlMessageHandler`].
 
 mod call_table;
 mod go_away;
@@ -114,7 +114,7 @@ impl Channel {
         inbound.control.closed(&self);
     }
 
-    /// Closes the connection with a peer that does not read its replies.
+    /// Closes the connection because the peer does not read its replies.
     pub(super) fn close_unread(&self) {
         if let Some(left_out) = self.may_log(LogTopic::NotReading) {
             tracing::warn!(
@@ -175,8 +175,8 @@ impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
         self.channel.server.limits.max_body.max(DIRECTORY_BODY) + FRAME_OVERHEAD
     }
 
-    /// Rejects a request that exceeds this node's size limit, and fails the call of an oversized
-    /// reply.
+    /// Rejects a request that exceeds this node's size limit. For an oversized reply, fails the
+    /// corresponding call.
     fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation> {
         let (channel, limit) = (&self.channel, self.channel.server.limits.max_body);
         let Some(call) = head.too_long_call(limit + FRAME_OVERHEAD) else { return Ok(false) };

@@ -4,8 +4,8 @@
 
 use test_support::{by_profile, env_number};
 
-/// Runs the scenario `name`, the path of a test, with `usual` seeds, or with those that the
-/// environment sets.
+/// Runs a scenario with `usual` seeds, unless environment variables override them. `name` is the
+/// path of the test.
 ///
 /// # Panics
 /// Panics when a seed fails. The message contains the command that reproduces it.

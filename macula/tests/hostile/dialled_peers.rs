@@ -1,4 +1,5 @@
-//! Peers that a node was made to dial: they cannot authenticate, and learn almost nothing.
+//! Hostile peers that a node is tricked into dialling: they cannot authenticate, and learn almost
+//! nothing.
 
 use std::sync::Arc;
 use std::time::Duration;

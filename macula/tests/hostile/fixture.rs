@@ -99,8 +99,8 @@ impl Victim {
         victim
     }
 
-    /// Checks that the victim responds, and that `began` calls have started, excluding those of the
-    /// honest client.
+    /// Checks that the victim responds, and that `began` calls have started, excluding the honest
+    /// client's.
     pub(crate) async fn expect_healthy(&self, began: usize) {
         self.serves().await;
         assert_eq!(self.began(), began, "handlers started");

@@ -1,4 +1,4 @@
-//! Peers that know the cluster secret and break every other rule.
+//! Peers that know the cluster secret but otherwise violate the protocol.
 
 use std::time::Duration;
 

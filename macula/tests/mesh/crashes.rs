@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout};
 use crate::fixture::{KEY, PATIENCE, Site, request, until};
 
 const HANG: u64 = 1;
-/// Shorter than membership's failure detection, which needs a timeout to distinguish a dead node
-/// from a bad path.
+/// Shorter than the membership failure detector's delay, since that needs a timeout to distinguish
+/// a dead node from a bad network path.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Counts calls in flight. The calls never complete on their own.

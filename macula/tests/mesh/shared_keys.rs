@@ -76,7 +76,7 @@ async fn start_fails_when_a_running_node_has_the_identity_file() {
     let first = builder("first").start().await.unwrap();
     let error = builder("second").start().await.unwrap_err();
     assert!(matches!(error, StartError::Key(KeyError::InUse { .. })), "{error}");
-    // Startup waits for a node that is about to stop.
+    // Startup waits for a stopping node to release the key file.
     let (again, ()) = tokio::join!(builder("first").start(), first.shutdown(Duration::ZERO));
     assert_eq!(again.unwrap().id(), first.id());
 }

@@ -1,4 +1,4 @@
-//! Graceful shutdown of the server loses no request.
+//! Graceful shutdown of the server does not drop requests.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

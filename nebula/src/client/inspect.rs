@@ -92,7 +92,8 @@ impl CallSpec<'_> {
         configured.flatten().unwrap_or_default()
     }
 
-    /// Runs `answer` on the query of the call and the topology. `None` for a client without a node.
+    /// Calls `answer` with the call's provider query and the topology. Returns `None` for a client
+    /// without a node.
     fn inspect<R>(
         &self,
         answer: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,

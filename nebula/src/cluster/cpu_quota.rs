@@ -23,7 +23,7 @@ impl CpuQuotaSampler {
         Self { root: ROOT.into(), last: None }
     }
 
-    /// The share of the quota that was used since the last measurement, at most 1000; `None`
+    /// The quota utilization since the last measurement, in permille and capped at 1000; `None`
     /// without a quota.
     pub(super) fn used_permille(&mut self, now: Instant) -> Option<u16> {
         let (processors, used) = quota(&self.root)?;

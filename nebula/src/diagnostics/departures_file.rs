@@ -1,5 +1,5 @@
-//! Persists departures next to the node's key file, so that they survive a restart of all nodes
-//! that saw them.
+//! Persists node departures next to the key file, so that the history survives even if every node
+//! that observed them restarts.
 //!
 //! Format 1: the bytes `nebgone1`, then [`StoredDepartures`] in CBOR.
 

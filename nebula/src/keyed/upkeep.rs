@@ -143,7 +143,7 @@ impl<T: Send + 'static> KeyedPlugin<T> {
 }
 
 impl<T: Send + 'static> Actors<T> {
-    /// Updates the table with whether the service accepts calls, and returns that.
+    /// Records in the actor table whether the service accepts calls, and returns that flag.
     pub(super) fn read_status(&self) -> bool {
         let service = self.site().and_then(|site| site.host.node()?.service(site.host.service()));
         self.with_table(|table| {
@@ -153,11 +153,11 @@ impl<T: Send + 'static> Actors<T> {
         })
     }
 
-    /// Takes the turn of the next actor to deactivate.
+    /// Acquires exclusive access (a `Turn`) to the next actor to deactivate.
     fn next_ending(self: &Arc<Self>) -> Option<(Turn<T>, LeaveReason)> {
         let (id, object, reason) = self.table.lock().next_ending()?;
         let mut turn = Turn::new(Arc::clone(self), id, Some(object));
-        // From here on, the actor is dropped with the turn.
+        // From here on, dropping the `Turn` drops the actor.
         turn.begin();
         Some((turn, reason))
     }

@@ -113,7 +113,7 @@ mod tests {
         let second = Duration::from_secs(1);
         let unread = || panic!("the uptime must not be read");
         assert_eq!(suspended.update(&after(second, second), unread), Duration::ZERO);
-        // The wall clock is set.
+        // The wall clock is stepped.
         let uptime = || Some(HOUR + 2 * second);
         assert_eq!(suspended.update(&after(2 * second, HOUR), uptime), Duration::ZERO);
         // The machine sleeps for 10 s.

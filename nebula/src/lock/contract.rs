@@ -11,16 +11,16 @@ use tokio::time::Instant;
 use crate::builtin::since_epoch;
 use crate::context::Context;
 
-/// The name of the service, which the directory lists for each voter.
+/// The service name that each voter advertises in the directory.
 pub const SERVICE: &str = crate::contract::LOCK_SERVICE;
 /// The header of [`LockVoters::open`] that carries the name of a hidden node, which no directory
 /// lists.
 pub const NAME_HEADER: &str = "nebula-hidden-name";
 /// The maximum length of the name of a lock, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
-/// The maximum number of sessions, of locks, and of claims that wait for a lock.
+/// The maximum number of sessions, of locks, and of queued claims per lock.
 pub const MAX_COUNT: usize = 1000;
-/// The maximum number of claims that wait for any lock.
+/// The maximum number of queued claims across all locks.
 pub const MAX_WAITING: usize = 10_000;
 /// How long a long poll such as [`LockVoters::acquire`] stays open.
 pub const MAX_WAIT: Duration = Duration::from_secs(20);
@@ -42,16 +42,16 @@ pub fn time_of_day() -> Duration {
 /// session is idempotent.
 pub type SessionId = u64;
 
-/// A request of a session for a lock.
+/// A session's request for a lock.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Claim {
     /// The session.
     pub session: SessionId,
-    /// A number that the session never uses for another request.
+    /// A request id, unique within the session.
     pub ticket: u64,
 }
 
-/// The answer to a claim.
+/// The response to a claim.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum ClaimState {
     /// The claim holds the lock, with this fencing token.

@@ -1,4 +1,4 @@
-//! The methods of a node for locks.
+//! The distributed lock methods of `Node`.
 
 use std::time::Duration;
 

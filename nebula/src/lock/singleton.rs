@@ -135,7 +135,7 @@ impl Election {
     }
 }
 
-/// Marks a service as on standby, in its extensions.
+/// Marker stored in a service's extensions while the service is on standby.
 struct StandbyMarker;
 
 fn set_standby(service: &ServiceHandle, stands_by: bool) {
@@ -189,11 +189,11 @@ impl Plugin for Singleton {
         };
         call.insert_extension(lock.token());
         if call.is_idempotent() {
-            // Accessing the arguments keeps a copy, with which a local caller can fail over to the
+            // Accessing the arguments retains a copy, so that a local caller can fail over to the
             // next node.
             call.args::<()>();
         }
-        // The handler is dropped at its next await if another node may run the service.
+        // If the lock may have been lost, the handler is dropped at its next await.
         match lock.hold(call.next()).await {
             Ok(ended) => ended,
             Err(lost) => Err(Refusal::Unavailable(lost.to_string())),

@@ -38,7 +38,7 @@ impl VoterClient {
         self.node.mesh().is_hidden().then(|| self.node.name())
     }
 
-    /// Whether all voters have a release with this method.
+    /// Whether all voters run a release that supports this method.
     pub(super) fn all_support(&self, method: &str) -> bool {
         let voters = self.node.cluster().instances(SERVICE);
         voters.iter().all(|voter| voter.method(method).is_some())
@@ -122,14 +122,14 @@ impl VoterClient {
         voters.into_iter().find(|voter| !asked.contains(voter))
     }
 
-    /// The voter on the node of this name.
+    /// Finds a voter by node name.
     fn find(&self, name: Option<&str>) -> Option<NodeId> {
         let mut voters = self.node.cluster().instances(SERVICE).into_iter();
         voters.find(|voter| Some(&*voter.node_name) == name).map(|voter| voter.node)
     }
 
-    /// Waits for a provider as any call does, and longer if voters were known before: a partitioned
-    /// node eventually considers them dead.
+    /// Waits for a provider like any other call. Waits longer if voters were known before, because
+    /// a partitioned node eventually declares them dead.
     async fn wait_for_voters(&self, since: Instant, limit: Duration) -> Result<(), LockError> {
         if self.node.mesh().is_draining() {
             return Err(LockError::NodeStopped);

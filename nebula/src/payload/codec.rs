@@ -3,18 +3,17 @@
 //! Protocol: a body without the header `nebula-codec` is encoded in postcard. The header has one of
 //! these values:
 //!
-//! - `json`: the arguments are a JSON array, or an object with their names. The reply is a JSON object: `{"Ok": value}`, or
-//!   `{"Err": error}` if the method returned its own error.
-//! - `cbor`: the body contains values with names (see [`values`](nebula_codec)). The arguments are
-//!   a map.
+//! - `json`: the arguments are a JSON array, or an object keyed by argument name. The reply is a
+//!   JSON object: `{"Ok": value}`, or `{"Err": error}` for an application error.
+//! - `cbor`: the body is self-describing (see [`values`](nebula_codec)). The arguments are a map.
 //! - `samples`: the method does not run. The reply contains [samples](super::reply_samples) of
 //!   replies.
 //! - `describe`: the method does not run. The reply is the
 //!   [description](crate::contract::description) of its service.
 //!
 //! A JSON call whose caller reads a stream has the header `nebula-stream`. With the header
-//! `nebula-errors: public`, a method error that has a [status](crate::Status) is replaced by its
-//! public part: `{"Err": {"nebula.status": status}}`.
+//! `nebula-errors: public`, an application error that has a [status](crate::Status) is replaced by
+//! its public part: `{"Err": {"nebula.status": status}}`.
 //!
 //! A reply uses the same encoding as its request, unless its own header specifies a different one.
 
@@ -44,7 +43,7 @@ pub(crate) const RUN_TIME_HEADER: &str = "nebula-run-time";
 pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
 #[cfg(feature = "json")]
 pub(crate) const PUBLIC: &str = "public";
-/// The only key of a JSON method error that represents a status.
+/// The only key of a JSON application error that represents a status.
 #[cfg(feature = "json")]
 pub(crate) const STATUS_KEY: &str = "nebula.status";
 /// The header value for JSON.
@@ -66,13 +65,13 @@ pub enum CallCodec {
     /// Used by tools, which do not know the types.
     #[cfg(feature = "json")]
     Json,
-    /// Like `Json`, but a method error is replaced by its public status, if it has one.
+    /// Like `Json`, but an application error is replaced by its public status, if it has one.
     #[cfg(feature = "json")]
     PublicJson,
 }
 
 impl CallCodec {
-    /// Returns the encoding that the headers name.
+    /// Returns the encoding specified in the headers.
     ///
     /// # Errors
     ///
@@ -89,7 +88,7 @@ impl CallCodec {
         }
     }
 
-    /// Returns the encoding that the headers name, and removes the codec headers, which are not
+    /// Returns the encoding specified in the headers, and removes the codec headers, which are not
     /// meant for the handler.
     pub(crate) fn take_from(headers: &mut Headers) -> Result<Self, HandlerError> {
         let codec = Self::from_headers(headers)?;
@@ -109,7 +108,7 @@ impl CallCodec {
         catch_panic(|| shared_body::read(bytes, |bytes| values.read_args(self, bytes)))
     }
 
-    /// Returns the encoding that preserves values of these types.
+    /// Returns an encoding that round-trips values of these types.
     pub(crate) fn of_types(types: TypesKey) -> Self {
         match types {
             TypesKey::Known(_) => Self::Postcard,
@@ -117,7 +116,7 @@ impl CallCodec {
         }
     }
 
-    /// Whether the caller does not know the types.
+    /// Whether this is a JSON encoding, used by callers that do not know the types.
     pub(crate) fn is_json(self) -> bool {
         match self {
             #[cfg(feature = "json")]

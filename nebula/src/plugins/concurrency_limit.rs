@@ -23,8 +23,8 @@ const RETRY_AFTER_MS: u32 = 10;
 /// `max_concurrent` and `queue` for that. Unlike those attributes, this limit can be changed while
 /// the service runs.
 ///
-/// A call counts from the time it reaches this plugin until it ends, whatever the outcome. Time in
-/// plugins above this one does not count, nor do calls that those plugins answer or reject. Tasks
+/// A call counts from the time it reaches this plugin until it ends, whatever the outcome. Time
+/// spent in outer plugins does not count, nor do calls that those plugins answer or reject. Tasks
 /// that a call spawns and that outlive it do not count either.
 ///
 /// Its configuration section, [`ConcurrencyLimitConfig`], is `[plugins.concurrency_limit]`.
@@ -45,7 +45,7 @@ pub struct ConcurrencyLimit {
 /// The section `[plugins.concurrency_limit]`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct ConcurrencyLimitConfig {
-    /// The limit for all methods together, at least one; no limit by default.
+    /// The total limit across all methods, at least one; no limit by default.
     pub limit: Option<u32>,
     /// Additional per-method limits, each at least one.
     pub methods: BTreeMap<String, u32>,
@@ -77,12 +77,13 @@ struct RunningCallCounts {
 struct RunningCallGuard<'p>(&'p ConcurrencyLimit, &'static str);
 
 impl ConcurrencyLimit {
-    /// Allows this many concurrent calls of all methods together, at least one.
+    /// Allows this many concurrent calls across all methods. Must be at least one.
     pub fn new(calls: u32) -> Self {
         Self::with_limit(Some(calls))
     }
 
-    /// Sets no limit, except for the [methods](Self::method) that are named.
+    /// Creates the plugin without a total limit, so that only [per-method](Self::method) limits
+    /// apply.
     pub fn by_method() -> Self {
         Self::with_limit(None)
     }

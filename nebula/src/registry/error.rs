@@ -28,7 +28,7 @@ impl NameTaken {
     }
 }
 
-/// Why a value of a [`Domain`](super::Domain) was not changed. A failed change has no effect.
+/// An error updating a value in a [`Domain`](super::Domain). A failed update has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
     /// There is no value.
@@ -66,7 +66,7 @@ pub enum ValueError {
         /// The increment.
         by: i64,
     },
-    /// The code that changes the value panicked.
+    /// User code panicked during the update.
     #[error("the update of `{key}` in `{domain}` panicked: {message}")]
     Panicked {
         /// The domain.
@@ -88,8 +88,8 @@ pub enum ValueError {
         /// The key.
         key: Box<str>,
     },
-    /// An update of any value, in any registry, is running on this thread, and must not start
-    /// another change that may have to wait.
+    /// Nested update: this thread is already updating a value, in any registry, and must not start
+    /// another change that may block.
     #[error("cannot change `{key}` in `{domain}` inside an update; change it afterwards")]
     Nested {
         /// The domain.

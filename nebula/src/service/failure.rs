@@ -27,9 +27,11 @@ pub(crate) enum Failure {
     TooManyStreams { retry_after: Duration },
     /// The arguments cannot be encoded, for this reason.
     Unwritable(String),
-    /// The remote node cannot decode the arguments into its types, which have this types key.
+    /// The remote node cannot decode the arguments. `theirs` is its types key (a fingerprint of the
+    /// method's types).
     OtherArguments { theirs: [u8; 8], why: String },
-    /// This node could not decode the replies of the remote node, whose types have this types key.
+    /// This node could not decode the remote node's replies. `theirs` is the remote node's types
+    /// key.
     OtherReplies { theirs: [u8; 8], why: String },
     /// The reply cannot be decoded, for this reason.
     Undecodable(String),
@@ -60,7 +62,7 @@ impl Failure {
         }
     }
 
-    /// Converts the failure of a service for a caller on another node.
+    /// Converts a service failure into the error sent to a remote caller.
     pub(crate) fn into_handler_error(self) -> HandlerError {
         let error = match self {
             Self::Rpc(error) => error,

@@ -89,8 +89,8 @@ fn names(nodes: &[NodeRef]) -> String {
     names.join(", ")
 }
 
-/// Oversized and unencodable keys and values map to specific statuses. Full objects and missing
-/// nodes map to "unavailable".
+/// Oversized and unencodable keys and values map to "bad request". Full objects and missing nodes
+/// map to "unavailable".
 impl IntoStatus for SharedError {
     fn status(&self) -> Status {
         let message = self.to_string();

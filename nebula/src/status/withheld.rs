@@ -1,4 +1,4 @@
-//! Replaces an internal status by a reference and logs the details.
+//! Replaces an internal error status with an opaque reference id, and logs the details.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! A node of a test cluster: its handle, its builder, and the machine on which it starts.
+//! A test cluster node: its handle, its builder and its simulated machine.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,8 +18,8 @@ use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::service::serve::Serve;
 
-/// The handle of a node in a [`Cluster`](super::Cluster): a [`Node`], and the machine on which it
-/// runs, for the methods of the cluster.
+/// A handle to a node in a [`Cluster`](super::Cluster). It wraps a [`Node`], and identifies the
+/// node's simulated machine to the cluster's methods.
 ///
 /// `UsersClient::new(&db)` accepts it, and `Node::from(&db)` returns the plain node. Dropping it
 /// does not stop the node. After a restart, old handles and clients stay disconnected, but still
@@ -139,8 +139,9 @@ impl TestNodeBuilder {
     /// Starts the node.
     ///
     /// # Errors
-    /// Those of [`NodeBuilder::start`]. A [`Service`](crate::Service) cannot be given to the builder,
-    /// since the node may be started more than once: write `.serve_fresh(|| service)`, or start it with `node.serve(service)`.
+    /// Same as [`NodeBuilder::start`]. A [`Service`](crate::Service) cannot be passed to the
+    /// builder, since the node may be started more than once: use `.serve_fresh(|| service)`, or
+    /// start the service with `node.serve(service)`.
     pub async fn try_start(self) -> Result<TestNode> {
         if self.builder.has_managed_services() {
             return Err(Error::msg(
@@ -176,7 +177,7 @@ pub(super) struct SimulatedMachine {
     pub(super) addr: SocketAddr,
     /// The node of this machine; it may have stopped by itself.
     pub(super) node: Option<Node>,
-    /// The settings and the services that all starts share.
+    /// The settings and services reused on every start.
     pub(super) base: NodeBuilder,
     pub(super) services: Vec<ServiceFactory>,
     /// The seeds of the node, set at its first start.
@@ -225,10 +226,10 @@ impl SimulatedMachine {
         self.services.iter().fold(builder, |builder, service| service(builder))
     }
 
-    /// The seeds of the next start. A process restarts with the same configuration, in which some
-    /// seeds may be down. If all are down, or the node had none because it was the first, it would
-    /// form a cluster of its own; all running nodes are its seeds then. Seeds that the test has set
-    /// are not changed.
+    /// Returns the seeds for the next start. A process restarts with the same configuration, so
+    /// some seeds may be down. If all are down, or the node was the first and had none, falls back
+    /// to all running nodes, so that it does not form a separate cluster. Seeds set by the test are
+    /// never changed.
     fn seeds<'s>(&'s mut self, running: &'s [SocketAddr]) -> &'s [SocketAddr] {
         let named = self.base.has_seeds();
         let given = self.seeds.get_or_insert_with(|| running.to_vec());

@@ -78,7 +78,7 @@ async fn hedged_call_is_answered_by_the_second_node_when_the_first_hangs() {
     while oracle.ask().timeout(Duration::from_millis(100)).all().await.map_or(0, |r| r.len()) < 2 {}
     let asked = slow.asked.load(SeqCst);
 
-    // The first target is chosen at random, so calls are repeated until it was the slow node.
+    // The first target is chosen at random, so keep calling until the slow node is chosen.
     while slow.asked.load(SeqCst) == asked {
         let began = tokio::time::Instant::now();
         assert_eq!(oracle.ask().hedge().await.unwrap(), 7);

@@ -92,7 +92,7 @@ async fn call_finds_the_last_node_that_accepts_calls() {
     assert_eq!(counter.0.load(SeqCst), 1);
 }
 
-/// A call may crash the node that runs it, so one call risks at most two nodes. Nodes that were
+/// A call may crash the node that runs it, so it is attempted on at most two nodes. Nodes that were
 /// dead before they received the call do not count.
 #[tokio::test(start_paused = true)]
 async fn idempotent_calls_find_the_last_node_when_all_others_are_lost_simultaneously() {

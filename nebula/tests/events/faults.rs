@@ -8,8 +8,8 @@ use tokio::time::sleep;
 
 use super::{Message, Tick, message, next};
 
-/// Reads until this number has arrived. Checks the order, and returns how many events arrived and how
-/// many were missed.
+/// Reads up to and including the tick numbered `last`. Checks the order, and returns the numbers of
+/// received and missed events.
 async fn read_to(ticks: &mut Subscription<Tick>, from: u64, last: u64) -> (u64, u64) {
     let (mut received, mut missed) = (0, 0);
     loop {

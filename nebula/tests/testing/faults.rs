@@ -1,4 +1,4 @@
-//! Partitions, cuts and pauses.
+//! Network partitions, one-way link failures and node pauses.
 
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode, ms};

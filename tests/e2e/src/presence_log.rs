@@ -1,4 +1,4 @@
-//! The users of the `presence` binary, and the invariants that its logs must satisfy.
+//! The simulated users of the `presence` binary, and the invariants that its logs must satisfy.
 //!
 //! Each process writes these lines. The first word is the time in milliseconds.
 //!
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// The users of all processes.
 pub const ONLINE: Key<Presence<User, ()>> = Key::new("online");
 
-/// The number of users of each process.
+/// The number of users per process.
 pub const USERS: usize = 1000;
 
 /// After this time, no process may still see the users of a killed process.
@@ -116,13 +116,13 @@ pub fn now() -> u64 {
     now.expect("the wall clock is before 1970").as_millis() as u64
 }
 
-/// Whether each of these processes has seen the users of all of them in full.
+/// Whether each of these processes has seen the complete user set of every one of them.
 pub fn have_all_seen_all(dir: &Path, processes: &[&str]) -> bool {
     let mut logs = processes.iter().map(|process| ParsedLog::read(dir, process));
     logs.all(|log| processes.iter().all(|process| log.has_seen_all(process)))
 }
 
-/// Compares the logs of all processes with what the test did to them.
+/// Checks the logs of all processes against their recorded start and kill times.
 ///
 /// # Panics
 /// - If a process saw users of a killed process after [`GONE`].

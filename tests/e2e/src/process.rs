@@ -106,8 +106,8 @@ impl Process {
     /// # Panics
     /// If the process keeps running.
     pub async fn freeze(&self) -> Frozen {
-        // A shell sends the signals. If this process exits, the shell resumes the server, which
-        // then sees that its pipe is closed.
+        // A helper shell sends the signals, so that if this process exits, the server is resumed
+        // and sees that its stdin is closed.
         const HOLD: &str = "kill -STOP $1; read -r line; kill -CONT $1";
         let mut command = Command::new("sh");
         command.args(["-c", HOLD, "sh", &self.pid.to_string()]).stdin(Stdio::piped());

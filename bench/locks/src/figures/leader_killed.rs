@@ -11,9 +11,9 @@ use super::{ROUNDS, median_and_worst, rows};
 use crate::servers;
 use crate::servers::{LockServers, kill_process, wait_for_leader};
 
-/// Time for the held lock to expire if its holder has lost it.
+/// Long enough for the held lock to expire if its holder has lost it.
 const EXPIRY_WAIT: Duration = Duration::from_secs(7);
-/// The interval between failures, in which sessions are renewed. Sessions last 4.5 s, and an
+/// The interval between failures, which lets sessions be renewed. Sessions last 4.5 s, and an
 /// election takes up to 2 s.
 const RECOVERY_TIME: Duration = Duration::from_secs(3);
 /// The target in seconds.

@@ -66,7 +66,7 @@ pub(super) fn ends(
     let mut found = Detection::default();
     for _ in 0..times {
         let rng = &mut cluster.world.rng;
-        // Seeds are redialled periodically, so the other nodes represent the usual case.
+        // Only stop non-seed nodes: seeds are redialled periodically, so they are not typical.
         let (victim, when) = (rng.random_range(3..count), rng.random_range(0..SECOND));
         cluster.run(when)?;
         let start = cluster.world.now();
@@ -132,7 +132,7 @@ pub(super) struct IdleStats {
     pub(super) renewals: u64,
     pub(super) packets: u64,
     pub(super) bytes: u64,
-    /// Packets and bytes, by the purpose of the packets.
+    /// Packet and byte counts, by packet purpose.
     pub(super) purposes: BTreeMap<&'static str, (u64, u64)>,
 }
 
@@ -158,7 +158,7 @@ impl IdleStats {
 }
 
 /// Runs a cluster for this number of periods without stopping a node. If `pauses` is set, one node
-/// in ten is repeatedly paused for these durations, and runs for as long in between.
+/// in ten alternates between pausing and running, each for a random duration in that range.
 pub(super) fn run_idle(
     count: usize,
     seed: u64,

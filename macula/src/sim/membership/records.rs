@@ -1,7 +1,7 @@
-//! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`, and the
-//! necessary part of the directory: the generation in each record. Records are sent on a new
-//! connection, when their owner changes its generation, and on request. Directories are not
-//! compared, so these nodes know less than real ones.
+//! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`. Of the
+//! directory, only the generation in each record is modelled. Records are sent on a new connection,
+//! when their owner changes its generation, and on request. There is no directory anti-entropy, so
+//! simulated nodes know less than real ones.
 
 use rand::Rng;
 

@@ -17,12 +17,12 @@ fn in_use() -> isize {
     stats.bytes_allocated as isize - stats.bytes_deallocated as isize
 }
 
-/// Returns the number of peers that connect.
+/// Returns the number of connecting peers for the current test profile.
 fn peers(usual: usize) -> usize {
     by_profile(usual, usual, 2000)
 }
 
-/// Returns the number of streams or cancellations.
+/// Returns the number of streams or cancellations for the current test profile.
 fn many(usual: usize) -> usize {
     by_profile(usual, usual, 300_000)
 }

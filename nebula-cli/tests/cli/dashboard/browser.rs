@@ -143,13 +143,13 @@ impl Browser {
     }
 
     pub(crate) fn set_width(&self, width: u32) {
-        // A window cannot be as narrow as a phone.
+        // A window cannot be resized down to phone width.
         let size =
             json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
         self.send_devtools_command("Emulation.setDeviceMetricsOverride", &size);
     }
 
-    /// Runs a script in each page that is opened from now on, before the scripts of the page.
+    /// Injects a script into every page opened from now on. It runs before the page's own scripts.
     pub(crate) fn run_first(&self, script: &str) {
         self.send_devtools_command(
             "Page.addScriptToEvaluateOnNewDocument",

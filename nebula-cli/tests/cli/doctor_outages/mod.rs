@@ -191,7 +191,7 @@ fn set_up_wrongly(all: &mut Machines) {
     all.expect_problem("wrong realm", "r", &["✗ cookies…rejected a node at 10.99.0.12…realm"]);
     all.end("tester", "TERM");
 
-    // The router of `a` is a machine without other nodes.
+    // Use the router of `a` as a host on which no other node runs.
     all.start_node("na", "hermit", &[(seed, "10.99.0.1:9999"), (runtime, &all.path("hermit"))]);
     let silent = "✗ seeds: no seed of hermit responds; 10.99.0.1:9999…→ correct or remove the seed";
     all.expect_problem("wrong seed", "na", &[silent]);

@@ -6,7 +6,7 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use crate::client::error::CallError;
 use crate::client::streams::streaming::Streaming;
 
-/// The result of a call, which the return type `R` can hold.
+/// A call result that can be converted into the declared return type `R`.
 #[diagnostic::on_unimplemented(
     message = "a `transparent` client cannot return `{R}`",
     label = "cannot represent a failed call",
@@ -18,7 +18,7 @@ pub trait IntoDeclared<R> {
     fn into_declared(self) -> R;
 }
 
-/// An error type that can hold the method's error, which arrives as an `E`, or the failure of a
+/// An error type that can represent both an application error, received as an `E`, and a failed
 /// call.
 #[diagnostic::on_unimplemented(
     message = "a `transparent` client cannot return the error `{Self}`",

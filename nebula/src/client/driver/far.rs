@@ -1,4 +1,4 @@
-//! Continues a call through bridges when no node of its own cluster is left.
+//! Fails a call over to bridges once the local cluster's candidates are exhausted.
 
 use super::CallDriver;
 use crate::client::candidates::Candidates;
@@ -15,7 +15,7 @@ impl CallDriver {
             && self.is_local_cluster_exhausted()
             && let Some(bridges) = self.switch_to_bridges()
         {
-            // The attempt that has failed is the first of this round.
+            // The failed attempt counts as the first of this round.
             self.failover.recount(bridges + 1);
         }
     }

@@ -210,7 +210,7 @@ pub enum Executed {
 }
 
 impl Executed {
-    /// Combines two attempts: `Yes` over `Unknown` over `No`.
+    /// Combines two attempts, with the precedence `Yes` > `Unknown` > `No`.
     pub(crate) fn or(self, other: Self) -> Self {
         match (self, other) {
             (Self::Yes, _) | (_, Self::Yes) => Self::Yes,

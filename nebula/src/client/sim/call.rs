@@ -31,10 +31,10 @@ pub(super) struct Plan {
     pub(super) servers: usize,
     pub(super) concurrency: usize,
     pub(super) queue_size: usize,
-    /// The mean duration of a handler; durations are between half and one and a half times this.
+    /// The mean handler duration. Actual durations range from 0.5 to 1.5 times the mean.
     pub(super) body: Time,
     pub(super) callers: usize,
-    /// Each caller is also the server with the same number.
+    /// Whether each caller is also the server with the same index.
     pub(super) callers_serve: bool,
     /// The mean interval between the calls of one caller.
     pub(super) call_interval: Time,
@@ -47,21 +47,21 @@ pub(super) struct Plan {
     pub(super) room: (Time, u32),
     /// The length of each extension that a handler requests.
     pub(super) step: Time,
-    /// The share of handlers, in thousandths, that hang and request no extension.
+    /// The fraction of handlers that hang without requesting an extension, in permille.
     pub(super) hang: u32,
     /// The latency from one node to another.
     pub(super) trip: Time,
-    /// The retry budget of each caller: thousandths of its calls, and the reserve.
+    /// Each caller's retry budget: the ratio to its calls in permille, and the reserve.
     pub(super) budget: (u32, u32),
-    /// Loads are sent at this interval only, instead of with each response.
+    /// If set, load is reported at this interval instead of with each response.
     pub(super) load_interval: Option<Time>,
-    /// The share of duplicated responses, in thousandths.
+    /// The fraction of duplicated responses, in permille.
     pub(super) twice: u32,
     pub(super) traced: bool,
 }
 
 impl Plan {
-    /// Four servers that run two calls each, at 70 % utilization by two callers.
+    /// Four servers with a concurrency of two each, which two callers load to 70 % utilization.
     pub(super) fn baseline(mode: CallMode) -> Self {
         Self {
             servers: 4,
@@ -85,7 +85,7 @@ impl Plan {
         }
     }
 
-    /// Whether servers are chosen by their known loads.
+    /// Whether server selection is based on reported load.
     pub(super) fn mode_is_by_load(&self) -> bool {
         matches!(
             self.mode,
@@ -101,7 +101,7 @@ pub(super) struct CallState {
     pub(super) deadline: Time,
     /// The deadline as the caller tracks it, and how far it may still be extended.
     pub(super) term: DeadlineBudget,
-    /// The argument of the call, from which the value of a success is computed.
+    /// The call's argument, from which a successful response is computed.
     pub(super) key: u64,
     pub(super) policy: Policy,
     pub(super) idempotent: bool,
@@ -111,7 +111,7 @@ pub(super) struct CallState {
     /// Whether the method ran, as far as known.
     pub(super) executed: Executed,
     pub(super) outcome: Option<Outcome>,
-    /// The events of its deadline and of its hedge.
+    /// The timer events for the call's deadline and hedge.
     pub(super) timers: Vec<u64>,
 }
 
@@ -147,7 +147,7 @@ pub(super) struct Outcome {
 #[derive(Clone, Debug)]
 pub(super) enum Response {
     Value(u64),
-    /// The method's own error.
+    /// An application error.
     Error,
     Failure(macula::rpc::RpcError),
 }

@@ -1,5 +1,5 @@
-//! Calls whose deadlines are extended, with the real leases of servers and the real deadlines of
-//! callers. Each side keeps its own deadline, and only extension messages pass between them.
+//! Simulates deadline extension, using the production code for server leases and caller deadlines.
+//! Each side keeps its own deadline, and only extension messages pass between them.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::cluster::{Cluster, Event};
 use super::server::Health;
 use super::world::{MS, Time};
 
-/// The lease of an attempt at its server.
+/// The server-side lease of an attempt.
 pub(super) struct ServerLease {
     pub(super) lease: CallControl,
     /// When the handler finishes, unless it is aborted.
@@ -38,7 +38,7 @@ impl Cluster {
         self.world.schedule(left.as_micros() as Time, Event::Expires(attempt, life));
     }
 
-    /// Sets the duration of the handler of an attempt.
+    /// Sets how long an attempt's handler takes.
     pub(super) fn needs(&mut self, attempt: usize, takes: Time) {
         let (now, life) = (self.world.now(), self.attempts[attempt].life);
         if let Some(leased) = &mut self.attempts[attempt].lease {
@@ -122,8 +122,8 @@ impl Cluster {
         there && server.life == one.life && server.awake_since <= one.began
     }
 
-    /// The caller of an attempt receives an extension, and grants it within the limits of its own
-    /// deadline.
+    /// Delivers an extension to an attempt's caller, which grants it within its own deadline
+    /// budget.
     pub(super) fn is_extended(&mut self, attempt: usize, by: Duration) -> Result<(), String> {
         let Attempt { call, open, .. } = self.attempts[attempt];
         if !open || self.call_states[call].outcome.is_some() {

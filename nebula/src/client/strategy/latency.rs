@@ -13,9 +13,9 @@ const MIN_ESTIMATE: Duration = Duration::from_millis(1);
 const MAX_ESTIMATE: Duration = Duration::from_secs(10);
 
 /// A running estimate of the 95th percentile, in constant space. Each observation moves the
-/// estimate by a proportional step, up by 95 parts if the call took longer and down by 5 if not, so
-/// that it settles where 5 in 100 calls take longer. Concurrent observations may overwrite each
-/// other's step.
+/// estimate by a proportional step: up with weight 95 if the call took longer, and down with weight
+/// 5 otherwise, so it converges to the latency that 5% of calls exceed. Concurrent observations may
+/// overwrite each other's step.
 #[derive(Debug)]
 pub(crate) struct LatencyEstimate {
     /// In nanoseconds.

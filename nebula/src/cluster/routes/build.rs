@@ -43,7 +43,7 @@ pub(crate) struct LiveRoutesInput<'a> {
 pub(crate) struct KnownMethod {
     pub(crate) service: String,
     pub(crate) method: String,
-    /// The hashes of the types with which this process can call it.
+    /// The type hashes that this process can call the method with.
     pub(crate) keys: Vec<[u8; 8]>,
     pub(crate) selector: Option<Selector>,
 }
@@ -98,7 +98,7 @@ pub(crate) fn configured(
     }
 }
 
-/// A column of the map: the nodes with one name and their methods.
+/// A column of the routing map: the nodes that share a name, and their methods.
 #[derive(Debug, Default)]
 struct NodeColumn<'a> {
     members: Vec<&'a LiveNode>,
@@ -148,7 +148,7 @@ pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
     routes
 }
 
-/// Returns the nodes by full name, and the number of those left out.
+/// Returns the nodes by full name, and the number of omitted nodes.
 fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'a>>, usize) {
     let mut columns: BTreeMap<String, NodeColumn<'a>> = BTreeMap::new();
     let mut left_out = 0;
@@ -179,7 +179,7 @@ fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'
     (columns, left_out)
 }
 
-/// Returns the methods by service and name, and the number of those left out.
+/// Returns the methods by service and name, and the number of omitted methods.
 fn rows<'a>(input: &'a LiveRoutesInput<'_>) -> (MethodRows<'a>, usize) {
     let mut rows = BTreeMap::new();
     let mut left_out = BTreeSet::new();
@@ -216,7 +216,7 @@ impl LiveRoutesInput<'_> {
             states.insert(NodeState::Itself);
         }
         let absent = if self.joined { NodeState::Down } else { NodeState::Unknown };
-        // The record of a node is newer than the topology.
+        // A node's record is more recent than the topology, so it takes precedence.
         let said = column.members.iter().filter_map(|member| member.record.as_ref());
         let tags = said.map(|record| &record.tags).next().or(declared);
         RouteNode {
@@ -274,7 +274,7 @@ impl LiveRoutesInput<'_> {
 }
 
 impl LiveNode {
-    /// Its record, if it accepts calls.
+    /// The node's record, if the node accepts calls.
     fn serving(&self) -> Option<&NodeRecord> {
         self.record.as_deref().filter(|record| record.status == NodeStatus::Serving)
     }

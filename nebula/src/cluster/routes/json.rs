@@ -1,5 +1,6 @@
-//! Writes the map as JSON, with the same structure as `Serialize`. It does not use `serde_json`,
-//! because that dependency alone makes some types in programs ambiguous (`assert_eq!(bytes, [])`).
+//! Serializes the routing map as JSON, with the same structure as `Serialize`. Avoids `serde_json`,
+//! because merely depending on it breaks type inference in some user code
+//! (`assert_eq!(bytes, [])`).
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

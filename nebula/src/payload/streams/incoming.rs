@@ -81,11 +81,11 @@ pub struct Incoming<T> {
     items: Option<BoxStream<'static, Result<T, String>>>,
     /// The calls whose handlers read the stream: more than one if a handler has forwarded it.
     calls: Vec<ReadingCall>,
-    /// Whether the deadlines of these calls are lifted.
+    /// Whether the deadlines of these calls have been disabled.
     has_begun: bool,
     /// The number of reads not yet charged to the task's cooperative budget.
     reads: u8,
-    /// How the stream has ended.
+    /// The final result of the stream, once it has ended.
     ended: Option<Result<(), String>>,
     /// One of the calls has ended, and its handler was dropped.
     is_call_over: bool,
@@ -251,7 +251,7 @@ impl<T: Send + 'static> Incoming<T> {
             }
         };
         if !matches!(item, Some(Err(_))) && !std::mem::replace(&mut self.has_begun, true) {
-            // From here on, the caller has no deadline for sending.
+            // From here on, no deadline applies while the caller is sending.
             self.calls.iter().for_each(|call| call.control.lift_deadline());
         }
         match &item {

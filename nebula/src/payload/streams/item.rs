@@ -1,8 +1,8 @@
 //! The encoding of a single item.
 //!
-//! Protocol: an item is a format byte followed by the value. With 0, the value is encoded like the
-//! arguments of the call. With 1, it is encoded with names (CBOR), since it cannot be encoded by
-//! position.
+//! Protocol: an item is a format byte followed by the value. Format 0 uses the same encoding as the
+//! call's arguments. Format 1 is self-describing (CBOR), for values that cannot be encoded
+//! positionally.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -46,9 +46,9 @@ pub enum Verdict {
 /// The callers that a rule matches.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Who {
-    /// All callers, including those without a node.
+    /// All callers, including in-process callers that have no node.
     Anyone,
-    /// The node that holds the key of this id.
+    /// The node with this id, authenticated by its key.
     Node(NodeId),
     /// Nodes that announce this name: `web-1@h1`, or `web-1` on any host. A trailing `*` matches
     /// full names by prefix. Any node can announce any name.

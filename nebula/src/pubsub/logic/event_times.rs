@@ -1,7 +1,7 @@
 //! The latest publish time that this node has seen for each key. It decides which event is the
 //! newest when several nodes have retained one.
 //!
-//! Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are forgotten.
+//! Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 //! An event that a worker cannot decode goes to another worker. If all others are busy, the event
 //! waits for them, and later events overtake it.
 //!
-//! Limits: as for a [queue](super::peer_queue) to a node. Beyond them the oldest events are
+//! Limits: the same as for a [peer queue](super::peer_queue). On overflow, the oldest events are
 //! dropped. Events that a worker could not decode count towards [`MAX_IN_FLIGHT`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -124,7 +124,7 @@ pub(crate) struct JobQueue {
     bytes: usize,
     /// Jobs that some workers could not decode, by number. They count as in flight.
     unreadable: BTreeMap<u64, GroupJob>,
-    /// Jobs that were taken and are not finished.
+    /// The number of dequeued jobs that have not finished.
     in_flight: usize,
     in_flight_bytes: usize,
 }
@@ -179,7 +179,7 @@ impl JobQueue {
         false
     }
 
-    /// The next job.
+    /// Dequeues the next job.
     pub(crate) fn take(&mut self) -> Option<GroupJob> {
         let job = self.jobs.pop_front()?;
         self.bytes -= job.event.len();
@@ -193,9 +193,9 @@ impl JobQueue {
         !self.unreadable.is_empty()
     }
 
-    /// Takes the first job that some workers could not decode and another worker can take now, with
-    /// that worker. The worker is `None` if the job is finished: no other worker is left, or it was
-    /// withdrawn.
+    /// Dequeues the first job that can be redelivered now after a decode failure, and returns it
+    /// with its new worker. The worker is `None` if the job is finished, because no other worker is
+    /// left or the job was withdrawn.
     pub(crate) fn take_unreadable(
         &mut self,
         workers: &mut WorkerBalancer,

@@ -4,7 +4,7 @@
 //! and sends only matching events. A filter may be wider than the interests, never narrower: a new
 //! filter passes everything, and keys are removed only by a new epoch, which replaces the filter.
 //!
-//! Limits: beyond [`MAX_INTERESTS`] keys and patterns, a node asks for all events.
+//! Limits: beyond [`MAX_INTERESTS`] keys and patterns, a node subscribes to all events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ const MAX_UNUSED: usize = 64;
 /// A key or a pattern for keys.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) enum Interest {
-    /// The key in postcard.
+    /// The postcard-encoded key.
     Key(Bytes),
     /// The text of a pattern.
     Pattern(String),
@@ -69,14 +69,14 @@ impl KeySelection {
 pub(crate) struct NodeInterests {
     /// Increases when publishers must replace their filter instead of extending it.
     epoch: u64,
-    /// The subscriptions that want all events.
+    /// The number of unfiltered subscriptions.
     everything: usize,
-    /// The subscriptions that apply backpressure to publishers.
+    /// The number of subscriptions that apply backpressure to publishers.
     lossless: usize,
     /// How many subscriptions want each key or pattern. Zero for an unused entry that is still in
     /// the publishers' filters.
     counts: BTreeMap<Interest, usize>,
-    /// The keys of `counts` in the order in which they were added.
+    /// The keys of `counts`, in insertion order.
     order: Vec<Interest>,
     unused: usize,
 }
@@ -96,7 +96,7 @@ pub(crate) struct FilterUpdate {
     pub(crate) since: u64,
     /// Whether the list replaces the filter instead of extending it.
     pub(crate) replaces: bool,
-    /// Whether publishers wait for this node instead of dropping events.
+    /// Whether this node applies backpressure to publishers, so that they do not drop events.
     pub(crate) lossless: bool,
     /// `None` for all events.
     pub(crate) only: Option<Vec<Interest>>,
@@ -234,7 +234,8 @@ impl KeyFilter {
         }
     }
 
-    /// Whether publishers wait for this node instead of dropping events.
+    /// Whether the subscribing node applies backpressure to publishers, so that they do not drop
+    /// events.
     pub(crate) fn is_lossless(&self) -> bool {
         self.lossless
     }

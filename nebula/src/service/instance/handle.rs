@@ -1,4 +1,4 @@
-//! The handle of a running service, and the error of starting or changing it.
+//! A handle to a running service, and the errors from starting or changing a service.
 
 use std::fmt;
 use std::sync::Arc;
@@ -85,8 +85,8 @@ impl ServiceHandle {
         self.running() != ServiceState::Failed
     }
 
-    /// Returns the components that are not ready for calls, with reasons. An empty list means
-    /// ready.
+    /// Returns the components that are not ready to accept calls, each with a reason. An empty list
+    /// means that the service is ready.
     pub async fn readiness(&self) -> Vec<NotReady> {
         self.instance.lifecycle().readiness().await
     }
@@ -107,8 +107,8 @@ impl ServiceHandle {
         Ok(self.instance.lifecycle().set_admin(admin, reason).await?)
     }
 
-    /// Activates the service, so that it accepts calls. A paused service keeps what it has started.
-    /// A failed service is restarted immediately.
+    /// Activates the service, so that it accepts calls. A paused service resumes without restarting
+    /// its plugins or tasks. A failed service is restarted immediately.
     ///
     /// # Errors
     ///
@@ -117,7 +117,7 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Active, reason).await
     }
 
-    /// Pauses the service: calls are rejected as not executed, and everything it has started keeps
+    /// Pauses the service: calls are rejected as not executed, but its plugins and tasks keep
     /// running.
     ///
     /// # Errors
@@ -128,7 +128,7 @@ impl ServiceHandle {
         self.set_admin(DesiredState::Paused, reason).await
     }
 
-    /// Stops everything that the service has started. The service can be activated again.
+    /// Stops the service's plugins and tasks. The service can be activated again.
     ///
     /// # Errors
     ///
@@ -148,8 +148,8 @@ impl ServiceHandle {
         Ok(self.instance.lifecycle().drain(within).await?)
     }
 
-    /// Drains the service for its grace period, stops everything it has started, and removes it
-    /// from the node permanently.
+    /// Drains the service for its grace period, stops its plugins and tasks, and removes it from
+    /// the node permanently.
     ///
     /// The implementation is dropped as soon as no call is running. For the first service of its
     /// name on the node, the initial plugins are kept until the node is dropped: put values that
@@ -199,8 +199,8 @@ impl ServiceHandle {
         self.instance.config.get(&SectionId::Plugin(plugin.into()))
     }
 
-    /// Overrides values of the configuration, given as TOML text, a table, or a value by
-    /// [`Patch::of`]. The sections of plugins are below `plugins`.
+    /// Overrides configuration values, given as a TOML string, a table, or a typed value via
+    /// [`Patch::of`]. Plugin sections are nested under `plugins`.
     ///
     /// # Errors
     ///
@@ -219,14 +219,14 @@ impl ServiceHandle {
         self.spawn_change(Arc::clone(&self.instance).reconfigure(None)).await
     }
 
-    /// Returns the names of the plugins, top first.
+    /// Returns the names of the plugins, outermost first.
     pub fn plugins(&self) -> Vec<String> {
         self.instance.entries().iter().map(|entry| entry.name().to_string()).collect()
     }
 
-    /// Adds a plugin and the plugins that it needs. Returns false if a plugin of this name exists,
-    /// which is kept. The plugin is started and its readiness is checked before calls pass through
-    /// it.
+    /// Adds a plugin and its dependencies. Returns `false`, keeping the existing plugin, if one
+    /// with this name exists. The plugin is started and its readiness is checked before calls pass
+    /// through it.
     ///
     /// # Errors
     ///
@@ -320,7 +320,7 @@ impl fmt::Debug for ServiceHandle {
     }
 }
 
-/// The error of starting or changing a service. Nothing has changed, unless the variant documents
+/// An error starting or changing a service. Nothing has changed, unless the variant documents
 /// otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -355,7 +355,7 @@ pub enum ServiceError {
          `Runtime::block_on` or while holding a `Runtime::enter` guard"
     )]
     NoRuntime,
-    /// The record of the service, which the node publishes, is not valid.
+    /// The service's directory record is invalid.
     #[error("cannot announce the service: {0}")]
     Record(String),
     /// The service has no plugin of this name.
@@ -363,7 +363,7 @@ pub enum ServiceError {
     UnknownPlugin {
         /// The name.
         name: String,
-        /// The plugins of the service, top first.
+        /// The plugins of the service, outermost first.
         known: Vec<String>,
     },
     /// Another plugin needs this one and must be removed first.

@@ -1,4 +1,4 @@
-//! Plugins with their type erased.
+//! Type-erased plugins.
 
 use std::any::TypeId;
 use std::borrow::Cow;
@@ -120,7 +120,7 @@ impl<P: Plugin> ErasedPlugin for P {
     }
 }
 
-/// A plugin with its [`Host`], through which it sees its service.
+/// A plugin and the [`Host`] through which it accesses its service.
 #[derive(Clone)]
 pub(crate) struct HostedPlugin {
     pub(crate) plugin: Arc<dyn ErasedPlugin>,

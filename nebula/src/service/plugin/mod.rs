@@ -27,7 +27,7 @@
 //! # assert_eq!(ReadOnly::HOOKS, nebula::plugin::Hooks::BEFORE);
 //! ```
 //!
-//! Plugins that most services need are in [`plugins`](crate::plugins).
+//! The built-in plugins for common needs are in [`plugins`](crate::plugins).
 
 mod around;
 mod call;
@@ -188,7 +188,7 @@ pub trait Plugin: Send + Sync + 'static {
     }
 }
 
-/// The reaction of a plugin to a changed configuration.
+/// How a plugin handles a configuration change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Updated {
     /// The plugin continues with the new configuration.
@@ -198,7 +198,7 @@ pub enum Updated {
     Restart,
 }
 
-/// Returns the last segment of the path of a type, without generics.
+/// Returns the last segment of a type's path, without generics.
 fn type_name<T: ?Sized>() -> &'static str {
     let name = std::any::type_name::<T>();
     let plain = name.split('<').next().unwrap_or(name);

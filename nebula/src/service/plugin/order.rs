@@ -47,7 +47,7 @@ struct PluginDependency {
     missing: MissingPluginAction,
 }
 
-/// The handling of a dependency that is not listed.
+/// How to handle a dependency that is not listed.
 #[derive(Clone, Copy, Debug)]
 enum MissingPluginAction {
     Make(fn() -> Arc<dyn ErasedPlugin>),
@@ -96,7 +96,7 @@ impl Order {
     }
 }
 
-/// Why plugins cannot be ordered. Nothing has changed.
+/// An error ordering the plugins. Nothing has changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OrderError {
@@ -190,7 +190,7 @@ pub(crate) fn resolve(
 ///
 /// # Errors
 ///
-/// A shortest cycle. It ends with its first index.
+/// Returns a shortest cycle, with its first index repeated at the end.
 fn sort(below: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
     let mut above = vec![0_usize; below.len()];
     let edges = |at: usize| below[at].iter().copied().filter(move |other| *other != at);

@@ -134,7 +134,7 @@ impl Diary for Lines {
     }
 }
 
-/// Returns the names of the nodes, in the order of the instances.
+/// Returns the node name of each instance, in order.
 pub(crate) fn names(instances: &[ServiceInstance]) -> Vec<&str> {
     instances.iter().map(|one| one.node_name.as_str()).collect()
 }

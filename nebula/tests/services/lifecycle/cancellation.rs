@@ -1,4 +1,4 @@
-//! Cancelled calls stop everywhere: in the queue, in plugins and in the method.
+//! Cancellation stops a call at any stage: in the queue, in a plugin or in the method.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
@@ -88,7 +88,7 @@ impl Plugin for HangPoint {
     }
 }
 
-/// Makes a call from the node of the service or from another one, with a typed client or by name.
+/// Makes a local or remote call, with a typed client or by name.
 fn call(node: &Node, by_name: bool, timeout: Duration) -> JoinHandle<bool> {
     let node = node.clone();
     tokio::spawn(async move {

@@ -48,8 +48,8 @@ fn number(node: &Node, key: &str) -> Option<i64> {
     registry_of(node).domain("sums").get(key).map(|number| *number)
 }
 
-/// KV.2, KV.4: a name lives as long as its holder, a domain as long as the node. Other nodes see
-/// neither.
+/// KV.2, KV.4: a name stays registered until its guard is dropped, and a domain lives as long as
+/// the node. Neither is visible to other nodes.
 #[tokio::test(start_paused = true)]
 async fn registry_domain_outlives_its_services() {
     let mut site = Site::new();
@@ -82,7 +82,7 @@ async fn registry_domain_outlives_its_services() {
     there.shutdown().await.unwrap();
 }
 
-/// The shutdown clears the registry, so a node in its own registry is dropped.
+/// Shutdown clears the registry, so a node stored in its own registry is still dropped.
 #[tokio::test(start_paused = true)]
 async fn node_in_its_own_registry_is_dropped_after_the_shutdown() {
     let node = Site::new().node("alone").await;

@@ -179,7 +179,7 @@ async fn single_flight_runs_equal_concurrent_calls_once_unless_the_first_fails()
         count.0.store(0, SeqCst);
         let replies = join_all((0..5).map(|_| client.slow(0).into_future())).await;
         assert!(replies.iter().all(|reply| *reply == Ok(0)), "{replies:?}");
-        // A failed or dropped call is not stored. Then all waiting calls run.
+        // A failed or dropped call is not cached, so each waiting call then runs the method.
         handle.clear();
         count.0.store(0, SeqCst);
         let dropped = tokio::time::timeout(SECOND / 2, client.slow(2).into_future()).await;

@@ -8,7 +8,7 @@ use super::world::{Event, MAX_LAG, NODES, Record, Scenario, World};
 const DECLARED_DEAD: u64 = 4000;
 
 impl World {
-    /// The time of the last change.
+    /// The time of the last injected fault.
     fn last_fault(&self) -> u64 {
         match self.scenario {
             Scenario::Graceful => 8000,
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// Starts with nodes that every observer knows.
+    /// Starts the initial nodes, which every observer already knows.
     pub(super) fn begin(&mut self) {
         let count = if self.scenario == Scenario::Kill { 4 } else { self.rng.random_range(1..=3) };
         (0..count).for_each(|node| self.start(node));

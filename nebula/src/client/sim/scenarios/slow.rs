@@ -33,8 +33,8 @@ fn least_loaded_prefers_faster_servers() {
     assert!(!seeds::are_many() || slow * 8 < calls, "{slow} of {calls}; an even share is 1 in 4");
 }
 
-/// One server is twenty times slower than nine others: hedges reduce the 99th percentile, and stay
-/// within one call in five plus the reserve. Without hedges, only calls that the slow server
+/// One server is twenty times slower than nine others: hedges reduce p99 latency, and stay within
+/// the budget of 20% of calls plus the reserve. Without hedges, only calls that the slow server
 /// rejected at admission are retried.
 #[test]
 fn hedges_reduce_latency_within_their_budget() {

@@ -20,7 +20,7 @@ struct SimulatedNode {
     state: PresenceState,
     run: u64,
     entries: Vec<EntryLocation>,
-    /// The other nodes that this one knows of, with their runs.
+    /// This node's membership view: the other nodes and their incarnations.
     listed: BTreeMap<usize, u64>,
     /// The entries of each listed node that have been visible on this node.
     shown: BTreeMap<usize, BTreeSet<EntryLocation>>,
@@ -82,7 +82,7 @@ impl World {
         node.listed = listed;
     }
 
-    /// A node sends its next message to another. The message or its answer may be lost.
+    /// Sends the next message from `from` to `to`. The message or its reply may be lost.
     fn send(&mut self, from: usize, to: usize, loss: f64) {
         let peer = node_ref(to).id;
         let SendDecision::Send(message) = self.nodes[from].state.next(peer) else { return };

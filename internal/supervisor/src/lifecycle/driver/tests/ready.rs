@@ -33,7 +33,7 @@ async fn service_is_advertised_only_while_ready() {
     tokio::time::sleep(10 * SECOND).await;
     assert_eq!(fake.log(), "stopped>starting start starting>running");
     assert_eq!(users.readiness().await, cold());
-    // At 0, 0.1, 0.3, 0.7, 1.5 s, then every second; and once just now.
+    // Readiness checks at 0, 0.1, 0.3, 0.7 and 1.5 s, then every second, plus the call above.
     assert_eq!(fake.asked.swap(0, SeqCst), 5 + 8 + 1);
 
     fake.waiting.lock().unwrap().clear();

@@ -11,7 +11,7 @@ fn count(said: &[NodeResult], order: &[usize], what: NodeResult) -> usize {
     order.iter().filter(|index| said[**index] == what).count()
 }
 
-/// Returns the decision after the first results, from the definition alone.
+/// Reference implementation: computes the decision directly from the results that have arrived.
 fn naive(said: &[NodeResult], arrived: &[usize], required: usize) -> Option<FanoutDecision> {
     if count(said, arrived, NodeResult::Success) >= required {
         Some(FanoutDecision::Reached)
@@ -22,7 +22,7 @@ fn naive(said: &[NodeResult], arrived: &[usize], required: usize) -> Option<Fano
     }
 }
 
-/// Runs one schedule to its end and compares each step with the definition.
+/// Runs one schedule to completion, and compares each step with the reference implementation.
 fn check(said: &[NodeResult], order: &[usize], required: usize) {
     let mut quorum = machine(said.len(), required);
     let mut decided = None;
@@ -143,7 +143,8 @@ fn quorum_ignores_results_after_the_deadline() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Compares the machine with the definition for more nodes than can be enumerated.
+    /// Compares the state machine with the reference implementation, for clusters too large to test
+    /// exhaustively.
     #[test]
     fn quorum_matches_the_definition_for_many_nodes(
         said in proptest::collection::vec(
