@@ -35,7 +35,7 @@ const HEADERS: f64 = 28.0;
 /// Maximum bytes per second that an idle node may send.
 const MAX_BYTES: f64 = 4096.0;
 
-/// The traffic of each node per second.
+/// Per-node traffic per second.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     nodes: usize,

@@ -91,7 +91,8 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
         }
         Err(error) => return Err(CommandError::NotRun(error.to_string())),
     };
-    // Cron would mail this message from every machine but one.
+    // Print only on a terminal: under cron, every machine except the holder would mail this
+    // message.
     if io::stderr().is_terminal() {
         let holder = holder.as_deref().unwrap_or("another node");
         eprintln!("nebula: {} holds the lock `{name}`", Safe(holder));

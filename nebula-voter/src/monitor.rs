@@ -21,7 +21,7 @@ pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
         let Some(file) = file else { return };
         loop {
             let file = file.clone();
-            // A disk may hang.
+            // Disk I/O may block indefinitely.
             if let Ok(usage) = spawn_blocking(move || disk_usage(&file)).await {
                 engine.disk.send_replace(usage);
             }

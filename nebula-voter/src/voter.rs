@@ -60,7 +60,7 @@ pub(crate) enum VoterStorage {
     #[cfg(test)]
     Simulated {
         disk: crate::tests::forgetful_disk::SimulatedDisk,
-        /// Whether the voter announces itself as 0.1.0-beta does.
+        /// Whether the voter announces itself like a 0.1.0-beta voter.
         is_old: bool,
     },
 }
@@ -90,9 +90,9 @@ impl Voter {
     /// By default, this node is the only voter. An empty list has the same effect, and logs a
     /// warning.
     ///
-    /// The names matter only at the first start. Use [`Voters`](crate::Voters) to change the
-    /// membership later, and start each new voter with the names that the voters will have after
-    /// the change.
+    /// The names are only used to bootstrap the Raft group at the first start. Use
+    /// [`Voters`](crate::Voters) to change the membership later, and start each new voter with the
+    /// voter list as it will be after the change.
     pub fn among(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.among = Some(nodes.into_iter().map(Into::into).collect());
         self
@@ -288,7 +288,7 @@ mod tests {
         let first = voters.iter().position(RunningVoter::leads).unwrap();
         let others: Vec<_> = (0..3).filter(|other| *other != first).collect();
         cluster.partition(&[&nodes[first]], &[&nodes[others[0]], &nodes[others[1]]]);
-        // The other voters never see this log entry, and soon have no entry at that index.
+        // The other voters never see this log entry, and soon compact their logs past its index.
         let missed = nodes[first].lock("missed").timeout(SECOND).await;
         assert!(missed.is_err(), "{missed:?}");
         for _ in 0..50 {

@@ -99,8 +99,8 @@ impl Growth {
     }
 }
 
-/// The row for the table of targets. A run with fewer nodes can miss the target, but cannot meet
-/// it.
+/// The row for the targets table. A run with fewer than `TARGET_NODES` nodes can miss the target,
+/// but cannot meet it.
 pub fn target(nebula: &Growth, iroh: &Growth) -> TargetRow {
     let decisive = |stage: &&Stage| stage.nodes == TARGET_NODES || stage.resident_mib > MAX_MIB;
     TargetRow {

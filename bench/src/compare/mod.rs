@@ -54,7 +54,7 @@ pub struct Results {
     pub connect: BTreeMap<&'static str, Series>,
     /// The memory of the server for each idle peer in KiB, and the number of peers, by candidate.
     pub idle: BTreeMap<&'static str, (f64, usize)>,
-    /// Calls to one node, to all, and with a quorum.
+    /// Unicast, broadcast and quorum calls.
     pub fanout: Option<Fanout>,
     /// The time from process start until its node receives the first response, in microseconds.
     pub start: Option<f64>,

@@ -1,4 +1,4 @@
-//! The targets for the results.
+//! The performance targets that the results are checked against.
 
 use harness::targets::TargetRow;
 

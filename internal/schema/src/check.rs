@@ -1,8 +1,8 @@
 //! Validates a type's serialized output against the schema inferred from its deserialization.
 //!
 //! The two differ with `rename(serialize = ..)`, or if `into` and `from` name different types. A
-//! mismatching subschema becomes a gap, so that no client relies on it. Only structural keywords
-//! are checked, not those for lengths and formats.
+//! mismatching subschema is replaced by an unconstrained one (a gap), so that no client relies on
+//! it. Only structural keywords are checked, not those for lengths and formats.
 
 use serde_json::Value;
 

@@ -1,5 +1,4 @@
-//! Offers a sample at one position (a `Place`) inside a type, and determines whether it is
-//! accepted.
+//! Probes whether a type accepts a sample value at one nested position (a `Place`).
 //!
 //! The enclosing value contains only the path to that position, so it is usually rejected as a
 //! whole. The deserializer observes how the type handles the sample, unless serde buffers it first
@@ -71,7 +70,7 @@ impl Place {
         self.steps.last().is_some_and(|step| matches!(**step, Step::Item))
     }
 
-    /// The same position, watched directly. `None` if it is known to be buffered.
+    /// The same position, marked as directly observable. `None` if serde is known to buffer it.
     pub(super) fn watched(&self) -> Option<Self> {
         let watched = self.steps.len();
         (self.watched + 1 >= watched).then(|| Self {

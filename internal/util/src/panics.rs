@@ -17,7 +17,7 @@ pub fn catch_panic<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> R
     }
 }
 
-/// Describes a panic as the reason why a hook or a task has failed.
+/// Formats a panic as the failure reason of a hook or a task.
 pub fn panicked(panic: Box<dyn Any + Send>) -> String {
     format!("panicked: {}", panic_message(panic))
 }

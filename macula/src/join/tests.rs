@@ -1,4 +1,4 @@
-//! Tests joining through names and files, on an in-memory network in virtual time.
+//! Tests joining through DNS names and seed files, on an in-memory network in virtual time.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -222,8 +222,8 @@ async fn partitions_without_shared_members_merge_through_a_name() {
     assert_eq!(nodes.map(size), [4; 4]);
 }
 
-/// A member answering at an address that its record does not list does not finish the attempt,
-/// because the node at the next address may not know the cluster.
+/// A join attempt continues when a known member answers at an address that it does not advertise,
+/// because the node at the next address may not have joined the cluster.
 #[tokio::test(start_paused = true)]
 async fn join_attempt_continues_to_the_next_address_when_a_known_member_answers() {
     let site = Site::new(FakeResolver::default());

@@ -180,8 +180,8 @@ impl MeshBuilder {
     /// | `host` | the hosts and ports of the DNS records `_macula._udp.host` (SRV); if there are none, the host at [`DEFAULT_PORT`] |
     /// | `name@host` | the same by the records `_name._udp.host` |
     ///
-    /// Names are resolved at each attempt. For as long as the node runs, it retries every seed at
-    /// which no member is known. SRV records are used only with the feature `dns`.
+    /// Names are resolved at each attempt. For as long as the node runs, it retries every seed that
+    /// does not resolve to a known member. SRV records are used only with the feature `dns`.
     ///
     /// [`DEFAULT_PORT`]: crate::DEFAULT_PORT
     pub fn seed(mut self, seed: impl Into<String>) -> Self {

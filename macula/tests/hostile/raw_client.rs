@@ -95,7 +95,8 @@ impl RawPeer {
         lane
     }
 
-    /// Returns the proof for this connection, for the dialler (1) or the listener (2).
+    /// Returns this connection's proof of the cluster secret, for the dialler (1) or listener (2)
+    /// role.
     pub(crate) fn proof(&self, role: u8, cookie: &[u8]) -> [u8; 32] {
         blake3_proof(self, role, cookie)
     }

@@ -399,7 +399,8 @@ async fn nine_nodes_discover_the_service_of_a_new_node_and_forget_it_when_it_lea
     until_event(&mut events, MemberEvent::Down(server.id())).await;
 }
 
-/// Waits for this event and skips others, since nodes may look dead on a busy machine.
+/// Waits for this event and skips others, since nodes may be falsely declared dead on a busy
+/// machine.
 async fn until_event(
     events: &mut tokio::sync::broadcast::Receiver<MemberEvent>,
     wanted: MemberEvent,

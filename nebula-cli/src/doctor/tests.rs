@@ -21,7 +21,7 @@ fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
     Survey::new(nodes, served, vec![response("a", fields)], history, Vec::new())
 }
 
-/// Formats the problems and notices, each with its mark and remedy.
+/// Formats the problems and notices, each with its severity marker and remedy.
 fn found(survey: &Survey) -> Vec<String> {
     let show = |it: Finding| {
         let mark = if it.is_problem { '✗' } else { '!' };

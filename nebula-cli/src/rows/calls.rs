@@ -34,7 +34,7 @@ pub(crate) struct FailureRow {
     /// Qualified with the service name.
     pub(crate) method: String,
     pub(crate) cause: String,
-    /// All calling nodes, and the first of them.
+    /// All calling nodes. `node` is the first of them.
     pub(crate) nodes: Vec<String>,
     pub(crate) node: String,
     /// The full error message of the latest failure.

@@ -321,7 +321,7 @@ impl Handler for Rejecting {
 
 #[tokio::test(start_paused = true)]
 async fn status_is_502_when_a_node_lacks_a_required_feature() {
-    // All programs of a workspace have the same features, so the test mocks the rejections.
+    // Cargo unifies features across a workspace, so the test mocks the rejections.
     let without_json = "they are JSON, and the program of this node is built without the feature \
                         `json` of nebula: add it there";
     for (reason, status) in [

@@ -28,7 +28,7 @@ pub(super) struct Attempt {
     history: History,
     has_key: bool,
     is_recurring: bool,
-    /// How long the job had been due, in seconds.
+    /// How long the job was overdue, in seconds.
     late: f64,
     /// When the lease was requested: a lower bound for its start in the database.
     asked: Instant,

@@ -35,7 +35,8 @@ pub(super) struct AttemptResult {
 }
 
 impl Runner {
-    /// Returns when all senders are dropped. The window bounds the number of queued results.
+    /// Returns when all senders are dropped. The concurrency window bounds the number of queued
+    /// results.
     pub(super) async fn store_results(&self, ends: &Mutex<mpsc::UnboundedReceiver<AttemptResult>>) {
         let (connection, mut batch) = (self.queue.database.connection(), Vec::new());
         while ends.lock().await.recv_many(&mut batch, MAX_BATCH).await > 0 {

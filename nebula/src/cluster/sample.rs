@@ -116,14 +116,14 @@ impl UsageSampler {
     }
 }
 
-/// The name of this machine. In a container, only its operator knows it.
+/// The name of this machine. In a container, the operator must provide it.
 fn machine() -> String {
     let given = std::env::var("NEBULA_MACHINE").ok().filter(|name| !name.is_empty());
     given.or_else(|| System::host_name().ok()).unwrap_or_default()
 }
 
-/// The share of the workers' time that was busy. Workers report their busy time when they park, so
-/// it may be counted in a later interval: hence the cap.
+/// The workers' busy ratio, in permille. Workers report their busy time when they park, so it may
+/// be counted in a later interval: hence the cap.
 fn share_permille(busy: Duration, elapsed: Duration, workers: usize) -> u16 {
     let whole = elapsed.as_nanos().saturating_mul(workers as u128);
     (busy.as_nanos() * 1000).checked_div(whole).unwrap_or(0).min(1000) as u16

@@ -48,8 +48,8 @@ pub struct MethodInfo {
 }
 
 impl MethodInfo {
-    /// Describes a method of `service` with the wire name `name`. `signature` is its normalised
-    /// text, from which the key of its signature is computed.
+    /// Describes a method of `service` with the wire name `name`. `signature` is the normalised
+    /// signature text, from which the signature key is computed.
     pub const fn new(service: &'static str, name: &'static str, signature: &'static str) -> Self {
         Self {
             service,
@@ -203,7 +203,7 @@ impl MethodInfo {
         self.key
     }
 
-    /// The keys of the signatures without the last arguments: see [`shorter`](Self::shorter).
+    /// The signature keys with trailing optional arguments dropped: see [`shorter`](Self::shorter).
     pub fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> + use<> {
         let version = self.version;
         self.shorter.iter().map(move |signature| signature_key(signature, version))

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
 impl<T: Send + 'static> Turn<T> {
-    /// Activates the actor, unless the turn already has a usable one.
+    /// Activates the actor, unless this [`Turn`] already holds a usable actor.
     pub(super) async fn with_object(mut self) -> Result<Self, Refusal> {
         if self.is_ready() {
             return Ok(self);
@@ -50,7 +50,7 @@ impl<T: Send + 'static> Turn<T> {
     }
 }
 
-/// The claim of a call that has the turn of a key.
+/// A claim on a key, made by the call that has exclusive access to the key (its [`Turn`]).
 struct KeyClaim<'c, T: Send + 'static> {
     objects: &'c Actors<T>,
     id: u32,
@@ -163,8 +163,8 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
         }
     }
 
-    /// The lock of the key's shard. All actors of the shard share it, and it is released with the
-    /// last of them.
+    /// Returns the lock of the key's shard. All actors of the shard share the lock, which is
+    /// released when the last actor is dropped.
     async fn lock(&self) -> Result<Arc<Lock>, Refusal> {
         let site = self.objects.site().ok_or_else(not_hosted_here)?;
         let part = StickyKey::of(self.key).part();

@@ -32,7 +32,7 @@ pub(crate) enum TypesKey {
 }
 
 impl TypesKey {
-    /// Whether the values have the types of the method, instead of JSON.
+    /// Whether the values use the method's Rust types rather than JSON.
     pub(crate) fn are_typed(self) -> bool {
         match self {
             #[cfg(feature = "json")]
@@ -53,13 +53,13 @@ impl TypesKey {
 /// The header that carries the types key of a positionally encoded call, for a node whose release
 /// may not support types keys.
 pub(crate) const TYPES_HEADER: &str = "nebula-types";
-/// The key of types that must be encoded with names.
+/// The sentinel key for types that require the named encoding.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
 /// The error message if the local types key differs from that of the call. Do not reword it:
 /// clients match on it across releases.
 pub(crate) const TYPES_MISMATCH: &str = "the types of the method are others here";
 
-/// Formats a key for this header.
+/// Formats a key for [`TYPES_HEADER`].
 pub(crate) fn key_text(key: [u8; 8]) -> String {
     format!("{:016x}", u64::from_be_bytes(key))
 }

@@ -20,7 +20,7 @@ use crate::service::plugin::{Around, Finished, Host, Plugin, Refusal};
 /// | `nebula_call_seconds` | histogram | `service`, `method` | call duration, in seconds |
 /// | `nebula_calls_in_flight` | gauge | `service`, `method` | calls in flight |
 ///
-/// The labels are wire names, and `outcome` is one of `replied`, `failed` (the method's own `Err`),
+/// The labels are wire names, and `outcome` is one of `replied`, `failed` (an application error),
 /// `denied`, `overloaded`, `unavailable`, `expired`, `broken` (a plugin failed), `panicked` and
 /// `cancelled`. So each method has eleven series, independent of callers and arguments.
 ///

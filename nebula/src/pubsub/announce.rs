@@ -53,8 +53,8 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
         };
         update.since = topic.receiving_since.load(Ordering::SeqCst);
         match &mut update.only {
-            // The publisher would compare keys of different types. The announcement is resent when
-            // it opens a session.
+            // Send no key filter, because the publisher would compare keys of different types. The
+            // announcement is resent when the publisher opens a session.
             only if !link.has_same_keys.load(Ordering::SeqCst) => *only = None,
             // These events may have no key in the publisher's program.
             Some(keys) if update.replaces => keys.push(Interest::Key(Bytes::new())),

@@ -29,7 +29,7 @@ pub trait Event: Wire + Sync {
 )]
 pub trait KeyedEvent: Event {}
 
-/// The key of events without a key.
+/// The placeholder key type for unkeyed events.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct NoKey;
 

@@ -51,7 +51,7 @@ impl AfterUnlock {
     }
 }
 
-/// An event for a subscription, or a loss.
+/// A buffered event, or a report of missed events.
 pub(super) type BufferEntry = Result<BufferedEvent<SharedEvent>, Missed>;
 
 /// The number of entries that a subscription takes from its buffer in one batch.
@@ -124,8 +124,8 @@ impl LocalSubscription {
         deferred.wakers.extend(state.waker.take());
     }
 
-    /// Seeds the subscription with retained events. `begins` has each publisher's run and the first
-    /// of its sequence numbers that is still delivered.
+    /// Seeds the subscription with retained events. `begins` has each publisher's run id and the
+    /// first sequence number to deliver.
     pub(super) fn begin_with(
         &self,
         begins: BTreeMap<NodeId, (u64, u64)>,
@@ -269,7 +269,7 @@ impl LocalSubscriptions {
         all.any(|one| one.skipped != Some(publisher) && one.wanted.passes(key))
     }
 
-    /// Whether a full lossless subscription blocks this publisher.
+    /// Whether a full lossless subscription is applying backpressure to this publisher.
     pub(super) fn is_blocked(&self, publisher: NodeId) -> bool {
         let mut lossless = self.lossless.values();
         lossless.any(|one| one.skipped != Some(publisher) && one.state.lock().buffer.is_full())

@@ -1,5 +1,4 @@
-//! The tables of the registry: values by domain and key, names with one value each, and keys that
-//! any number of values share.
+//! The registry's tables: a map of values by domain and key, a map of unique names, and a multimap.
 //!
 //! An update that runs application code has an id, which is stored with the value until the update
 //! finishes. Any other write to the value clears the id, so that the update's commit has no effect.
@@ -109,8 +108,8 @@ impl ValuesByDomain {
 pub(crate) struct UniqueNameTable(BTreeMap<Box<str>, ErasedValue>);
 
 impl UniqueNameTable {
-    /// Registers a value under a free name. If the name is taken, the error is the type of its
-    /// value.
+    /// Registers a value under an unused name. If the name is taken, the error is the type name of
+    /// the existing value.
     pub(crate) fn take(&mut self, name: &str, value: ErasedValue) -> Result<(), &'static str> {
         match self.0.get(name) {
             Some(holder) => Err(holder.type_name()),

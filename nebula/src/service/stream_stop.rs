@@ -20,7 +20,7 @@ const CLOSING_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The caller enforces the exact `idle` timeout, which a call may raise. Detection can take twice as long.
 const MIN_UNREAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Watches the input of a handler and its service.
+/// Watches a handler's input stream and its service's shutdown.
 pub(crate) struct StopRule {
     input: Option<Arc<dyn InputSlot>>,
     unread: IdleTimer,
@@ -33,7 +33,7 @@ pub(crate) struct StopRule {
 }
 
 impl StopRule {
-    /// Creates the rule for a call of the method at this position.
+    /// Creates the rule for a call to the method at index `position`.
     pub(crate) fn new(
         served: &Arc<ServedService>,
         position: u16,
@@ -82,9 +82,9 @@ impl StopRule {
         self.poll_closing(sent, task).map(|()| StopReason::Closing)
     }
 
-    /// Resolves when the stream would keep its service from closing. An active stream has 90 % of
-    /// the grace period to finish. An idle stream, such as one waiting for updates, is stopped
-    /// sooner.
+    /// Resolves when the stream must be stopped so that its service can close. An active stream has
+    /// 90 % of the grace period to finish. An idle stream, such as one waiting for updates, is
+    /// stopped sooner.
     fn poll_closing(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<()> {
         if self.last.is_none() {
             ready!(self.closed.poll_unpin(task));
@@ -97,7 +97,7 @@ impl StopRule {
     }
 }
 
-/// Measures the time without progress.
+/// An idle timer: measures the time since the last progress.
 #[derive(Debug)]
 pub(crate) struct IdleTimer {
     /// `None` means no limit.

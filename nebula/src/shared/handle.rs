@@ -120,7 +120,7 @@ pub(super) struct ObjectHandle<S: ExchangeProtocol> {
 }
 
 impl<S: ExchangeProtocol> ObjectHandle<S> {
-    /// Calls `work` with the state and with the keys of the object, as this program reads them.
+    /// Calls `work` with the state and the object's keys, as decoded by this program's key type.
     pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
         let (id, keys) = (&self.id, self.key_forms());
         // This runs application code, which must not use the object itself.
@@ -154,8 +154,8 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         }
     }
 
-    /// Like [`with_keys`](Self::with_keys), but `work` only looks up equal keys. Most key types
-    /// need no key forms for that.
+    /// Like [`with_keys`](Self::with_keys), but `work` only does equality lookups. Most key types
+    /// have a single encoding, and need no [`KeyForms`] for those.
     pub(super) fn with_equal_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
         if self.reader.has_one_form {
             return self.hub.with(|state| work(state, &KeyForms::default()));
@@ -205,7 +205,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         let Some(mut change) = next else {
             return if self.hub.check_open().is_ok() { Poll::Pending } else { Poll::Ready(None) };
         };
-        // The same key may still be stored in another form.
+        // The same key may still be stored under another encoding.
         if change.values.is_empty()
             && let Some(own) = self.reader.other_form(&change.key, S::name(&self.id))
         {

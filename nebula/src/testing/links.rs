@@ -101,8 +101,8 @@ impl<'a> Links<'a> {
     }
 }
 
-/// Rejects an invalid share, with which a test would pass without the fault, or fail for another
-/// reason.
+/// Rejects an invalid share, which would make a test pass without injecting the fault, or fail for
+/// an unrelated reason.
 #[track_caller]
 fn checked(share: f64) -> f64 {
     assert!(

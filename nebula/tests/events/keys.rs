@@ -88,7 +88,7 @@ async fn events_travel_only_to_nodes_that_want_their_keys() {
         let unwanted = publisher.publish(Counted { room: number.to_string() }).await.unwrap();
         assert_eq!(unwanted.nodes, 0);
     }
-    // A new key is known to the publisher before the subscription is ready.
+    // The publisher learns of a new key before `subscribe` returns.
     let mut other = subscriber.subscribe::<Counted>().key("other").await.unwrap();
     let wanted = publisher.publish(Counted { room: "other".into() }).await.unwrap();
     assert_eq!((wanted.nodes, &*next(&mut other).await.unwrap().room), (1, "other"));

@@ -56,7 +56,7 @@ async fn spans_of_caller_and_server_are_linked() {
     }
 }
 
-/// REQ-12: a span contains the outcome of its call, even if the caller has dropped it.
+/// REQ-12: a span records the outcome of its call, even if the caller has dropped the call.
 #[tokio::test(start_paused = true)]
 async fn span_contains_the_outcome_of_its_call() {
     let mut site = Site::new();

@@ -1,4 +1,4 @@
-//! The service of these tests.
+//! The service fixture for these tests.
 
 use std::sync::{Arc, Mutex};
 

@@ -49,7 +49,7 @@ pub fn check_grants(grants: &[Grant]) -> Result<(), LockFault<'_>> {
     check_tokens(&by_token)?;
     let mut last_holders = BTreeMap::<&str, &Grant>::new();
     for grant in by_token {
-        // Of the grants with lower tokens, the one that was held until the latest time.
+        // Among the grants with lower tokens, the one whose hold ended last.
         let last = last_holders.entry(&grant.lock).or_insert(grant);
         if last.token < grant.token && last.held_until > grant.granted {
             return Err(LockFault::HeldTwice(last, grant));
@@ -97,8 +97,8 @@ mod tests {
     #[test]
     fn faults_in_logs_are_found() {
         let one = "10 asks a\n20 granted 5\n30 holds\n40 holds\n50 released\n";
-        // The client requests early, and acquires the lock after the other client. The outcome
-        // after that is unknown.
+        // The client requests the lock early, and acquires it after the other client. Its log ends
+        // there, so the final outcome is unknown.
         assert_eq!(fault(one, "15 asks a\n45 granted 6\n46 holds\n"), "");
         assert_eq!(fault(one, "15 asks a\n41 failed timeout\n41 asks a\n"), "");
         // Another lock may be held at the same time, even with a lower token.

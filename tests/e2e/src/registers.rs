@@ -76,7 +76,7 @@ impl Registers {
 
     /// Waits until [`token_count`](Self::token_count) reaches `count`.
     pub async fn wait_for_tokens(&self, count: usize) {
-        // As above.
+        // The sender lives as long as this call.
         let _ = self.seen.subscribe().wait_for(|seen| seen.count >= count).await;
     }
 }

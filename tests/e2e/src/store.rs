@@ -70,7 +70,7 @@ impl Store {
         Ok(Self { name, log: Arc::new(log), gate, node: Arc::default() })
     }
 
-    /// Sets the node of the store, whose view `sees` returns.
+    /// Sets the store's node, whose cluster view the `sees` method returns.
     pub fn on(&self, node: &Node) {
         // Repeated calls pass the same node.
         let _ = self.node.set(node.clone());

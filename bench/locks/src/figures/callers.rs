@@ -10,7 +10,7 @@ const CALLERS: usize = 64;
 /// The target in locks per second.
 const TARGET: f64 = 5000.0;
 
-/// Measures one client of each kind with many callers, each with a lock of its own.
+/// Measures one client of each kind with many concurrent callers, each using its own lock.
 ///
 /// # Errors
 /// A process fails.

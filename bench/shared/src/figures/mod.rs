@@ -1,4 +1,4 @@
-//! The metrics, each with its own processes and table rows.
+//! The benchmarks, each with its own processes and table rows.
 
 pub mod changes;
 pub mod idle;

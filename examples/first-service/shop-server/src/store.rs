@@ -1,4 +1,4 @@
-//! The service: users in SQLite.
+//! The service implementation, which stores users in SQLite.
 
 use std::sync::Arc;
 

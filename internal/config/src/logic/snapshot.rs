@@ -38,7 +38,7 @@ pub(crate) struct ConfigSnapshot {
     unused: Vec<UnusedKey>,
 }
 
-/// A validated change. It can be committed, and after that rolled back.
+/// A validated change, which can be committed and then rolled back.
 pub struct ConfigPlan {
     pub(crate) before: Arc<ConfigSnapshot>,
     pub(crate) after: Arc<ConfigSnapshot>,

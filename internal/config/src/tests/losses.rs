@@ -218,7 +218,7 @@ fn masked<const KIND: u8>() -> Masked<KIND> {
     Masked("s3cret@db".into())
 }
 
-/// Deserializes from any string, and serializes to one of two.
+/// Deserializes from any string, and serializes to either `loud` or `quiet`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(from = "String", into = "String")]
 struct Lenient(bool);

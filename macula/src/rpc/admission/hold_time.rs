@@ -1,4 +1,4 @@
-//! Estimates how long calls hold their slots, and whether a call finishes in time after a wait.
+//! Estimates how long calls hold their slots, and whether a queued call can meet its deadline.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -127,8 +127,8 @@ mod tests {
                 prop_assert!(mean <= u128::from(spell.iter().max().copied().unwrap().max(1)));
                 prop_assert!(mean >= u128::from(spell.iter().min().copied().unwrap()));
             }
-            // After 1000 samples the earlier mean has a negligible weight of e^-(1000/16), and each
-            // step counts.
+            // After 1000 samples the earlier mean has a negligible weight of e^-(1000/16), and
+            // updates round up, so the mean converges exactly.
             (0..1000).for_each(|_| time.add(Duration::from_nanos(then)));
             let mean = time.reliable_mean().unwrap().as_nanos() as u64;
             prop_assert_eq!(mean, then);

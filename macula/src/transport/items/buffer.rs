@@ -15,7 +15,7 @@ const FLUSH_THRESHOLD: usize = 64 << 10;
 pub struct ItemBuffer {
     /// Complete, non-empty chunks, oldest first.
     chunks: VecDeque<Bytes>,
-    /// The bytes after these chunks.
+    /// The trailing bytes that follow `chunks`.
     last: Vec<u8>,
     len: usize,
 }

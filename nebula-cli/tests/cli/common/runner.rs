@@ -13,7 +13,7 @@ struct Runner {
     error: &'static str,
 }
 
-/// Serves a queue with the jobs 1 to `last`, which have failed with this error.
+/// Serves a queue with the job ids 1 to `last`, all of which have failed with this error.
 pub(crate) async fn serve_queue(node: &Node, name: &str, last: JobId, error: &'static str) {
     let runner = Runner { ids: Mutex::new((1..=last).collect()), error };
     node.serve(Service::new(runner).name(format!("nebula.jobs.{name}"))).await.unwrap();

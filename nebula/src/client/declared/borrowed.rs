@@ -1,5 +1,5 @@
-//! Types that a method takes by reference. The client sends an owned copy, which the server lends
-//! to the method.
+//! Types that a method takes by reference. The client sends an owned copy, and the server passes
+//! the method a reference to that copy.
 
 use std::borrow::Borrow as _;
 use std::marker::PhantomData;
@@ -97,7 +97,8 @@ impl<T: Wire> SerdeCopy<T> {
         Self(written.and_then(|()| decode(&bytes, Format::Cbor).map_err(|error| error.to_string())))
     }
 
-    /// Panics only in a call that is not encoded, which then fails like any handler that panics.
+    /// Can panic only if the call bypasses serialization. The call then fails as for any handler
+    /// panic.
     fn get(&self) -> &T {
         self.0.as_ref().unwrap_or_else(|reason| panic!("cannot copy a borrowed argument: {reason}"))
     }

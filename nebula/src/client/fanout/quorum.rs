@@ -85,7 +85,8 @@ impl FanoutCall {
         }
         let live = self.targets.len();
         if live < required {
-            // Without reasons, the explanation would claim that no node is known.
+            // Omit a report without per-node reasons, which would wrongly claim that no node is
+            // known.
             let why = (self.why.nodes().len() > 0 || live == 0).then(|| self.why.to_string());
             tracing::info!(
                 target: "nebula::client::fanout::quorum",

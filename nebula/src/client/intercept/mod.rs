@@ -262,7 +262,7 @@ impl FinishedCall<'_> {
 
     /// The call's outcome, as recorded on its span.
     ///
-    /// This is `ok`, `error` for the method's own error, `deadline` and so on for the variants of
+    /// This is `ok`, `error` for an application error, `deadline` and so on for the variants of
     /// [`CallError`](crate::CallError), `failed` if too few nodes of a multicast call succeeded, or
     /// `dropped` if the caller dropped the call. For `all` it is `ok` if every node succeeded,
     /// `partial` if some did, and `failed` if none did.
@@ -272,7 +272,7 @@ impl FinishedCall<'_> {
 
     /// Returns the reply header with this lower-case key.
     ///
-    /// Replies with the method's own error have headers too: see
+    /// Replies with an application error have headers too: see
     /// [`Context::reply_header`](crate::Context::reply_header). The replying node sets the value,
     /// so it is only as trustworthy as that node. Only unicast calls (`one` or `raw`) have a value
     /// here: multicast calls have per-node headers and return `None`, and a `cast` has none.

@@ -23,7 +23,7 @@ impl Cluster {
         times
     }
 
-    /// The number of calls whose first target was each server.
+    /// Per server, the number of calls whose first attempt went to it.
     pub(super) fn firsts(&self, from: Time, to: Time, caller: Option<usize>) -> Vec<usize> {
         let mut firsts = vec![0; self.plan.servers];
         for call in self.begun(from, to) {
@@ -46,8 +46,8 @@ pub(super) fn permille(times: &[Time], permille: usize) -> Time {
         .unwrap_or(0)
 }
 
-/// An upper bound for the number of hits in random draws, each with the probability `share`: six
-/// standard deviations above the mean, and one for rounding.
+/// An upper bound for the successes in `draws` Bernoulli trials with probability `share`: six
+/// standard deviations above the mean, plus one for rounding.
 pub(super) fn at_most(draws: usize, share: f64) -> usize {
     let (draws, share) = (draws as f64, share.min(1.0));
     (draws * share + 6.0 * (draws * share * (1.0 - share)).sqrt()).ceil() as usize + 1

@@ -41,8 +41,8 @@ use crate::status::Status;
 /// Backpressure propagates to the method: a stalled reader blocks that method and nothing else.
 /// Dropping the stream cancels the method at its next await.
 ///
-/// For a method whose items are `Result<T, E>`, the items here are `Result<T, CallError<E>>`: its
-/// own errors are [`CallError::App`], after which more items may come.
+/// For a method whose items are `Result<T, E>`, the items here are `Result<T, CallError<E>>`.
+/// Application errors arrive as [`CallError::App`], after which more items may follow.
 ///
 /// ```
 /// use nebula::prelude::*;
@@ -77,12 +77,12 @@ pub struct Streaming<T, E = Infallible> {
 }
 
 impl<T, E> Streaming<T, E> {
-    /// The next item; `None` after the last one, and after an error that is not the method's own.
+    /// Returns the next item, or `None` after the last item or after a non-application error.
     pub async fn next(&mut self) -> Option<Result<T, CallError<E>>> {
         StreamExt::next(self).await
     }
 
-    /// The items of a stream that a call has opened. Their type in the method is `R`.
+    /// Wraps a call's opened response stream. `R` is the item type that the method declares.
     pub(super) fn open<S, R>(opened: OpenedStream) -> Self
     where
         S: ShapeOf<R, Value = T, Error = E>,
@@ -99,7 +99,7 @@ impl<T, E> Streaming<T, E> {
 
 #[cfg(feature = "json")]
 impl<V: Wire> Streaming<V, V> {
-    /// The items of a stream that a call by name has opened.
+    /// Wraps the opened response stream of a call by name.
     pub(crate) fn open_json(opened: OpenedStream) -> Self {
         Self { items: Some(Box::pin(ReplyStream::<JsonItems<V>>::new(opened))) }
     }

@@ -38,11 +38,11 @@ pub struct Runtime {
     pub workers: u16,
     /// The time that these workers were busy since the previous sample, in thousandths (0 to 1000).
     pub busy_permille: u16,
-    /// The number of calls from other nodes that run or are queued.
+    /// The number of running or queued calls from other nodes.
     pub in_flight: u32,
     /// The number of queued calls, from any node.
     pub queued: u32,
-    /// The time since the start of the node, sent in milliseconds.
+    /// The node's uptime, encoded in milliseconds.
     pub uptime: Duration,
     /// The number of threads that the process can run in parallel, as reported by the system.
     pub parallelism: u16,
@@ -52,8 +52,8 @@ pub struct Runtime {
     /// The calls from other nodes that the node finished or rejected in the last second. Nodes of
     /// older releases report 0 for this and the following fields.
     pub calls_per_second: u32,
-    /// How many of those calls had no result: they were rejected, panicked, or timed out. A
-    /// method's own error counts as a result.
+    /// How many of those calls had no result: they were rejected, panicked, or timed out. An
+    /// application error counts as a result.
     pub failed_per_second: u32,
     /// The median latency of those calls on the node. Zero if there were none.
     pub latency_p50: Duration,
@@ -69,8 +69,9 @@ pub struct Runtime {
     pub(crate) departures_digest: u16,
 }
 
-/// The fields in order, the permille and the uptime in milliseconds. Each integer is a postcard
-/// varint: at most 3 bytes for a `u16`, 5 for a `u32`, 10 for a `u64`, 64 in all.
+/// The fields in declaration order, with ratios in permille and the uptime in milliseconds. Each
+/// integer is a postcard varint: at most 3 bytes for a `u16`, 5 for a `u32`, 10 for a `u64`, 64 in
+/// total.
 type UsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
 /// Fields that older versions do not send: the calls and failed calls per second, and two durations
 /// in microseconds. At most 20 bytes.
@@ -113,7 +114,7 @@ impl Runtime {
         let fields = (wire, tail, calls, operator);
         // Writing integers and strings into a vector cannot fail.
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
-        // One byte is for the length.
+        // Reserve one byte for the length prefix.
         let room = (MAX_BYTES - 1).saturating_sub(bytes.len()).min(MAX_MACHINE);
         let machine = self.machine.get(..self.machine.floor_char_boundary(room));
         postcard::to_extend(machine.unwrap_or_default(), bytes).unwrap_or_default()

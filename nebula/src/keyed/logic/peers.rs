@@ -1,7 +1,7 @@
 //! The peers that may host actors of a service.
 //!
-//! A node learns of peers from the directory, from their questions, and from the answers of third
-//! nodes. The last source lets two nodes that start concurrently find each other before the
+//! A node learns of peers from the directory, from their claim requests, and from other nodes'
+//! responses. The last source lets two nodes that start concurrently find each other before the
 //! directory lists them.
 
 use std::cmp::Reverse;
@@ -32,7 +32,7 @@ pub(crate) trait Member: Copy + Ord {
     }
 }
 
-/// A node that the directory lists as answering claims of keys.
+/// A node that the directory lists as a participant in the key claim protocol.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Listing<N> {
     pub(crate) id: N,
@@ -70,11 +70,12 @@ pub(super) struct Peer<N> {
     was_listed: bool,
     is_listed: bool,
     pub(super) serves: bool,
-    /// When the peer was last listed or last sent a question.
+    /// When the peer was last listed or last sent a claim request.
     seen: Option<Duration>,
     /// When the peer was last seen, or reported by another node.
     mentioned: Duration,
-    /// The peer holds none of the keys for which this node outranks it, and asks before taking one.
+    /// The peer holds none of the keys for which this node outranks it, and sends a claim request
+    /// before taking one.
     pub(super) has_ceded: bool,
     /// Number of keys that this node holds although the peer ranks higher.
     pub(super) keys_ahead: usize,

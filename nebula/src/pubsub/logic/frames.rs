@@ -21,9 +21,9 @@ use crate::context::trace::TraceContext;
 const NUMBER: usize = 8;
 /// The length of the flags and length fields that follow the sequence number.
 const HEADER: usize = 7;
-/// The length of a trace.
+/// The encoded length of a trace context.
 const TRACE: usize = 24;
-/// The length of a time.
+/// The encoded length of a timestamp.
 const TIME: usize = 8;
 
 const CBOR: u8 = 1;

@@ -220,7 +220,7 @@ impl Service {
     }
 
     /// Adds a plugin. Unless the plugins declare an order, they run in the order added: the first
-    /// one is on top.
+    /// is the outermost.
     pub fn plugin(mut self, plugin: impl Plugin) -> Self {
         self.plugins.push(Arc::new(plugin));
         self
@@ -253,8 +253,8 @@ impl Service {
         self
     }
 
-    /// Sets values that override those of the code, the file and the environment. The start fails
-    /// if there are values for an unknown plugin.
+    /// Sets configuration overrides, which take precedence over the defaults in code, the file and
+    /// the environment. The start fails if there are values for an unknown plugin.
     pub fn start_with(mut self, patch: impl Into<Patch>) -> Self {
         self.patch = Some(patch.into());
         self

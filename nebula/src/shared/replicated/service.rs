@@ -34,7 +34,7 @@ pub(super) struct ReplicatedHub {
     /// Notified when something was added to a counter.
     pub(super) added: Notify,
     pub(super) transfers: OutgoingTransfers,
-    /// Locked during a copy for another node.
+    /// Held while state is copied for transfer to another node.
     pub(super) copying: Arc<Mutex<()>>,
     /// Locked during a merge, and by tasks that must not see a partial merge.
     pub(super) merging: Arc<Mutex<()>>,

@@ -151,7 +151,8 @@ async fn service_limit_holds_for_all_its_methods_together() {
     };
     let running = [spawn(here, false), spawn(there, true)];
     handler.until_running(2).await;
-    // `read` has no limit of its own and waits for the service; `write` waits for `write`.
+    // `read` has no limit of its own and queues on the service's limit; `write` queues on its
+    // method limit.
     let waiting = [spawn(there, false), spawn(here, true)];
     settle().await;
     for shop in &clients {
@@ -231,7 +232,7 @@ async fn failed_calls_release_their_slots() {
     blocked.await.unwrap().unwrap();
 }
 
-// OPT-01, and the order call > client > method > service > node.
+// OPT-01, and the option precedence: call > client > method > service > node.
 #[tokio::test(start_paused = true)]
 async fn most_specific_of_five_timeouts_wins() {
     let ms = Duration::from_millis;

@@ -142,7 +142,8 @@ async fn most_specific_straggler_setting_wins() {
     let row = DelayedCluster::new([quick, SECOND, quick]).await;
     let (usual, hasty) = (UsualClient::new(&row.client), HastyClient::new(&row.client));
     let thorough = ThoroughClient::new(&row.client);
-    // Runs a call whose quorum the two fast nodes form, and checks its outcome on the slow node.
+    // Runs a call in which the two fast nodes form the quorum, and checks its outcome on the slow
+    // node.
     macro_rules! ends {
         ($call:expr) => {{
             let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Arguments: none, eight, the context, and names that the expansion uses itself.
+//! Method arguments: zero, eight, the context, and names that collide with the macro expansion's.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -48,7 +48,7 @@ fn no_order() -> OrderError {
     OrderError::NoOrder { id: 7, owner: Owner("ada"), r#in: "eu" }
 }
 
-/// ST-6, ST-11: user-defined patterns, with a number, a code and data.
+/// ST-6, ST-11: user-defined error variants, with a numeric code, a name and data.
 #[test]
 fn st_06_11_variants_convert_to_their_status() {
     let status = no_order().status();
@@ -135,7 +135,7 @@ fn generic_errors_and_structs_convert_to_a_status() {
     assert!(none.map(Status::from).is_none());
 }
 
-/// An error type that a macro declares, with nebula under another name.
+/// An error type declared by a macro, with the `nebula` crate renamed.
 #[test]
 fn macro_rules_may_declare_an_error_with_a_status() {
     mod my {
@@ -194,7 +194,7 @@ impl Orders for Desk {
     }
 }
 
-/// Errors of services convert, whether they are a `Status` or implement `IntoStatus`.
+/// Service errors convert to a status, whether they are a `Status` or implement `IntoStatus`.
 #[tokio::test]
 async fn errors_of_service_methods_convert_to_a_status() {
     let orders = OrdersClient::local(Desk);

@@ -1,4 +1,4 @@
-//! Errors without serde, and failed calls as errors of a transparent client.
+//! Error types without serde support, and how a transparent client converts failed calls to errors.
 
 use std::convert::Infallible;
 use std::error::Error;

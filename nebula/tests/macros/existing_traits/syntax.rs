@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 struct Db;
 
-// `api` is not imported here, and a module has its name.
+// The `api` attribute is not imported here, and a module has the same name.
 mod api {}
 
 trait Named {

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::fixture::{Notes, Site, until};
 
-/// A service that is served several times.
+/// A contract that is served under several names.
 #[service(global)]
 trait Shard {
     #[api(idempotent)]
@@ -117,7 +117,7 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
         let votes = us.which().quorum(at_least(2)).await.unwrap();
         assert_eq!(votes.successes().len(), 2);
         assert_eq!(us.which().on(sel!(@two)).await.unwrap(), "us, too");
-        // No service has the name of the contract.
+        // No service runs under the contract's default name.
         let plain = ShardClient::new(node);
         let nobody = plain.which().await.unwrap_err();
         assert!(matches!(nobody, CallError::NoProvider(_)), "{nobody}");
@@ -132,7 +132,7 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
     }
 }
 
-/// A service may have the name of the contract while others have different names.
+/// One service may use the contract's default name while others use custom names.
 #[tokio::test(start_paused = true)]
 async fn service_without_a_name_has_that_of_its_contract() {
     let mut site = Site::new();
@@ -254,7 +254,7 @@ async fn interceptors_see_the_service_name() {
     on(&tool, "a").which().await.unwrap();
     let _ = on(&tool, "a").which().all().await.unwrap();
     assert_eq!(notes.take(), ["one a/which", "all a/which"]);
-    // No client was made for the name of the contract.
+    // No client was created for the contract's default name.
     let routes = tool.cluster().routes().to_string();
     assert!(routes.contains("a.which") && !routes.contains("Shard"), "{routes}");
 }
@@ -289,14 +289,14 @@ async fn error_of_an_unnamed_client_lists_the_service_names_of_its_contract() {
     assert!(shard.contains("serves this contract only as `shard-1`"), "{shard}");
     let other = WiderClient::new(&node).which().why().to_string();
     assert!(other.contains("does not serve it"), "{other}");
-    // The name is right, so the error suggests no other one.
+    // The name is correct, so the error suggests no alternative.
     let last = serve(&node, "shard-2", part("y")).await;
     last.pause("for a while").await.unwrap();
     let paused = on(&node, "shard-2").which().why().to_string();
     assert!(paused.contains("is not accepting calls") && !paused.contains("shard-1"), "{paused}");
 }
 
-/// Has a method of another contract, and one more.
+/// Shares one method with another contract, and adds one of its own.
 #[service(global)]
 trait Wider {
     #[api(idempotent)]

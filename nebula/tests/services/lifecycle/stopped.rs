@@ -1,4 +1,4 @@
-//! Stopped services: the calls that waited for them, and their implementations.
+//! What happens to the queued calls and the implementation of a stopped service.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -39,16 +39,16 @@ pub(crate) struct Records {
     pub(crate) service: Option<ServiceHandle>,
     /// The history of the service's plugin list.
     pub(crate) lists: Vec<Vec<String>>,
-    /// The plugins that calls have passed, in order.
+    /// The plugins that calls have passed through, in order.
     pub(crate) passed: Vec<String>,
-    /// The same for calls with an identifying header.
+    /// Like `passed`, but per call, for calls with an identifying header.
     pub(crate) calls: BTreeMap<String, Vec<String>>,
     /// By name: the number of starts minus the number of stops.
     pub(crate) up: BTreeMap<String, i32>,
     pub(crate) children: i32,
     /// The readiness that the polled plugin reports.
     pub(crate) ready: bool,
-    /// Violations, which must never happen.
+    /// Invariant violations. Must stay empty.
     pub(crate) wrong: Vec<String>,
 }
 
@@ -78,9 +78,9 @@ pub(crate) struct Size {
     pub(crate) size: u32,
 }
 
-/// Kind 0 has a child. Kind 1 has a configuration. Kind 2 is above 0, which must exist. Kind 3 is
-/// above 4, which is created for it and may not be ready. Kinds 5 and 6 must each be above the
-/// other. Kind 7 has the same name as 0.
+/// Kind 0 has a child task. Kind 1 has a configuration. Kind 2 depends on 0, which must already be
+/// present. Kind 3 depends on 4, which is added automatically and may not be ready. Kinds 5 and 6
+/// have a circular dependency. Kind 7 has the same name as 0.
 pub(crate) struct TestPlugin<const KIND: u8> {
     behavior: Behavior,
     starts: AtomicU32,
@@ -103,7 +103,7 @@ pub(crate) fn name(kind: u8) -> &'static str {
     ["p0", "p1", "p2", "p3", "p4", "p5", "p6", "p0"][usize::from(kind)]
 }
 
-/// A guard that is counted while it lives.
+/// A drop guard that counts live child tasks.
 struct Alive(SharedRecords);
 
 impl Alive {

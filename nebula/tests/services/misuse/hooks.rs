@@ -113,7 +113,7 @@ async fn hanging_status_hook_does_not_block_other_status_hooks() {
     assert_eq!(notes.take(), ["lower starts", "upper starts", "lower hears"]);
 }
 
-/// Requires another plugin, which is created for it; both are slow.
+/// Depends on another plugin, which is added automatically. Both are slow.
 struct Above(FaultyPlugin);
 
 #[derive(Default)]
@@ -176,7 +176,8 @@ async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     assert_eq!(BELOW.load(SeqCst), 0);
 }
 
-/// Management operations do not panic, even if the name, order or configuration of a plugin does.
+/// Management operations do not panic, even if a plugin's `name`, `order` or `config` method
+/// panics.
 #[tokio::test(start_paused = true)]
 async fn plugin_that_panics_in_name_order_or_config_is_rejected() {
     #[derive(Debug)]
@@ -408,7 +409,7 @@ async fn retried_call_has_its_original_arguments() {
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
 }
 
-/// Grows without a restart, and shrinks with one.
+/// Applies a larger size in place, but needs a restart for a smaller size.
 struct Tank(Pool);
 
 impl Plugin for Tank {

@@ -1,4 +1,4 @@
-//! Starts and stops: services that are stopped, cancelled half-way, or whose nodes leave.
+//! Service start and stop: explicit stops, cancellation midway, and node shutdown.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ struct Counts {
     ticks: Arc<AtomicU32>,
 }
 
-/// Takes a second to start, fails as often as configured, and has a child that never exits.
+/// Takes a second to start, fails its first `fails` starts, and has a child task that never exits.
 struct Slow {
     counts: Counts,
     fails: u32,
@@ -64,7 +64,7 @@ async fn ticks(counts: &Counts) -> bool {
     counts.ticks.load(SeqCst) > before
 }
 
-/// Calls all operations on a handle whose service is gone.
+/// Asserts that every operation fails on a handle whose service no longer exists.
 async fn assert_all_operations_fail(gone: &ServiceHandle) {
     let stopped = |result: Result<(), ServiceError>| match result {
         Err(ServiceError::Lifecycle(LifecycleError::Stopped)) => {}
@@ -125,7 +125,7 @@ async fn concurrent_stops_remove_only_their_own_service() {
     assert!(node.service("Sums").is_some());
 }
 
-/// A launched service starts, whatever operation comes first.
+/// A launched service still starts if another operation is requested first.
 #[tokio::test(start_paused = true)]
 async fn service_drained_during_its_launch_still_starts() {
     let node = Site::new().node("server").await;

@@ -1,5 +1,5 @@
-//! The parts of a streaming call: handler, reader, source and caller. Each waits at the phase of
-//! its case, and then acts on the case's termination cause.
+//! The participants in a streaming call: handler, reader, source and caller. Each pauses at the
+//! test case's phase, and then acts on the case's termination cause.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -13,7 +13,7 @@ use super::*;
 /// The items that a source sends, and a handler returns.
 pub(super) const ITEMS: u64 = 4;
 
-/// One row of the table, and what its parts have done.
+/// One test case of the matrix, with the progress of its participants.
 #[derive(Debug)]
 pub(super) struct Case {
     pub(super) kind: Kind,
@@ -22,13 +22,13 @@ pub(super) struct Case {
     pub(super) is_spawned: bool,
     /// Becomes true when the call is due to terminate.
     pub(super) go: watch::Receiver<bool>,
-    /// The parts that have started, each with its finish time.
+    /// The participants that have started, each with its finish time.
     pub(super) parts: Mutex<BTreeMap<&'static str, Option<Instant>>>,
     /// Whether the reader saw a clean end of stream.
     pub(super) is_read_whole: Mutex<Option<bool>>,
 }
 
-/// Records the end of a part when it is dropped.
+/// Drop guard that records when a participant finishes.
 struct Part(Arc<Case>, &'static str);
 
 impl Drop for Part {
@@ -131,7 +131,8 @@ async fn read(reader: Part, mut input: Incoming<u64>, items: mpsc::UnboundedSend
     *reader.0.is_read_whole.lock().unwrap() = Some(is_whole);
 }
 
-/// Sends the items that lead to the phase of the case, and the others if the case completes.
+/// Sends items until the case's phase is reached. Sends the rest only if the case completes
+/// normally.
 fn source(case: &Arc<Case>) -> impl Stream<Item = Result<u64, String>> + use<> {
     stream::unfold((case.begin("source"), 0), async |(part, item)| {
         let case = &part.0;
@@ -160,7 +161,7 @@ fn source(case: &Arc<Case>) -> impl Stream<Item = Result<u64, String>> + use<> {
 #[derive(Clone)]
 pub(super) struct Cases(pub(super) Arc<Vec<Arc<Case>>>);
 
-/// Declares a service with a method of each kind, and the function that makes the call of a case.
+/// Declares a service with one method per streaming kind, and a function that makes a case's call.
 macro_rules! service {
     ($name:ident, $client:ident, $call:ident, [$($service:tt)*], [$($method:tt)*]) => {
         #[service(global, $($service)*)]

@@ -96,8 +96,8 @@ impl LockClient<'_> {
 
     /// Writes to the lock's register repeatedly. Returns whether the lock is still held at the end.
     ///
-    /// A careful program would use [`Lock::hold`]. This client makes a stale write after its
-    /// process was suspended, which the register must reject.
+    /// A real application would use [`Lock::hold`]. This client instead makes a stale write when
+    /// its process resumes from suspension, which the register must reject.
     async fn use_lock(&self, lock: &Lock, hold_for: Duration) -> io::Result<bool> {
         let until = Instant::now() + hold_for;
         loop {

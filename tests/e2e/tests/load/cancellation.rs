@@ -101,7 +101,7 @@ async fn assert_all_slots_are_free(site: &Site) {
     }
 }
 
-/// Checks that no call runs, is queued or is awaited.
+/// Checks that no call is running, queued or awaiting a response.
 async fn assert_idle(site: &Site) {
     until("no call is in flight", || {
         let peers = |node: &Node| {

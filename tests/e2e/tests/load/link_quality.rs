@@ -17,14 +17,14 @@ use crate::shop::ShopClient;
 const CALLERS: u64 = 20;
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// A kind of link, in both directions.
+/// The fault profile of a link, applied in both directions.
 struct LinkProfile {
     name: &'static str,
     faults: Faults,
     /// Whether the faults apply between all nodes, or only between the client and the other nodes.
     everywhere: bool,
     /// Whether members may sometimes be declared dead. A probe that is answered after half a second
-    /// is late, and outages also affect the nodes that could confirm it.
+    /// is late, and outages also affect the nodes that would send indirect probes.
     gives_up: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Real processes that are killed and restarted repeatedly under a steady load, and one that gets
-//! twice as many calls as it can run.
+//! Real processes that are killed and restarted repeatedly under a steady load, and a process under
+//! 2x overload.
 //!
 //! The callers' outcomes are compared with the servers' logs. Each test prints its measurements as
 //! a table row. The measurements are not asserted here, because they depend on the machine.
@@ -44,7 +44,7 @@ async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome
         victim.kill().await;
         servers.push(site.serve_at(&name, addr).await);
     }
-    // The last killed server is known to be back, and gets its share of calls again.
+    // Wait until the last killed server is rediscovered and receives its share of calls again.
     site.reaches(&node, &servers[2]).await;
     let outcomes = load.stop().await;
     for server in servers {

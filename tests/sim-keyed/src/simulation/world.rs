@@ -56,7 +56,8 @@ pub(super) struct Record {
 pub(super) enum Event {
     Fault,
     Heal,
-    /// A record reaches a node, or the callers of a site, which are numbered after the nodes.
+    /// A directory record reaches an observer: a node, or a site's callers. Site indices follow the
+    /// node indices.
     RecordUpdate {
         observer: usize,
         of: usize,
@@ -96,7 +97,7 @@ pub(super) enum Event {
 pub(super) enum Local {
     Tick,
     Refreshed,
-    /// A task polls its claim again, or its code has finished.
+    /// Wakes a task to poll its claim again, or because its actor code has finished.
     Wake {
         task: u64,
     },
@@ -123,7 +124,7 @@ pub(super) struct Outcome {
     pub(super) questions: u64,
     pub(super) overlaps: u64,
     pub(super) refused_writes: u64,
-    /// Keys that do not reply after the faults have stopped.
+    /// Keys that are still unavailable after the faults have stopped.
     pub(super) unserved_keys: u64,
     /// Actors that outlive a partition alongside another actor for the same key.
     pub(super) stale_objects: u64,

@@ -118,7 +118,8 @@ impl World {
                 let Some(at) = order.pop() else { return };
                 *step = Step::Stopping(at);
                 jobs[at].state = NodeState::Stops;
-                // The voters restart their count of the elapsed time.
+                // The voters restart their timer for the job's last run, so the node reports the
+                // run's age again.
                 let clock = self.node_clock(at);
                 let job = self.job(at);
                 job.unkept = job.last.map(|last| last.ago(clock));
@@ -129,7 +130,7 @@ impl World {
                 self.crash(at);
             }
             Step::Down(at, time) if now >= time => {
-                // By then, the new lock holder knows that it holds the lock.
+                // By this time, the new holder has learned that it acquired the lock.
                 *step = Step::Next(now + 1500 * MS + pause);
                 jobs[at] = SimulatedJob::default();
                 self.nodes[at] = SimulatedNode::default();
@@ -182,7 +183,7 @@ impl World {
         true
     }
 
-    /// The node has acquired the lock.
+    /// Handles the node's acquisition of the lock.
     pub(super) fn job_begins(&mut self, at: usize) {
         let now = self.node_clock(at);
         if self.rolling.is_some() {
@@ -190,7 +191,7 @@ impl World {
         }
     }
 
-    /// The reply to a renewal sent at `sent` has reported the last run.
+    /// Handles the job's last run, as reported in the reply to a renewal sent at `sent`.
     pub(super) fn job_learns(&mut self, at: usize, sent: Duration, run: Option<JobRun>) {
         let now = self.node_clock(at);
         if self.rolling.is_none() {
@@ -205,7 +206,7 @@ impl World {
         }
     }
 
-    /// The voters have applied the node's command.
+    /// Handles the outcome of the node's command, once the voters have applied it.
     pub(super) fn job_applied(&mut self, at: usize, command: &Command, outcome: Outcome) {
         if self.rolling.is_none() || outcome != Outcome::Done {
             return;

@@ -25,7 +25,7 @@ fn plan(seed: u64) -> Plan {
     Plan {
         servers: 3,
         concurrency: 1,
-        // 640 ms or 10 s, longer than the timeout; or 120 ms.
+        // Queue length as drain time: 640 ms or 10 s (both longer than the timeout), or 120 ms.
         queue_size: match seed % 4 {
             0 => 64,
             2 => 1024,

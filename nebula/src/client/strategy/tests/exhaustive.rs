@@ -1,15 +1,15 @@
 //! Compares every strategy for up to seven nodes with a simple model, for each order of arrival.
 //!
-//! The tree of events is walked depth first, and the machine is cloned at each branch. At each open
-//! point of the tree the deadline may pass (so every set of unresponsive nodes occurs), and each
+//! The event tree is walked depth first, and the state machine is cloned at each branch. In each
+//! undecided state the deadline may expire (so every set of unresponsive nodes occurs), and each
 //! outstanding node may be the next to reply, with each of its results. After each decision every
 //! node sends another result, which must be ignored.
 //!
-//! For up to [`ALL_KINDS`] nodes, each node has each [`ReplyKind`] at each position. With more
-//! nodes, a node has a success or one failure, whose kind follows from the node and the step, so
-//! that each kind occurs at each position but not every combination of kinds does. Nothing else is
-//! left out: no symmetry between nodes is used. The number of points is compared with the number
-//! that combinatorics gives.
+//! For up to [`ALL_KINDS`] nodes, every node returns every [`ReplyKind`] at every position. With
+//! more nodes, a node returns a success or a single kind of failure, derived from the node and the
+//! step, so each kind occurs at each position but not every combination does. There is no other
+//! pruning, and no symmetry reduction. The number of visited states is checked against a
+//! combinatorial formula.
 
 use std::fmt::Debug;
 
@@ -20,7 +20,7 @@ use crate::client::strategy::tests::harness::{End, FinalResult, Kind, ReplyKind,
 
 /// The maximum number of nodes.
 const NODES: usize = 7;
-/// Up to this number of nodes, each has every kind of failure.
+/// The maximum node count at which every node is tested with every kind of failure.
 const ALL_KINDS: usize = 4;
 const FAILURES: [ReplyKind; 4] =
     [ReplyKind::App, ReplyKind::Transport, ReplyKind::TurnedDown, ReplyKind::Late];
@@ -121,12 +121,12 @@ fn list_all(kind: Kind, nodes: usize, arrived: &Arrivals, rest: FinalResult) -> 
     End::Listed(kind, (0..nodes).map(shown).collect())
 }
 
-/// The number of points of a tree.
+/// The number of states in an event tree.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 struct Points {
-    /// Points at which the deadline may pass.
+    /// Undecided states, in which the deadline may expire.
     open: usize,
-    /// Points at which the result is decided.
+    /// States in which the result is decided.
     decided: usize,
 }
 
@@ -172,7 +172,7 @@ impl<M: Model> Walk<M> {
                     self.on(&next);
                 } else {
                     self.seen.decided += 1;
-                    // The deadline passes after every second decision.
+                    // For every second decision, also fire the deadline afterwards.
                     if self.seen.decided.is_multiple_of(2) {
                         next.deadline();
                     }
@@ -207,8 +207,8 @@ impl<M: Debug> Debug for Walk<M> {
     }
 }
 
-/// Returns the expected number of points: the result is open where fewer than `successes`
-/// succeeded, and at most `failures` failed.
+/// Returns the expected number of states. A state is undecided while fewer than `successes` nodes
+/// have succeeded, and at most `failures` have failed.
 fn points(nodes: usize, successes: usize, failures: usize) -> Points {
     let kinds = if nodes <= ALL_KINDS { FAILURES.len() } else { 1 };
     let (mut open, mut branches) = (0, 0);
@@ -222,7 +222,7 @@ fn points(nodes: usize, successes: usize, failures: usize) -> Points {
             branches += points * (nodes - arrived) * (kinds + 1);
         }
     }
-    // Each branch ends in a decision or in another open point, of which one is the root.
+    // Each branch leads to a decided state, or to an undecided state other than the root.
     Points { open, decided: branches - (open - 1) }
 }
 

@@ -1,4 +1,4 @@
-//! The interface through which the exhaustive tests and the tables drive a strategy.
+//! The harness through which the exhaustive and table-driven tests drive a strategy.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine};
 /// The result of a node that replies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ReplyKind {
-    /// A value that counts.
+    /// A value that the success predicate accepts.
     Success,
-    /// The method's own error.
+    /// An application error.
     App,
-    /// A connection that failed.
+    /// A transport error.
     Transport,
     /// A value that the predicate rejects, or on which it panics.
     TurnedDown,
@@ -48,7 +48,7 @@ impl ReplyKind {
 /// The final entry of one target.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum FinalResult {
-    /// This result, which arrived at that step.
+    /// The reply, and the step at which it arrived.
     Received(ReplyKind, u32),
     /// No reply until the deadline.
     Silent,
@@ -59,16 +59,16 @@ pub(super) enum FinalResult {
 /// The outcome of a multicast call. Nodes are identified by index.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum End {
-    /// The successes of the quorum, and the failures before it, each with the step: in the order of
-    /// arrival.
+    /// The quorum's successes and the failures that preceded the quorum, each with its step, in
+    /// arrival order.
     Votes { successes: Vec<(usize, u32)>, failures: Vec<(usize, u32)> },
     /// The first success, and its step.
     First(usize, u32),
-    /// Every target, in the order of the targets.
+    /// The result of every target, in target order.
     Listed(Kind, Vec<FinalResult>),
 }
 
-/// The value or the error that contains a list of all targets.
+/// Which return value or error carries the per-target results.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Kind {
     All,
@@ -116,7 +116,7 @@ impl Strategy {
     }
 }
 
-/// The reason why there is no target.
+/// The report that explains an empty target set.
 pub(super) fn why() -> CandidateReport {
     CandidateReport::new("Users", "find")
 }
@@ -167,7 +167,7 @@ fn after(step: u32) -> Duration {
     Duration::from_millis(step.into())
 }
 
-/// Returns a log that is unique to this node.
+/// Returns an attempt log that is unique to this node.
 fn unanswered_log(index: usize, node: &NodeRef) -> AttemptLog {
     assert_eq!(usize::from(node.id.as_bytes()[0]), index);
     AttemptLog::from(attempt(&node.name, Executed::Unknown))

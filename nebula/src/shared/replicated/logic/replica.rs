@@ -23,7 +23,7 @@ const MAX_PUSH_BYTES: usize = if cfg!(test) { 1024 } else { 1 << 20 };
 /// A node's replica of all counters, registers, sets and maps.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    /// The random id of this run of the node.
+    /// The random id of this node incarnation.
     writer: u64,
     pub(super) seen: Seen,
     pub(super) removals: RemovalLog,
@@ -39,7 +39,7 @@ impl Replica {
         Self { writer, seen, removals, is_merging: false, store }
     }
 
-    /// The random id of this run of the node.
+    /// The random id of this node incarnation.
     pub(crate) fn writer(&self) -> u64 {
         self.writer
     }
@@ -48,7 +48,7 @@ impl Replica {
         &self.seen
     }
 
-    /// The number of the last change of this run of the node.
+    /// The sequence number of this incarnation's last change.
     pub(crate) fn last(&self) -> u64 {
         self.seen.last(self.writer)
     }
@@ -108,8 +108,9 @@ impl Replica {
         }
     }
 
-    /// This node's own changes after the number `after`. `None` if they are too large or not
-    /// sufficient, in which case the peer needs a [`delta`](Self::delta).
+    /// This node's own changes after the sequence number `after`. `None` if they are too large or
+    /// some removals may have been discarded, in which case the peer needs a
+    /// [`delta`](Self::delta).
     pub(crate) fn own_changes(&self, after: u64) -> Option<Delta> {
         let (mut values, mut bytes) = (DeltaBuilder::default(), 0);
         for (place, version) in self.store.written_after(self.writer, after) {

@@ -10,7 +10,7 @@ use crate::shared::encoded::Encoded;
 /// A dot: identifies a change by its writer and its number among that writer's changes.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct ChangeId {
-    /// A random number for each run of a node, so that no id is ever used twice.
+    /// The writer id: random for each node incarnation, so that no change id is ever reused.
     pub(crate) writer: u64,
     /// The sequence number, starting at 1.
     pub(crate) number: u64,
@@ -23,12 +23,12 @@ pub(crate) struct Removal {
     pub(crate) of: ChangeId,
 }
 
-/// A version vector: the number up to which each writer's changes have been seen.
+/// A version vector: the highest sequence number seen from each writer.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Seen(BTreeMap<u64, u64>);
 
 impl Seen {
-    /// The number of the last change of this writer that was seen; 0 if none was.
+    /// The sequence number of the last change seen from this writer, or 0 if there is none.
     pub(crate) fn last(&self, writer: u64) -> u64 {
         self.0.get(&writer).copied().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! Real processes with online users, which are killed and restarted in turn.
+//! Presence across real processes, which are killed and restarted in turn.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 const KILL_INTERVAL: Duration = Duration::from_secs(10);
 const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
-/// A process, and what the test knows of it.
+/// A running process and the test's state for it.
 struct Running {
     process: Process,
     life: ProcessRun,
