@@ -121,8 +121,8 @@ impl ItemWriter {
     /// the peer has received everything.
     pub async fn finish(&mut self) -> Result<(), ItemsError> {
         match std::mem::replace(&mut self.state, ItemWriterState::Finished) {
-            // The opening message contains the end marker. The link's main stream delivers it
-            // before the connection closes.
+            // The opening message contains the end marker. The lane (the connection's shared
+            // message stream) delivers it before the connection closes.
             ItemWriterState::Unopened => Ok(()),
             ItemWriterState::Open(mut stream) => {
                 // The stream has not been finished or reset yet.
