@@ -50,6 +50,12 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
         ".",
         "cargo run --release -- compare --only nebula,nebula-thread,nebula-served --part calls,pinned",
     ),
+    benchmark(
+        "overload",
+        "Overload",
+        ".",
+        "cargo run --release -- overload --chart ../docs/guide/overload.svg",
+    ),
     benchmark("streams", "Streams", "streams", "cargo run --release"),
     benchmark("events", "Events", "events", "cargo run --release"),
     benchmark("shared-state", "Shared state", "shared", "cargo run --release"),

@@ -15,6 +15,7 @@ pub mod keyed;
 pub mod load;
 pub mod local;
 pub mod micro;
+pub mod overload;
 pub mod peers;
 pub mod process;
 pub mod profile;

@@ -1,6 +1,8 @@
 //! The entry point; see the library of this package, and `bench/README.md`.
 
-use bench::{all, bridges, cluster, compare, grow, instructions, keyed, micro, profile, role};
+use bench::{
+    all, bridges, cluster, compare, grow, instructions, keyed, micro, overload, profile, role,
+};
 use harness::Failure;
 use harness::args::Args;
 
@@ -14,6 +16,7 @@ use one of
   bridges [--rounds 7] [--slice MS]
   keyed [--rounds 7] [--slice MS]
   micro
+  overload [--only pool|cpu|inline] [--chart FILE]
   profile CANDIDATE CALLERS SECONDS [BYTES]
   instructions [--accept]
 the default is `compare --quick`";
@@ -36,6 +39,8 @@ fn main() -> Result<(), Failure> {
         Some("cluster") => cluster::run(args),
         Some("grow") => grow::run(args),
         Some("keyed") => keyed::run(args),
+        Some("overload") => overload::run(args),
+        Some("overload-server") => overload::serve(args),
         Some("compare") => compare::run(args),
         Some("profile") => profile::run(args),
         Some("instructions") => instructions::run(args),

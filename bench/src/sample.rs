@@ -71,7 +71,7 @@ impl FromStr for Sample {
             let text = parts.get(name).ok_or_else(|| format!("`{name}` is missing in: {line}"))?;
             *figure = text.parse()?;
         }
-        Ok(Self::of(figures))
+        Ok(Self::from_values(figures))
     }
 }
 

@@ -20,6 +20,7 @@ use std::time::Duration;
 use std::{fmt, thread};
 
 use macula::identity::NodeId;
+use macula::rpc::admission::Priority;
 use macula::rpc::{CallControl, DeadlineBudget, Headers};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -78,6 +79,11 @@ impl Context {
     /// [`Call::header`](crate::Call::header)). The value is not verified.
     pub fn header(&self, key: &str) -> Option<&str> {
         self.headers.get(key)
+    }
+
+    /// The [priority](crate::Call::priority) of the call, which the handler's own calls inherit.
+    pub fn priority(&self) -> Priority {
+        Priority::from_headers(&self.headers)
     }
 
     /// All headers that the caller sent.

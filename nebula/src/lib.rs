@@ -50,6 +50,7 @@
 //! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
 //! | serve a trait that I already have | [`#[service(transparent)]`](macro@service), [`RemoteError`] | [Bring your own trait](guide::your_own_trait) |
 //! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
+//! | stay up under load | [`Priority`], [`Policy`] | [Overload](guide::overload) |
 //! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
 //! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
@@ -131,6 +132,7 @@ pub mod stream;
 pub mod testing;
 
 pub use macula::identity::NodeId;
+pub use macula::rpc::admission::Priority;
 pub use macula::rpc::{HeaderError, Headers};
 pub use macula::{Io, Limits, Reach, RelayLimits};
 
@@ -267,6 +269,8 @@ mod pages {
     struct Limits;
     #[doc = include_str!("../../docs/guide/observability.md")]
     struct Observability;
+    #[doc = include_str!("../../docs/guide/overload.md")]
+    struct Overload;
     #[doc = include_str!("../../docs/guide/plugins.md")]
     struct Plugins;
     #[doc = include_str!("../../docs/guide/schemas.md")]

@@ -126,7 +126,7 @@ impl Peer for One {
     }
 
     async fn connect(addr: &str) -> Result<Self, Failure> {
-        Self::of(&Nebula::connect(addr).await?)
+        Self::new(&Nebula::connect(addr).await?)
     }
 
     async fn echo(&self, payload: Bytes) -> Result<Bytes, Failure> {

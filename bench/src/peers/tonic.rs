@@ -25,7 +25,7 @@ pub struct Body {
 }
 
 #[allow(missing_docs, clippy::all)]
-mod generated {
+pub(crate) mod generated {
     include!(concat!(env!("OUT_DIR"), "/bench.Echoer.rs"));
 }
 

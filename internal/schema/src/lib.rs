@@ -2,7 +2,7 @@
 //! public API: use `nebula::codec::json_schema`.
 //!
 //! The type deserializes many small samples from a JSON-like deserializer (`reader`), which
-//! records the type's requests and errors (`notes`). The `explorer` offers samples at each
+//! traces its `deserialize_*` calls and errors (`notes`). The `explorer` offers samples at each
 //! position (`place`) in turn, and so infers `scalars`, `collections` and `objects`.
 //! Finally, the type serializes the samples, and the output must match the schema (`check`).
 //!

@@ -123,8 +123,8 @@ impl JoinRetries {
         self.outcome.as_deref()
     }
 
-    /// Records that this node is part of a cluster, which implies that this seed had a member,
-    /// whichever side dialled.
+    /// Marks the seed as previously reachable, because this node has joined a cluster over an
+    /// inbound or outbound connection.
     pub(crate) fn expect_member(&mut self) {
         self.was_member = true;
     }

@@ -164,8 +164,8 @@ impl<'p> Packet<'p> {
         Some(header.src.id)
     }
 
-    /// Readdresses the packet to another member, if any member may receive it: gossip, or a request
-    /// for members.
+    /// Rewrites the destination, if the packet is not specific to its recipient: gossip, or a
+    /// request for the member list.
     pub(crate) fn redirected(packet: &[u8], to: Member) -> Option<Vec<u8>> {
         let mut rest = packet;
         let header: Header<Member> = PostcardCodec.decode_header(&mut rest).ok()?;

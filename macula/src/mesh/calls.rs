@@ -216,6 +216,13 @@ impl Mesh {
         self.0.has_relays(node)
     }
 
+    /// The load that other nodes put on a peer, if it has replied in the last two seconds. Unlike
+    /// [`PeerState::foreign_load`], this tells an idle peer from one without a report.
+    pub fn reported_foreign_load(&self, node: &NodeId) -> Option<u16> {
+        let channel = self.0.pool().channel(node).cloned()?;
+        channel.recent_load().map(|(_, foreign)| foreign)
+    }
+
     /// Returns the state of a peer.
     pub fn peer(&self, node: &NodeId) -> PeerState {
         let (channel, failing) = {
@@ -226,7 +233,7 @@ impl Mesh {
             return PeerState { suspect: failing, ..PeerState::default() };
         };
         let (in_flight, late_replies) = channel.in_flight();
-        let (load, foreign_load) = channel.recent_load();
+        let (load, foreign_load) = channel.recent_load().unwrap_or_default();
         PeerState {
             connected: true,
             suspect: channel.is_silent(),

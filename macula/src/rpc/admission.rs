@@ -1,29 +1,46 @@
 //! Admission control: a concurrency limit with a bounded FIFO queue and load shedding.
 //!
 //! Guarantee: running and queued calls are both bounded, and queued calls start in arrival order. A
-//! rejection costs only a counter update, so it stays cheap under overload, and a rejected call has
+//! rejection stays cheap under overload, and a rejected call has
 //! not run. A call that would have to queue and is unlikely to meet its deadline is rejected
 //! immediately, so that it wastes neither a queue entry nor a slot.
+//!
+//! [`Gate::admit`] adds fairness between [flows](Flow): under overload, the call that is rejected
+//! belongs to the lowest [`Priority`] and the heaviest method or caller. An
+//! [adaptive](Gate::adaptive) gate also finds a limit for each method by itself.
 //!
 //! Limits: the slot hold time is estimated as the mean of recent samples. One call in sixteen is
 //! sampled, and more while the estimate causes rejections or is stale. `retry_after` is between one
 //! millisecond and ten seconds. A queued call that gets a slot starts, however little time it has
 //! left.
 
+mod adaptive;
+mod fair_queue;
+mod flow;
 mod hold_time;
+mod method_limits;
+mod permit;
+mod shedding;
 mod slots;
 
 use std::fmt;
+use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use hold_time::MeanHoldTime;
-use slots::{CallSlots, QueueOutcome};
+pub use self::flow::{Flow, PRIORITY_HEADER, Priority};
+use self::hold_time::MeanHoldTime;
+use self::method_limits::{Limited, MethodLimits, Observation};
+pub use self::permit::{Pass, Permit};
+use self::permit::{QueuedCall, ReservedSlot};
+use self::shedding::{Applicant, RETRY_MAX, RETRY_MIN};
+use self::slots::{CallSlots, QueueOutcome};
+use crate::sync::Mutex;
 
 /// Upper bound for a gate's concurrency limit.
 pub const MAX_CONCURRENT: usize = 1 << 20;
@@ -42,6 +59,10 @@ pub struct Gate {
     slots: CallSlots<ReservedSlot>,
     /// The time that calls hold their slots.
     held: MeanHoldTime,
+    /// The first and the latest rejection of the current overload.
+    shedding: Mutex<Option<(Instant, Instant)>>,
+    limits: Option<Arc<MethodLimits>>,
+    is_static: AtomicBool,
 }
 
 impl Gate {
@@ -49,7 +70,7 @@ impl Gate {
     /// [`MAX_CONCURRENT`]) and `queue` waiting calls. With a `queue` of zero, excess calls are
     /// rejected immediately.
     pub fn new(max_concurrent: usize, queue: usize) -> Arc<Self> {
-        Self::behind(None, max_concurrent, queue)
+        Arc::new(Self::behind(None, max_concurrent, queue))
     }
 
     /// Creates a gate nested in `outer`, which sets a shared limit for several gates.
@@ -61,23 +82,47 @@ impl Gate {
     ///
     /// Nesting is not transitive: the limit of a gate that encloses `outer` does not apply.
     pub fn within(outer: &Arc<Self>, max_concurrent: usize, queue: usize) -> Arc<Self> {
-        Self::behind(Some(Arc::clone(outer)), max_concurrent, queue)
+        Arc::new(Self::behind(Some(Arc::clone(outer)), max_concurrent, queue))
     }
 
-    fn behind(outer: Option<Arc<Self>>, max_concurrent: usize, queue: usize) -> Arc<Self> {
+    /// Like [`new`](Self::new), and also gives each method an adaptive concurrency limit.
+    ///
+    /// A method has no limit of its own until its calls miss their deadlines behind a queue inside
+    /// the handlers. The limit applies to calls that enter by [`admit`](Self::admit), and learns
+    /// from those that are [observed](Permit::observe). The gate keeps state for every method
+    /// number that it sees.
+    pub fn adaptive(max_concurrent: usize, queue: usize) -> Arc<Self> {
+        let limits = Some(MethodLimits::new(max_concurrent.saturating_add(queue)));
+        Arc::new(Self { limits, ..Self::behind(None, max_concurrent, queue) })
+    }
+
+    fn behind(outer: Option<Arc<Self>>, max_concurrent: usize, queue: usize) -> Self {
         let max_concurrent = max_concurrent.clamp(1, MAX_CONCURRENT);
-        Arc::new(Self {
+        Self {
             outer,
             max_concurrent,
             max_queued: queue,
             slots: CallSlots::new(max_concurrent, SAMPLED_FROM),
             held: MeanHoldTime::default(),
-        })
+            shedding: Mutex::default(),
+            limits: None,
+            is_static: AtomicBool::new(false),
+        }
+    }
+
+    /// Turns off adaptive limits and eviction, so that [`admit`](Self::admit) decides like
+    /// [`enter_for`](Self::enter_for). Call it before the first call enters.
+    pub fn make_static(&self) {
+        self.is_static.store(true, Ordering::Relaxed);
+    }
+
+    fn is_static(&self) -> bool {
+        self.is_static.load(Ordering::Relaxed)
     }
 
     /// Requests a slot for a call without a deadline. Allocates only when the call has to wait.
     pub fn enter(self: &Arc<Self>) -> Entry {
-        self.enter_if(|_, _| true)
+        self.enter_for(|| Duration::ZERO)
     }
 
     /// Requests a slot for a call with a deadline.
@@ -90,40 +135,116 @@ impl Gate {
     /// The estimate rejects no call while it has fewer than eight samples, nor a call with no time
     /// left, which the caller must detect.
     pub fn enter_for(self: &Arc<Self>, left: impl Fn() -> Duration) -> Entry {
-        self.enter_if(|wait, held| {
-            let left = left();
-            left.is_zero() || hold_time::fits(wait, held, left)
+        match self.enter_slots(&|| Applicant { flow: None, left: left() }) {
+            Admission::Admitted(permit) => Entry::Admitted(permit),
+            Admission::Rejected(retry_after) => Entry::Refused { retry_after },
+            Admission::Queued(turn) => Entry::Queued(Box::pin(async {
+                match turn.await {
+                    Ok(permit) => permit,
+                    // A call without a flow is never evicted.
+                    Err(_) => pending().await,
+                }
+            })),
+        }
+    }
+
+    /// Like [`enter_for`](Self::enter_for), but with fair load shedding and adaptive limits. `call`
+    /// returns the flow and the remaining time, and is evaluated only if the call may have to wait.
+    ///
+    /// A call that would be rejected evicts queued calls of a lower priority instead. Once the gate
+    /// has rejected calls for a second, it also evicts calls of a method or a caller that has a
+    /// larger share of the queue.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use macula::rpc::admission::{Admission, Flow, Gate, Priority};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() {
+    /// let gate = Gate::new(1, 1);
+    /// let admit = |priority| gate.admit(|| (Flow { priority, ..Flow::default() }, Duration::MAX));
+    /// let _running = admit(Priority::Normal);
+    /// let Admission::Queued(low) = admit(Priority::Low) else { panic!() };
+    /// assert!(matches!(admit(Priority::High), Admission::Queued(_)));
+    /// assert!(low.await.is_err());
+    /// # }
+    /// ```
+    #[inline]
+    pub fn admit(self: &Arc<Self>, call: impl Fn() -> (Flow, Duration)) -> Admission {
+        if let Some(limits) = self.limits.as_ref().filter(|limits| limits.is_any_limited()) {
+            let (flow, left) = call();
+            return self.enter_limited(limits, flow, left);
+        }
+        self.enter_slots(&|| {
+            let (flow, left) = call();
+            Applicant { flow: Some(flow), left }
         })
     }
 
-    /// Requests a slot. `fits` receives the expected wait and hold time, and returns whether the
-    /// call should queue.
-    fn enter_if(self: &Arc<Self>, fits: impl Fn(Duration, Duration) -> bool) -> Entry {
-        let waiting = match self.take_or_join(None, &fits) {
-            QueueOutcome::Free => return self.enter_outer(fits),
+    /// Passes the adaptive limit of the method, and then requests a slot.
+    #[cold]
+    fn enter_limited(
+        self: &Arc<Self>,
+        limits: &Arc<MethodLimits>,
+        flow: Flow,
+        left: Duration,
+    ) -> Admission {
+        let (gate, arrived) = (Arc::clone(self), Instant::now());
+        let enter = move |decision: Result<Observation, Duration>| {
+            let observation = match decision {
+                Ok(observation) => Some(observation),
+                Err(after) => return Admission::Rejected(after.clamp(RETRY_MIN, RETRY_MAX)),
+            };
+            let observe = |mut permit: Permit| {
+                permit.observation = observation;
+                permit
+            };
+            let left = left.saturating_sub(arrived.elapsed());
+            match gate.enter_slots(&|| Applicant { flow: Some(flow), left }) {
+                Admission::Admitted(permit) => Admission::Admitted(observe(permit)),
+                Admission::Queued(turn) => {
+                    Admission::Queued(turn.map(|it| it.map(observe)).boxed())
+                }
+                rejected @ Admission::Rejected(_) => rejected,
+            }
+        };
+        match limits.arrive(flow, left) {
+            Limited::Decided(decision) => enter(decision),
+            Limited::Queued(call) => {
+                Admission::Queued(Box::pin(
+                    async move { enter(call.decision().await).decided().await },
+                ))
+            }
+        }
+    }
+
+    fn enter_slots(self: &Arc<Self>, call: &impl Fn() -> Applicant) -> Admission {
+        let waiting = match self.take_or_join(None, call) {
+            QueueOutcome::Free => return self.enter_outer(call),
             QueueOutcome::Queued(number, turn) => {
                 QueuedCall { gate: Arc::clone(self), number, turn }
             }
-            QueueOutcome::Full => return self.refuse(),
+            QueueOutcome::Full => return Admission::Rejected(self.retry_after()),
         };
-        Entry::Queued(
-            async move {
-                let slot = waiting.turn().await;
-                if let Some(outer) = &slot.gate.outer
-                    && let QueueOutcome::Queued(number, turn) = outer.take_or_force_join()
-                {
-                    QueuedCall { gate: Arc::clone(outer), number, turn }.turn().await.keep();
-                }
-                slot.permit()
+        Admission::Queued(Box::pin(async move {
+            let slot = waiting.turn().await?;
+            if let Some(outer) = &slot.gate.outer
+                && let QueueOutcome::Queued(number, turn) = outer.take_or_force_join()
+            {
+                QueuedCall { gate: Arc::clone(outer), number, turn }.turn().await?.keep();
             }
-            .boxed(),
-        )
+            Ok(slot.permit())
+        }))
     }
 
     /// Takes a slot in this gate and the outer gate if both have one free, and otherwise does
-    /// nothing. Avoids cloning the gate, for calls that may complete inline.
+    /// nothing. Avoids cloning the gate, for calls that may complete inline. Fails while any method
+    /// has an adaptive limit.
     #[inline]
     pub fn pass(self: &Arc<Self>) -> Option<Pass<'_>> {
+        if self.limits.as_ref().is_some_and(|limits| limits.is_any_limited()) {
+            return None;
+        }
         let taken = self.slots.take_counted()?;
         if let Some(outer) = &self.outer
             && !outer.slots.take()
@@ -131,7 +252,7 @@ impl Gate {
             self.release_slot();
             return None;
         }
-        Some(Pass { gate: self, since: sampled(taken), kept: false })
+        Some(Pass::new(self, taken))
     }
 
     /// Releases a slot in this gate and the outer gate. `since` is the start time of a sampled
@@ -156,64 +277,36 @@ impl Gate {
     }
 
     /// Requests a slot in the outer gate, for a call that has one in this gate.
-    fn enter_outer(self: &Arc<Self>, fits: impl Fn(Duration, Duration) -> bool) -> Entry {
+    fn enter_outer(self: &Arc<Self>, call: &impl Fn() -> Applicant) -> Admission {
         let Some(outer) = &self.outer else {
-            return Entry::Admitted(Permit::new(Arc::clone(self)));
+            return Admission::Admitted(Permit::new(Arc::clone(self)));
         };
         let joined = match self.max_queued {
             // Without a queue here, calls do not wait in the outer gate either.
             0 if outer.slots.take() => QueueOutcome::Free,
             0 => QueueOutcome::Full,
-            _ => outer.take_or_join(Some(self), fits),
+            _ => outer.take_or_join(Some(self), call),
         };
         let waiting = match joined {
-            QueueOutcome::Free => return Entry::Admitted(Permit::new(Arc::clone(self))),
+            QueueOutcome::Free => return Admission::Admitted(Permit::new(Arc::clone(self))),
             QueueOutcome::Queued(number, turn) => {
                 QueuedCall { gate: Arc::clone(outer), number, turn }
             }
             QueueOutcome::Full => {
                 self.release_slot();
-                return outer.refuse();
+                return Admission::Rejected(outer.retry_after());
             }
         };
         let slot = ReservedSlot::new(self);
-        Entry::Queued(
-            async move {
-                waiting.turn().await.keep();
-                slot.permit()
-            }
-            .boxed(),
-        )
-    }
-
-    /// Takes a slot if one is free, or joins the queue if the call `fits`. `inner` is the gate that
-    /// the call came from, if any.
-    fn take_or_join(
-        &self,
-        inner: Option<&Self>,
-        fits: impl Fn(Duration, Duration) -> bool,
-    ) -> QueueOutcome<ReservedSlot> {
-        if self.slots.take() {
-            return QueueOutcome::Free;
-        }
-        if self.queued() < self.max_queued && !self.meets_deadline(inner, fits) {
-            return QueueOutcome::Full;
-        }
-        self.slots.join(self.max_queued)
-    }
-
-    /// Like `take_or_join`, but never rejects. For a call that has already queued once.
-    fn take_or_force_join(&self) -> QueueOutcome<ReservedSlot> {
-        if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX) }
+        Admission::Queued(Box::pin(async move {
+            waiting.turn().await?.keep();
+            Ok(slot.permit())
+        }))
     }
 
     #[inline]
     fn release_slot(self: &Arc<Self>) {
         self.slots.give_back(|| ReservedSlot::new(self), ReservedSlot::keep);
-    }
-
-    fn refuse(&self) -> Entry {
-        Entry::Refused { retry_after: self.retry_after() }
     }
 
     /// The number of calls that hold a slot.
@@ -223,7 +316,20 @@ impl Gate {
 
     /// The number of calls waiting for a slot.
     pub fn queued(&self) -> usize {
-        self.slots.waiting()
+        self.slots.waiting() + self.limits.as_ref().map_or(0, |limits| limits.queued())
+    }
+
+    /// The adaptive concurrency limit of a method, while it has one.
+    pub fn adaptive_limit(&self, method: u64) -> Option<usize> {
+        self.limits.as_ref()?.limit(method)
+    }
+
+    /// Whether the gate falls behind: more calls are queued than can run, or a method of an
+    /// adaptive gate is limited or much slower than usual.
+    #[inline]
+    pub fn is_congested(&self) -> bool {
+        self.slots.waiting() > self.max_concurrent
+            || self.limits.as_ref().is_some_and(|limits| limits.is_any_congested())
     }
 
     /// Waits until no call is running or queued, including calls that enter in the meantime.
@@ -268,171 +374,35 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// A slot in a gate and in its outer gate, released on drop.
-pub struct Permit {
-    gate: Arc<Gate>,
-    since: Option<Instant>,
+/// A gate's decision for a call that it may also reject later. The errors are `retry_after` delays.
+pub enum Admission {
+    /// The call may run for as long as it holds the permit.
+    Admitted(Permit),
+    /// The call is queued, and leaves the queue when the future is dropped. The future fails if the
+    /// call is evicted; it has not run then.
+    Queued(BoxFuture<'static, Result<Permit, Duration>>),
+    /// The call is rejected, and may be retried after this delay.
+    Rejected(Duration),
 }
 
-impl Permit {
-    fn new(gate: Arc<Gate>) -> Self {
-        let since = sampled(gate.slots.taken());
-        Self { gate, since }
+impl Admission {
+    /// Waits for the final decision.
+    async fn decided(self) -> Result<Permit, Duration> {
+        match self {
+            Self::Admitted(permit) => Ok(permit),
+            Self::Queued(turn) => turn.await,
+            Self::Rejected(retry_after) => Err(retry_after),
+        }
     }
 }
 
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.gate.leave(self.since);
-    }
-}
-
-impl fmt::Debug for Permit {
+impl fmt::Debug for Admission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Permit")
-    }
-}
-
-/// Like a [`Permit`], but borrows its gate.
-pub struct Pass<'g> {
-    gate: &'g Arc<Gate>,
-    since: Option<Instant>,
-    kept: bool,
-}
-
-/// Returns the current time if the call is sampled. `taken` is the number of calls so far.
-#[inline]
-fn sampled(taken: u8) -> Option<Instant> {
-    (taken >= SAMPLED_FROM).then(Instant::now)
-}
-
-impl Pass<'_> {
-    /// Converts the pass into an owned permit for the same slot.
-    pub fn keep(mut self) -> Permit {
-        self.kept = true;
-        Permit { gate: Arc::clone(self.gate), since: self.since }
-    }
-}
-
-impl Drop for Pass<'_> {
-    #[inline]
-    fn drop(&mut self) {
-        if !self.kept {
-            self.gate.leave(self.since);
+        match self {
+            Self::Admitted(permit) => f.debug_tuple("Admitted").field(permit).finish(),
+            Self::Queued(_) => f.write_str("Queued"),
+            Self::Rejected(retry_after) => f.debug_tuple("Rejected").field(retry_after).finish(),
         }
-    }
-}
-
-impl fmt::Debug for Pass<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pass")
-    }
-}
-
-/// An entry in the queue, removed when dropped.
-struct QueuedCall {
-    gate: Arc<Gate>,
-    number: u64,
-    turn: oneshot::Receiver<ReservedSlot>,
-}
-
-impl QueuedCall {
-    async fn turn(mut self) -> ReservedSlot {
-        match (&mut self.turn).await {
-            Ok(slot) => slot,
-            // The sender is dropped only together with this future.
-            Err(_) => std::future::pending().await,
-        }
-    }
-}
-
-impl Drop for QueuedCall {
-    fn drop(&mut self) {
-        if !cfg!(mutant = "queue_seat_kept") {
-            self.gate.slots.leave(self.number);
-        }
-    }
-}
-
-/// A slot that has no permit yet, released on drop.
-struct ReservedSlot {
-    gate: Arc<Gate>,
-    kept: bool,
-}
-
-impl ReservedSlot {
-    fn new(gate: &Arc<Gate>) -> Self {
-        Self { gate: Arc::clone(gate), kept: false }
-    }
-
-    /// Converts this slot, and an already acquired slot in the outer gate, into a permit.
-    fn permit(self) -> Permit {
-        let permit = Permit::new(Arc::clone(&self.gate));
-        self.keep();
-        permit
-    }
-
-    /// Consumes the guard without releasing the slot.
-    fn keep(mut self) {
-        self.kept = true;
-    }
-}
-
-impl Drop for ReservedSlot {
-    fn drop(&mut self) {
-        if !self.kept && !cfg!(mutant = "permit_leaked") {
-            self.gate.release_slot();
-        }
-    }
-}
-
-/// After this many calls without a sample, the estimate is stale and rejects no calls.
-const STALE_AFTER: u8 = 64;
-
-/// The assumed duration of calls before the first sample.
-const DEFAULT_HOLD_TIME: Duration = Duration::from_millis(50);
-
-const RETRY_MIN: Duration = Duration::from_millis(1);
-const RETRY_MAX: Duration = Duration::from_secs(10);
-
-impl Gate {
-    /// Whether a call would finish in time if it waited, or whether there are too few samples to
-    /// decide.
-    fn meets_deadline(
-        &self,
-        inner: Option<&Self>,
-        fits: impl Fn(Duration, Duration) -> bool,
-    ) -> bool {
-        if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {
-            self.held.expire();
-        }
-        let in_time = self.held.reliable_mean().map(|held| {
-            // A call that has a slot here keeps it while it waits for the outer gate.
-            let beyond = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
-            let turn =
-                hold_time::turn(held.saturating_add(beyond), self.queued(), self.max_concurrent);
-            let held = inner.and_then(|inner| inner.held.reliable_mean()).unwrap_or(held);
-            fits(turn.saturating_add(beyond), held) || cfg!(mutant = "all_wait")
-        });
-        if in_time != Some(true) {
-            // The estimate rejects a call, or is not reliable enough to do so: take more samples.
-            inner.into_iter().chain([self]).for_each(|gate| gate.slots.recount(SAMPLED_FROM));
-        }
-        in_time.unwrap_or(true)
-    }
-
-    /// The expected wait of a new call, if there is an estimate.
-    fn wait(&self) -> Duration {
-        let full = self.running() >= self.max_concurrent;
-        let held = self.held.reliable_mean().filter(|_| full).unwrap_or_default();
-        hold_time::turn(held, self.queued(), self.max_concurrent)
-    }
-
-    /// The estimated time until a new call finds a free slot: the total hold time of the queued
-    /// calls and the new call, divided by the number of slots.
-    fn retry_after(&self) -> Duration {
-        let held = self.held.mean().unwrap_or(DEFAULT_HOLD_TIME);
-        hold_time::turn(held, self.queued(), self.max_concurrent).clamp(RETRY_MIN, RETRY_MAX)
     }
 }
 

@@ -25,7 +25,7 @@ use super::Method;
 use super::logic::service_table::ServiceTable;
 use crate::io::CallSpawner;
 use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
-use crate::rpc::admission::Entry;
+use crate::rpc::admission::{Admission, Flow, Priority};
 use crate::rpc::channel::Channel;
 use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
 use crate::transport::link::ProtocolViolation;
@@ -171,8 +171,19 @@ impl Channel {
             let (status, body) = status_of(fault);
             return self.reject(id, Some(method), status, body.into());
         }
-        let entry = match method.gate.enter_for(|| remaining) {
-            Entry::Refused { retry_after } => {
+        let flow = || Flow {
+            priority: Priority::from_headers(&headers),
+            method: method.id,
+            caller: self
+                .link
+                .peer
+                .id
+                .as_bytes()
+                .first_chunk()
+                .map_or(0, |id| u64::from_le_bytes(*id)),
+        };
+        let entry = match method.gate.admit(|| (flow(), remaining)) {
+            Admission::Rejected(retry_after) => {
                 return reject(ReplyStatus::Overloaded { retry_after });
             }
             entry => entry,
@@ -184,7 +195,7 @@ impl Channel {
         let caller = Caller { node: self.link.peer.id };
         // A small body shares the whole read buffer, which must not stay alive while the call is
         // queued.
-        let waits = matches!(entry, Entry::Queued(_)) && body.len() <= LANE_THRESHOLD;
+        let waits = matches!(entry, Admission::Queued(_)) && body.len() <= LANE_THRESHOLD;
         let body = if waits { Bytes::copy_from_slice(&body) } else { body };
         let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
         let call = IncomingCall::new(self.clone(), id, key, control);
@@ -194,9 +205,9 @@ impl Channel {
             return Ok(());
         }
         match entry {
-            Entry::Admitted(permit) => call.start(service, method, incoming, permit, now),
-            Entry::Queued(turn) => call.queue(service, incoming, turn),
-            Entry::Refused { .. } => Ok(()),
+            Admission::Admitted(permit) => call.start(service, method, incoming, permit, now),
+            Admission::Queued(turn) => call.queue(service, incoming, turn),
+            Admission::Rejected(_) => Ok(()),
         }
     }
 

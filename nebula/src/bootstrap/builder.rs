@@ -268,6 +268,22 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether the node protects its services and its calls from
+    /// [overload](crate::guide::overload). Enabled by default.
+    ///
+    /// `false` restores the behaviour of 0.1.0: services have only their fixed limits and FIFO
+    /// queues, calls never spill over from the local node, panics, method errors and rejections do
+    /// not affect load balancing, and all services share one retry budget.
+    ///
+    /// ```
+    /// let builder = nebula::Node::builder("web").overload_protection(false);
+    /// # drop(builder);
+    /// ```
+    pub fn overload_protection(mut self, enabled: bool) -> Self {
+        self.settings.overload_protection = enabled;
+        self
+    }
+
     /// Adds an interceptor: client-side middleware that sees every call of this node before it is
     /// sent and after it completes. Interceptors run in the order in which they are added.
     pub fn intercept(mut self, interceptor: impl Interceptor) -> Self {

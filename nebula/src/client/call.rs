@@ -8,9 +8,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
+use macula::rpc::admission::Priority;
 use tokio::time::Instant;
 
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
+use crate::client::candidates::pick::{NodePicker, RepeatedPick};
 use crate::client::cast::Cast;
 use crate::client::error::CallError;
 use crate::client::fanout::all::All;
@@ -71,6 +73,15 @@ impl<'a, M: Method> Call<'a, M> {
     }
 
     /// Sends the call to the node that `choose` picks from the method's current providers.
+    ///
+    /// [`NodeInfo::load`] is current, and includes this node's calls in flight. An unresponsive
+    /// node is found only by [`by_name`](Nodes::by_name), [`get`](Nodes::get),
+    /// [`with_tag`](Nodes::with_tag) or [`matching`](Nodes::matching), if no other node is, or if
+    /// all nodes are unresponsive. A node that was ejected for failed calls reports the highest
+    /// load, CPU and memory usage.
+    ///
+    /// The closure runs once, so the call cannot fail over: see
+    /// [`pick_with_failover`](Self::pick_with_failover).
     pub fn pick(
         self,
         choose: impl FnOnce(Nodes) -> Option<NodeInfo> + Send + 'a,
@@ -78,13 +89,37 @@ impl<'a, M: Method> Call<'a, M> {
         self.pick_many(choose)
     }
 
+    /// Like [`pick`](Self::pick), but the closure may run several times.
+    ///
+    /// It first gets the healthy providers. Only if it takes none of them does it also get those
+    /// that are unresponsive or ejected. If the attempt fails and the call may be retried, it picks
+    /// again from the providers that were not tried.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Render { #[api(idempotent)] async fn frame(&self, number: u32) -> Vec<u8>; }
+    /// # async fn run(render: RenderClient) -> nebula::Result<()> {
+    /// let call = render.frame(7);
+    /// let image = call.pick_with_failover(|nodes| nodes.iter().min_by_key(|it| it.load())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn pick_with_failover(
+        mut self,
+        choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static,
+    ) -> Call<'a, M, PickedTarget> {
+        self.spec.target = CallTarget::Pick(Some(NodePicker::Repeated(RepeatedPick::new(choose))));
+        self.retyped()
+    }
+
     /// Sends the call once to each node that `choose` picks from the method's current providers.
     pub fn pick_many<I: IntoIterator<Item = NodeInfo>>(
         mut self,
         choose: impl FnOnce(Nodes) -> I + Send + 'a,
     ) -> Call<'a, M, PickedTarget> {
-        self.spec.target =
-            CallTarget::Pick(Some(Box::new(|nodes| choose(nodes).into_iter().collect())));
+        let pick = NodePicker::Once(Box::new(|nodes| choose(nodes).into_iter().collect()));
+        self.spec.target = CallTarget::Pick(Some(pick));
         self.retyped()
     }
 }
@@ -134,6 +169,26 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         self
     }
 
+    /// Sets the priority of the call. An [overloaded](crate::guide::overload) service rejects calls
+    /// of a lower priority first. Otherwise it has no effect, and nodes up to 0.1.0 ignore it.
+    ///
+    /// The default is the priority of the calling handler, `Low` for a background job, or else
+    /// `Normal`. It is sent in the header `nebula-priority`, unless the call's headers are full.
+    ///
+    /// ```
+    /// # use nebula::{Priority, prelude::*};
+    /// # #[service(global)]
+    /// # trait Reports { #[api] async fn rebuild(&self); }
+    /// # async fn run(reports: ReportsClient) -> nebula::Result<()> {
+    /// reports.rebuild().priority(Priority::Low).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.spec.options = self.spec.options.priority(priority);
+        self
+    }
+
     /// Adds a request header for plugins and handlers to read
     /// ([`Context::header`](crate::Context::header)), replacing the client's header with the same
     /// key.
@@ -168,7 +223,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// the method's recent p95 latency (50 ms until measured).
     ///
     /// The call returns the first reply and cancels the other request. The second request counts
-    /// against the node's retry budget.
+    /// against the service's retry budget.
     ///
     /// The percentile tracks measured calls. If more than one in twenty calls of the method is
     /// slow, p95 becomes the latency of the slow calls, so the second request is sent later and

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use macula::identity::NodeId;
 
 use crate::client::calling_node::CallingNode;
+use crate::client::candidates::pick::NodePicker;
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::state::{ClientState, MethodDefaults};
-use crate::cluster::{NodeInfo, Nodes, Selector};
+use crate::cluster::Selector;
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ServiceInfo, Stragglers};
 use crate::payload::method::Method;
@@ -90,12 +91,14 @@ impl<'a> CallSpec<'a> {
     }
 
     /// Returns whether stragglers are cancelled or run to completion once the result is decided.
-    pub(crate) fn stragglers(&self) -> Stragglers {
+    pub(crate) fn stragglers(&self, is_quorum: bool) -> Stragglers {
         let own = self.options.stragglers_option().or(self.shared.options.stragglers_option());
         let (service, method) = self.method.contract().unzip();
         let attributes = method.and_then(MethodInfo::stragglers);
         let is_idempotent = method.is_some_and(MethodInfo::is_idempotent);
-        let default = if is_idempotent { Stragglers::Cancel } else { Stragglers::Finish };
+        // An idempotent method may be a write, which every replica of a quorum needs.
+        let default =
+            if is_idempotent && !is_quorum { Stragglers::Cancel } else { Stragglers::Finish };
         own.or(attributes).or(service.and_then(ServiceInfo::stragglers)).unwrap_or(default)
     }
 
@@ -108,7 +111,7 @@ impl<'a> CallSpec<'a> {
             .finish_non_exhaustive()
     }
 
-    /// Takes the closure that picks the nodes. It can run only once.
+    /// Takes the closure that picks the nodes.
     pub(crate) fn take_pick(&mut self) -> Option<NodePicker<'a>> {
         match &mut self.target {
             CallTarget::Pick(pick) => pick.take(),
@@ -126,9 +129,6 @@ pub(crate) enum CallTarget<'a> {
     /// The nodes that the closure picks from those that serve the method.
     Pick(Option<NodePicker<'a>>),
 }
-
-/// A closure that picks nodes.
-pub(crate) type NodePicker<'a> = Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>;
 
 impl fmt::Debug for CallTarget<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -27,7 +27,6 @@ use crate::client::intercept::InterceptorChain;
 use crate::client::method::CalledMethod;
 use crate::client::observe::outcome_of_error;
 use crate::client::reply::NodeRef;
-use crate::client::strategy::retry::RetryBudget;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
@@ -57,7 +56,6 @@ pub(crate) struct CallingNode {
     pub(crate) contracts: Arc<ContractRegistry>,
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
-    pub(crate) retries: RetryBudget,
     pub(crate) choices: CallRandomSource,
     pub(crate) routes: ProviderCache,
     /// Like `routes`, for bridges.

@@ -6,6 +6,7 @@
 
 mod confirm;
 mod far;
+mod repick;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,9 +22,9 @@ use crate::client::attempt::encoded_args::{EncodedArgs, has_args, is_input_taken
 use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
-use crate::client::call_spec::NodePicker;
 use crate::client::calling_node::{CallingNode, enter, in_runtime};
 use crate::client::candidates::order::CandidateOrder;
+use crate::client::candidates::pick::{NodePicker, RepeatedPick};
 use crate::client::candidates::{Candidates, NoCandidates, WaitUntil, cancelled};
 use crate::client::counters;
 use crate::client::error::CallError;
@@ -45,6 +46,8 @@ pub(crate) struct CallDriver {
     order: Option<CandidateOrder>,
     /// The call's random numbers. `None` until there are candidates to choose between.
     draw: Option<CallRandom>,
+    /// The call's pick closure, if it can run again.
+    repick: Option<Box<RepeatedPick>>,
     args: EncodedArgs,
     failover: FailoverMachine,
     log: AttemptLog,
@@ -83,6 +86,7 @@ impl CallDriver {
             candidates: Candidates::default(),
             order: None,
             draw: None,
+            repick: None,
             args: EncodedArgs::default(),
             failover,
             log: AttemptLog::default(),
@@ -120,7 +124,7 @@ impl CallDriver {
         let Some(found) = Candidates::known(own_node, &self.plan) else { return Ok(false) };
         // The application's closure may take arbitrarily long.
         self.is_fresh = pick.is_none();
-        let found = Candidates::pick(found, own_node, &mut self.plan, pick.take());
+        let found = self.pick(found, pick.take());
         self.adopt(found).map(|()| true)
     }
 
@@ -147,8 +151,9 @@ impl CallDriver {
                 // Also refreshes the state of the local service that rejected the call earlier.
                 self.plan.local = own_node.serving(&self.plan.method);
             }
+            let pick = pick.or_else(|| self.restart_pick());
             let found = Candidates::find(&own_node, &mut self.plan, WaitUntil::AnyCandidate).await;
-            let found = Candidates::pick(found, &own_node, &mut self.plan, pick);
+            let found = self.pick(found, pick);
             let adopted = self.adopt(found);
             self.note_failure(&adopted);
             adopted.map(|()| self)
@@ -166,7 +171,7 @@ impl CallDriver {
         let order = candidates.order(own_node, &self.plan, &mut self.draw);
         match &self.order {
             None => {
-                own_node.retries.deposit();
+                self.plan.service().inspect(|service| service.retries.deposit());
                 self.failover = FailoverMachine::new(order.len(), self.plan.idempotent);
             }
             Some(_) => self.failover.recount(order.len()),
@@ -194,7 +199,12 @@ impl CallDriver {
             }
             let ended = self.poll_attempts(payload, task);
             let next = match ended.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
-                Some(Ok(())) => Some(NextStep::End(Ok(()))),
+                Some(Ok(())) => {
+                    if self.failover.charged() > 0 {
+                        self.refund_retries(payload);
+                    }
+                    Some(NextStep::End(Ok(())))
+                }
                 Some(Err(error)) => {
                     let can_repeat = self.args.kept.is_some() || has_args(payload);
                     self.failed(*error, is_input_taken(payload), can_repeat)
@@ -205,6 +215,17 @@ impl CallDriver {
             if let Some(next) = next {
                 return Poll::Ready(next);
             }
+        }
+    }
+
+    /// Returns the call's retries to the budget, unless the reply is an error. That error may come
+    /// from a failing dependency, whose load must not multiply along a chain of calls.
+    #[cold]
+    fn refund_retries(&self, payload: &mut dyn CallPayload) {
+        if let Some(service) =
+            self.plan.service().filter(|it| it.is_adaptive() && !payload.is_error())
+        {
+            service.retries.refund(self.failover.charged());
         }
     }
 
@@ -250,7 +271,7 @@ impl CallDriver {
         if !may_leave || !attempt.is_node_unresponsive() || is_input_taken(payload) {
             return None;
         }
-        if !failover.may_lose_another(&own_node.retries) {
+        if !failover.may_lose_another(&plan.service()?.retries) {
             return None;
         }
         plan.local = own_node.serving(&plan.method);
@@ -286,7 +307,9 @@ impl CallDriver {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
         // A node with two paths is as good as two nodes.
-        let has_other = candidates.nodes.len() > 1 || own_node.mesh.has_relayed_path(&node.id);
+        let has_other = candidates.nodes.len() > 1
+            || self.repick.as_ref().is_some_and(|pick| pick.has_others)
+            || own_node.mesh.has_relayed_path(&node.id);
         // Abandoning the last node when it stalls would only fail the call.
         let stays = self.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
         let can_fail_over = has_other && !stays;
@@ -318,7 +341,8 @@ impl CallDriver {
             return false;
         }
         self.hedge = None;
-        self.starts_next = self.failover.hedge(&own_node.retries);
+        self.starts_next =
+            self.plan.service().is_some_and(|service| self.failover.hedge(&service.retries));
         if self.starts_next {
             counters::count(counters::HEDGES, &own_node.name);
         }
@@ -357,14 +381,16 @@ impl CallDriver {
             self.find_other_candidates();
         }
         if !is_waiting {
+            self.pick_again_after(failed);
             self.fail_over_to_bridges_after(failed);
         }
         let Self { own_node: Some(own_node), plan, candidates, draw, failover, .. } = self else {
             return Some(self.end(error));
         };
+        let Some(service) = plan.service() else { return Some(self.end(error)) };
         let rng = &mut draw.get_or_insert_with(|| candidates.draw(own_node, plan)).rng;
         let remaining = plan.remaining();
-        let step = failover.after_failure(failed, is_waiting, remaining, &own_node.retries, rng);
+        let step = failover.after_failure(failed, is_waiting, remaining, &service.retries, rng);
         if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
             counters::count(counters::RETRIES, &own_node.name);
         }
@@ -405,7 +431,7 @@ impl CallDriver {
         let Self { own_node, plan, draw, .. } = self;
         let for_others = matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_));
         let Some(own_node) = own_node.as_ref().filter(|_| for_others) else { return };
-        own_node.retries.deposit();
+        plan.service().inspect(|service| service.retries.deposit());
         let others = Candidates::now(own_node, plan).unwrap_or_default();
         plan.bridged_id = others.bridged_id;
         plan.pin_signature(own_node, &others.nodes);

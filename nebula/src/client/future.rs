@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::task::coop::poll_proceed;
 
 use crate::client::attempt::local::{LocalStart, run_inline};
+use crate::client::attempt::local_health::report_failure;
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::calling_node::CallingNode;
 use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
@@ -18,6 +19,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
+use crate::client::service_history::AttemptOutcome;
 use crate::client::state::ClientHome;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::payload::method::{Error, Method, Value};
@@ -221,6 +223,12 @@ fn begin<'a>(
                 }
                 _ => match run_inline((&served, position), own_node, &start, payload, task) {
                     Ok(headers) => {
+                        if let Some(history) = &spec.defaults().history {
+                            match payload.is_error() {
+                                false => history.service.count_local_success(),
+                                true => report_error(spec, &start),
+                            }
+                        }
                         if let Some(metadata) = spec.options.metadata() {
                             metadata.put(NodeRef::own(own_node.map(Arc::as_ref)), headers);
                         }
@@ -248,6 +256,19 @@ fn begin<'a>(
             }
         }
     }
+}
+
+/// Reports a local call that has returned a method error inline.
+#[cold]
+#[inline(never)]
+fn report_error(spec: &CallSpec<'_>, start: &CallStart) {
+    let (Some(own_node), Some(history)) = (spec.shared.place.node(), &spec.defaults().history)
+    else {
+        return;
+    };
+    let (method, call) = ((history, spec.method.wire_id()), (start.started, start.term.deadline()));
+    let is_comparable = matches!(spec.target, CallTarget::Unsaid);
+    report_failure(own_node, method, call, is_comparable, AttemptOutcome::MethodError);
 }
 
 /// The first step of a call.
@@ -286,7 +307,13 @@ impl<'a> CallRoute<'a> {
 fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
     let is_plain =
         matches!(spec.target, CallTarget::Unsaid) && !spec.hedge && spec.options.is_plain();
-    is_plain && spec.defaults().prefers_local || matches_local(spec, own_node, served)
+    is_plain && spec.defaults().prefers_local && !is_local_in_doubt(spec)
+        || matches_local(spec, own_node, served)
+}
+
+#[inline(always)]
+fn is_local_in_doubt(spec: &CallSpec<'_>) -> bool {
+    spec.defaults().history.as_ref().is_some_and(|method| method.service.is_local_in_doubt())
 }
 
 /// Like [`runs_locally`], for a call with options, a target or a selector.
@@ -297,6 +324,7 @@ fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedSer
         CallTarget::Pick(_) => false,
         CallTarget::Unsaid => {
             spec.policy().prefers_local()
+                && !is_local_in_doubt(spec)
                 && spec.selector().is_none_or(|selector| {
                     // A selector that the topology does not know is rejected wherever it is used.
                     let is_known =

@@ -2,6 +2,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use macula::rpc::admission::{PRIORITY_HEADER, Priority};
 use macula::rpc::{HeaderError, Headers};
 
 use crate::context::trace::{self, TraceContext};
@@ -14,6 +15,8 @@ pub(crate) struct CallHeaders {
     fault: Option<(String, HeaderError)>,
     /// The call's span. It is sent in the headers unless they already name another span.
     pub(super) span: Option<TraceContext>,
+    /// Sent as a header if there is room for one.
+    pub(super) priority: Option<Priority>,
 }
 
 impl CallHeaders {
@@ -47,6 +50,9 @@ pub(crate) fn merge(
                 }
             }
         }
+    }
+    if let Some(priority) = call.and_then(|call| call.priority).or_else(|| client?.priority) {
+        merged.insert_optional(PRIORITY_HEADER, priority.as_str());
     }
     let own = call.and_then(|call| call.span);
     match outer.is_empty() && own.is_none() {

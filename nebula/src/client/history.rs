@@ -13,19 +13,41 @@ use macula::sync::Mutex;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::reply::NodeRef;
+use crate::client::service_history::{ServiceHistories, ServiceHistory};
 use crate::client::strategy::batching::CallBatcher;
 use crate::client::strategy::latency::LatencyEstimate;
+use crate::contract::MethodInfo;
 use crate::payload::types::{NO_KEY, TypesKey};
 
 /// The histories of all methods for which a node has clients, by wire id. Each client holds the
 /// histories of its own methods.
-#[derive(Debug, Default)]
-pub(crate) struct MethodHistories(Mutex<BTreeMap<u64, Arc<MethodHistory>>>);
+#[derive(Debug)]
+pub(crate) struct MethodHistories {
+    methods: Mutex<BTreeMap<u64, Arc<MethodHistory>>>,
+    services: Arc<ServiceHistories>,
+}
 
 impl MethodHistories {
+    pub(crate) fn new(services: Arc<ServiceHistories>) -> Self {
+        Self { methods: Mutex::default(), services }
+    }
+
     /// Returns the history of this method.
-    pub(crate) fn get(&self, method: u64) -> Arc<MethodHistory> {
-        Arc::clone(self.0.lock().entry(method).or_default())
+    pub(crate) fn get(&self, method: &MethodInfo) -> Arc<MethodHistory> {
+        let new = || self.unregistered(method.service_name());
+        Arc::clone(self.methods.lock().entry(method.wire_id()).or_insert_with(new))
+    }
+
+    /// Returns a new history for one call of a method without a known contract. Such a call may use
+    /// any name, so only the history of its service is shared.
+    pub(crate) fn unregistered(&self, service: &str) -> Arc<MethodHistory> {
+        Arc::new(MethodHistory {
+            service: self.services.get(service),
+            latency: LatencyEstimate::default(),
+            batcher: CallBatcher::default(),
+            encodings: Mutex::default(),
+            has_encodings: AtomicBool::new(false),
+        })
     }
 }
 
@@ -33,8 +55,9 @@ impl MethodHistories {
 type EncodingKey = (NodeId, [u8; 8]);
 
 /// State accumulated from earlier calls of one method.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct MethodHistory {
+    pub(crate) service: Arc<ServiceHistory>,
     pub(crate) latency: LatencyEstimate,
     pub(crate) batcher: CallBatcher,
     /// The encodings of nodes that rejected the default encoding, each with the node's incarnation.

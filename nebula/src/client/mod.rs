@@ -34,6 +34,7 @@ pub(crate) mod plan;
 #[cfg(feature = "json")]
 pub(crate) mod raw;
 pub(crate) mod reply;
+pub(crate) mod service_history;
 #[cfg(test)]
 mod sim;
 pub(crate) mod state;

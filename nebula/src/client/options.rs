@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula::rpc::admission::Priority;
 use macula::rpc::{Headers, MAX_EXTENSIONS};
 
 use crate::client::headers::CallHeaders;
@@ -150,6 +151,12 @@ impl Options {
     pub fn policy(mut self, policy: Policy) -> Self {
         let own = &mut self.extra().policy;
         *own = own.filter(|own| own.is_keyed()).or(Some(policy));
+        self
+    }
+
+    /// Sets the priority of calls: see [`Call::priority`](crate::Call::priority).
+    pub fn priority(mut self, priority: Priority) -> Self {
+        self.extra().headers.priority = Some(priority);
         self
     }
 

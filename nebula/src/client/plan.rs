@@ -19,6 +19,7 @@ use crate::client::history::MethodHistory;
 use crate::client::key::propagate_call_chain;
 use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
+use crate::client::service_history::ServiceHistory;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, VersionRequirement};
 use crate::context::{Context, OuterCall};
@@ -155,6 +156,25 @@ impl CallPlan {
     #[inline]
     pub(crate) fn wire_id(&self) -> u64 {
         self.bridged_id.unwrap_or_else(|| self.method.wire_id())
+    }
+
+    /// The history of the called service. `None` for a client without a node.
+    #[inline]
+    pub(crate) fn service(&self) -> Option<&ServiceHistory> {
+        self.history.as_ref().map(|method| &*method.service)
+    }
+
+    /// Whether any node could have got this call, so that its result can be compared across nodes.
+    #[inline]
+    pub(crate) fn is_comparable(&self) -> bool {
+        !matches!(self.targets, TargetFilter::Node(_))
+            && !matches!(self.policy, Policy::Sticky(_) | Policy::Keyed(_))
+    }
+
+    /// Whether replies can report the load of the service. A bridge would report that of a node
+    /// behind it.
+    pub(crate) fn gets_load_reports(&self) -> bool {
+        self.streams.is_none() && self.bridged_id.is_none()
     }
 
     /// The local service, if it accepts calls.

@@ -77,7 +77,8 @@ impl ClientState {
         let local = own_node.slots.known(method.names().0).unwrap_or_default();
         let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
         let options = Options::default();
-        let defaults = MethodDefaults::new(&place, &options, method.contract());
+        let mut defaults = MethodDefaults::new(&place, &options, method.contract());
+        defaults.history.get_or_insert_with(|| own_node.histories.unregistered(method.names().0));
         Self { place, options, renamed: None, within: None, methods: [defaults].into() }
     }
 
@@ -117,7 +118,7 @@ pub(crate) struct MethodDefaults {
     pub(crate) wait: ProviderWaitLimit,
     /// Whether the local service is tried first, regardless of its version, name and tags.
     pub(crate) prefers_local: bool,
-    /// None without a node, and for a method whose contract this node does not know.
+    /// `None` without a node.
     pub(crate) history: Option<Arc<MethodHistory>>,
     /// The method's types key, if it has one. Computed when the first call leaves this process.
     pub(crate) types: OnceLock<TypesKey>,
@@ -169,7 +170,7 @@ impl MethodDefaults {
         let selector = options.selector().cloned().or_else(attributes);
         let policy = policy.unwrap_or_default();
         let is_restricted = selector.is_some() || options.requirement().is_some();
-        let history = node.zip(method).map(|(node, method)| node.histories.get(method.wire_id()));
+        let history = node.zip(method).map(|(node, method)| node.histories.get(method));
         Self {
             limits: CallTimeLimits::new(
                 timeout.unwrap_or(TIMEOUT_DEFAULT),

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
+use macula::rpc::admission::{PRIORITY_HEADER, Priority};
 use nebula_codec::Format;
 use nebula_codec::text::{MAX_TEXT, text_of};
 use nebula_codec::wire::{Malformed, Unencodable, decode, split_result};
@@ -141,6 +142,8 @@ impl StoredCall {
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
         trace.remove(VIA_HEADER);
+        // It runs in the background, however urgent the call that stores it.
+        trace.remove(PRIORITY_HEADER);
         let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
         fault.map_or(Ok(()), Err)?;
         let (defaults, now) = (spec.defaults().limits, Instant::now());
@@ -210,6 +213,9 @@ impl StoredCall {
         let mut options = Options::default().max_extensions(self.extensions).no_wait();
         self.headers().for_each(|(key, value)| options.set_header(key, value));
         options.continue_trace();
+        if self.headers().all(|(key, _)| key != PRIORITY_HEADER) {
+            options = options.priority(Priority::Low);
+        }
         match self.on.as_deref().map(str::parse::<Selector>) {
             None => Ok(options),
             Some(Ok(selector)) => Ok(options.on(selector)),

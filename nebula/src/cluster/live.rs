@@ -16,7 +16,6 @@ use super::call_history::{CallMetricsSampler, ServedCallHistory};
 use super::callers::{CallerDirectory, caller};
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
-use super::outlier_detector::OutlierDetector;
 use super::sample::UsageSampler;
 use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
 use crate::cluster::logic::contract_conflict::ContractConflict;
@@ -42,8 +41,6 @@ pub(crate) struct LiveCluster {
     /// Changes with each snapshot.
     #[cfg(feature = "testing")]
     pub(crate) refreshed: tokio::sync::watch::Sender<()>,
-    /// Nodes on which calls of this node failed.
-    outliers: OutlierDetector,
     seen: Mutex<BTreeMap<String, SeenProvider>>,
     /// Names of several live nodes for which a warning was logged.
     shared_names: Mutex<BTreeSet<String>>,
@@ -77,7 +74,6 @@ impl LiveCluster {
             last_refresh: Mutex::default(),
             #[cfg(feature = "testing")]
             refreshed: tokio::sync::watch::Sender::new(()),
-            outliers: OutlierDetector::default(),
             seen: Mutex::default(),
             shared_names: Mutex::default(),
             conflicts: Mutex::default(),
@@ -94,11 +90,6 @@ impl LiveCluster {
     /// The calls that this node has served recently.
     pub(crate) fn served_calls(&self) -> &ServedCallHistory {
         &self.served_calls
-    }
-
-    /// The nodes on which calls of this node failed.
-    pub(crate) fn outliers(&self) -> &OutlierDetector {
-        &self.outliers
     }
 
     /// Counts the nodes, by name, that match the selector, have served the method, and have not
@@ -148,7 +139,6 @@ impl LiveCluster {
             // Only samples and final records of departed nodes can be new.
             return forget_departed(&mut self.seen.lock(), &view, |node| mesh.record(node));
         }
-        self.outliers.retain(|node| view.node(node).is_some());
         self.remember(mesh, &view);
         self.warn_of_shared_names(&view);
         self.warn_of_conflicts(&view, &mesh.id());
@@ -326,6 +316,20 @@ fn delay_after_refresh(view: &View) -> Duration {
     REFRESH_DELAY_PER_NODE * u32::try_from(size).unwrap_or(u32::MAX)
 }
 
+/// The running and queued calls of another node, of which `own` are from this node. The rest comes
+/// from its last reply, or else from its sample: a node that hangs sends no replies.
+pub(crate) fn remote_load(
+    mesh: &Mesh,
+    node: &NodeId,
+    own: usize,
+    sample: Option<&Runtime>,
+) -> usize {
+    match mesh.reported_foreign_load(node) {
+        Some(foreign) => own.saturating_add(foreign.into()),
+        None => own.max(sample.map_or(0, |sample| sample.in_flight as usize)),
+    }
+}
+
 /// The facts of a node from its record and its last sample.
 pub(crate) fn info(
     mesh: &Mesh,
@@ -349,7 +353,8 @@ pub(crate) fn info(
     } else {
         let peer = mesh.peer(&record.node);
         facts.connected = !peer.suspect;
-        facts.load = peer.connected.then_some(peer.load);
+        let load = || remote_load(mesh, &record.node, peer.in_flight, facts.runtime.as_ref());
+        facts.load = peer.connected.then(|| u16::try_from(load()).unwrap_or(u16::MAX));
         facts.path = peer.connected.then(|| path_to(mesh, &record.node));
     }
     facts

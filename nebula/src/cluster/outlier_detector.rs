@@ -1,5 +1,5 @@
-//! Records the results of attempts in the [`OutlierTable`] of a node. Its lock is taken only while some
-//! node has failures.
+//! Records the results of attempts in the [`OutlierTable`] of a service. Its lock is taken only while
+//! some node has failures.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,9 +20,14 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(10);
 /// overloaded.
 const MAX_DELAY: Duration = Duration::from_millis(500);
 
-/// Outlier detection for the calls of a node.
+/// A call by name may use any string as the name of the service.
+const MAX_NAME_BYTES: usize = 256;
+
+/// Outlier detection for a node's calls of one service.
 #[derive(Debug, Default)]
 pub(crate) struct OutlierDetector {
+    /// The service, for logs. `None` if all services share the detector.
+    service: Option<Box<str>>,
     /// The number of nodes with failures, which is read without the lock.
     count: AtomicUsize,
     outliers: Mutex<OutlierTable>,
@@ -33,8 +38,10 @@ pub(crate) struct OutlierDetector {
 pub(crate) enum AttemptVerdict {
     /// The method has run and the reply has arrived.
     Answered,
-    /// The node was unreachable, did not respond, was lost, or exceeded the deadline.
+    /// The node was unreachable, did not respond, was lost, panicked or exceeded the deadline.
     Failed,
+    /// The method returned an error, which it does far more often on this node than on others.
+    ErrorProne,
     /// Inconclusive: the node rejected the call, or the call was cancelled.
     Neither,
 }
@@ -51,7 +58,12 @@ pub(crate) struct EndedAttempt {
 }
 
 impl OutlierDetector {
-    /// Records the start of an attempt on another node. Returns true if it probes an ejected node:
+    pub(crate) fn new(service: Option<&str>) -> Self {
+        let service = service.map(|name| name[..name.floor_char_boundary(MAX_NAME_BYTES)].into());
+        Self { service, ..Self::default() }
+    }
+
+    /// Records the start of an attempt. Returns true if it probes an ejected node:
     /// its end must be reported to [`ended`](Self::ended), whatever the result.
     pub(crate) fn begins(&self, node: &NodeId, began: Instant) -> bool {
         self.any() && self.outliers.lock().begins(node, began)
@@ -66,33 +78,45 @@ impl OutlierDetector {
         verdict: AttemptVerdict,
     ) {
         let EndedAttempt { node, began, deadline, is_probe } = attempt;
-        if verdict != AttemptVerdict::Failed && !is_probe && !self.any() {
+        let is_failure = matches!(verdict, AttemptVerdict::Failed | AttemptVerdict::ErrorProne);
+        if !is_failure && !is_probe && !self.any() {
             // This is the usual case. It does not even read the clock.
             return;
         }
-        let now = Instant::now();
+        let (now, service) = (Instant::now(), Safe(self.service.as_deref().unwrap_or_default()));
+        let drawn = || jitter(&mut choices.jitter());
         let is_fair = deadline.saturating_duration_since(began) >= MIN_TIMEOUT
             && now.saturating_duration_since(deadline) < MAX_DELAY;
         match verdict {
             AttemptVerdict::Failed if now >= deadline && !is_fair => {}
             AttemptVerdict::Answered if self.any() => {
-                if self.change(|outliers| outliers.succeeded(&node)) {
+                if self.change(|it| !it.ignores_success(&node, began) && it.succeeded(&node)) {
                     tracing::info!(
                         target: "nebula::cluster::choices",
                         name = %Safe(name),
                         %node,
+                        %service,
                         "ejected node has recovered"
                     );
                 }
             }
             AttemptVerdict::Failed => {
-                let drawn = || jitter(&mut choices.jitter());
                 let failed = |outliers: &mut OutlierTable| outliers.failed(node, began, now, drawn);
                 if let Some(time) = self.change(failed) {
                     tracing::warn!(
                         target: "nebula::cluster::choices",
-                        name = %Safe(name), %node, ?time,
+                        name = %Safe(name), %node, %service, ?time,
                         "node ejected after consecutive call failures; temporarily trying it last"
+                    );
+                }
+            }
+            AttemptVerdict::ErrorProne => {
+                if let Some(time) = self.change(|it| it.error_prone(node, began, now, drawn)) {
+                    tracing::warn!(
+                        target: "nebula::cluster::choices",
+                        name = %Safe(name), %node, %service, ?time,
+                        "node ejected for returning far more errors than its peers; temporarily \
+                         trying it last"
                     );
                 }
             }
@@ -111,10 +135,16 @@ impl OutlierDetector {
         self.ended(choices, name, attempt, verdict);
     }
 
-    /// Marks the ejected nodes among the candidates of a call as suspect.
-    pub(crate) fn mark_ejected(&self, candidates: &mut [Candidate], now: Instant) {
+    /// Marks the ejected nodes among the candidates of a call as suspect, those with a high error
+    /// rate only `with_errors`.
+    pub(crate) fn mark_ejected(
+        &self,
+        candidates: &mut [Candidate],
+        now: Instant,
+        with_errors: bool,
+    ) {
         if self.any() {
-            self.outliers.lock().mark_ejected(candidates, now);
+            self.outliers.lock().mark_ejected(candidates, now, with_errors);
         }
     }
 
@@ -166,10 +196,8 @@ mod tests {
             }
         }
         let other = NodeId::from_bytes([2; 32]);
-        let candidate =
-            |node| Candidate { node, itself: false, load: 0, trip: None, suspect: false };
-        let mut candidates = [candidate(node), candidate(other)];
-        trouble.mark_ejected(&mut candidates, Instant::now());
+        let mut candidates = [node, other].map(Candidate::new);
+        trouble.mark_ejected(&mut candidates, Instant::now(), true);
         assert!(!candidates[1].suspect);
         candidates[0].suspect
     }

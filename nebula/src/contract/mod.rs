@@ -133,9 +133,9 @@ use shared_attributes;
 
 /// The handling of calls that are still running when a `first` or a `quorum` call is decided.
 ///
-/// The call, its client, the method or its service can set it. By default, the calls of an
-/// idempotent method are cancelled, and all others finish: a write that a quorum has accepted is
-/// not interrupted on slower nodes.
+/// The call, its client, the method or its service can set it. By default they finish, so that a
+/// write that a quorum has accepted also reaches the slower nodes. Only a `first` call of an
+/// idempotent method cancels them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Stragglers {
     /// The calls are cancelled. Running handlers are dropped at their next await, and requests that

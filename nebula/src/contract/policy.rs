@@ -19,16 +19,16 @@ use super::sticky_key::StickyKey;
 /// With `LocalFirst` and `LeastLoaded`, up to 64 concurrent calls of a method that runs for at most
 /// 20 µs go to the same remote node within a millisecond, so that they share packets.
 ///
-/// Method errors and panics do not count as failures of the node. A node on which every call fails
-/// immediately therefore looks idle: `LeastLoaded` and `LocalFirst` prefer it, and of two nodes it
-/// may get four of five calls. Shut such a node down, or use `RoundRobin` or `Random`, which give
-/// it no more than its share.
+/// Load and health are tracked per service. A node whose rate of method errors is far above that
+/// of its peers also comes last, and a node that has rejected a call comes after the others until
+/// its `retry_after`. `Sticky` ignores both. See [Overload](crate::guide::overload).
 ///
 /// In attributes and strings, a policy is written as the variant name in `snake_case`.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Policy {
-    /// The local node if it serves the method, then the less loaded of two random nodes, and so on.
+    /// The local node if it serves the method and keeps up, then the less loaded of two random
+    /// nodes, and so on.
     #[default]
     LocalFirst,
     /// Each node in turn, by name, including this one. All calls of a method from this node with
@@ -45,11 +45,14 @@ pub enum Policy {
     Sticky(StickyKey),
     /// The local node if it serves the method, then by smoothed round-trip time (RTT). Nodes within
     /// 10 % plus half a millisecond of the closest node are ordered as by `LeastLoaded`. Nodes with
-    /// an unknown RTT come last, but one call in 16 tries one of them first, to measure it.
+    /// an unknown RTT come last, but one call in 16 tries one of them first, to measure it. Calls spill
+    /// over from a node that does not keep up.
     Closest,
     /// The node that hosts the actor of a key. Set on a call together with its key.
     #[doc(hidden)]
     Keyed(StickyKey),
+    /// Like `Sticky`, but a hot key spills over: see [`Policy::sticky_bounded`].
+    StickyBounded(StickyKey),
 }
 
 impl Policy {
@@ -79,6 +82,20 @@ impl Policy {
     /// ```
     pub fn sticky(key: impl Hash) -> Self {
         Self::Sticky(StickyKey::of(&key))
+    }
+
+    /// Like [`sticky`](Self::sticky), with bounded load: a call goes to the key's next node while
+    /// its own has rejected a call, or has 1.25 times the mean load plus two calls.
+    ///
+    /// Use it where affinity only helps, as for a cache. Calls with the same key may then run on
+    /// several nodes at once.
+    ///
+    /// ```
+    /// use nebula::Policy;
+    /// assert_ne!(Policy::sticky_bounded("video-7"), Policy::sticky("video-7"));
+    /// ```
+    pub fn sticky_bounded(key: impl Hash) -> Self {
+        Self::StickyBounded(StickyKey::of(&key))
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod codec;
 pub(crate) mod error_codec;
+pub(crate) mod load_report;
 pub(crate) mod method;
 #[cfg(feature = "json")]
 mod named_args;

@@ -25,6 +25,7 @@ use crate::contract::description::DESCRIBE;
 use crate::contract::{MethodInfo, ServiceInfo, is_internal_service};
 use crate::payload::args::complete_args;
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
+use crate::payload::load_report::{self, LOAD_HEADER, WITH_LOAD};
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
@@ -195,6 +196,20 @@ fn description(served: &ServedService) -> Handled {
     }))
 }
 
+/// Adds the load of the service at the time of the reply, unless the reply headers are full.
+#[cold]
+fn with_load(handled: Handled, served: Arc<ServedService>) -> Handled {
+    let add = move |mut answer: rpc::Answer| {
+        let report = load_report::write(served.load(), served.is_congested());
+        answer.headers.insert_optional(LOAD_HEADER, &report);
+        answer
+    };
+    match handled {
+        Handled::Done(ended) => Handled::Done(ended.map(add)),
+        Handled::Running(running) => Handled::Running(Box::pin(async { running.await.map(add) })),
+    }
+}
+
 /// Returns a reply with a body in the named encoding and the matching header.
 fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
     headers.insert(HEADER, CBOR).map_err(|full| HandlerError::Unwritable(full.to_string()))?;
@@ -326,8 +341,11 @@ impl rpc::Handler for ExportedService {
     }
 
     fn start(&self, mut call: Incoming, key: [u8; 8]) -> Handled {
-        let is_timed = !call.headers.is_empty() && call.headers.remove(RUN_TIME_HEADER);
-        let began = is_timed.then(Instant::now);
+        let wants_load = call.headers.get(RUN_TIME_HEADER).map(|value| value == WITH_LOAD);
+        let began = wants_load.map(|_| {
+            call.headers.remove(RUN_TIME_HEADER);
+            Instant::now()
+        });
         let mut handled =
             self.try_start(call, key).unwrap_or_else(|error| Handled::Done(Err(error)));
         // A handler that returns `Pending` reports no run time, since it does not occupy its
@@ -337,7 +355,10 @@ impl rpc::Handler for ExportedService {
             // The run time is omitted if the reply headers are full.
             answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
         }
-        handled
+        match wants_load.filter(|wants| *wants).and_then(|_| self.open()) {
+            Some(served) => with_load(handled, served.into_arc()),
+            None => handled,
+        }
     }
 
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {

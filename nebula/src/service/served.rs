@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::describe::SharedDescription;
 use super::plugin::chain::PluginChain;
 use super::serve::Dispatch;
-use crate::contract::ServiceInfo;
+use crate::contract::{ServiceInfo, is_internal_service};
 
 /// The default limits of running and of queued calls.
 const DEFAULT_CONCURRENT: u32 = 1024;
@@ -212,6 +212,17 @@ impl ServedService {
         others.fold(load(shared, shared.running()), usize::saturating_add)
     }
 
+    /// Whether any of its gates falls behind.
+    #[inline]
+    pub(crate) fn is_congested(&self) -> bool {
+        self.core.shared.is_congested() || self.core.others.iter().any(|gate| gate.is_congested())
+    }
+
+    /// Turns off adaptive limits and fair load shedding.
+    pub(crate) fn disable_overload_protection(&self) {
+        self.core.others.iter().chain([&self.core.shared]).for_each(|gate| gate.make_static());
+    }
+
     /// The concurrency limit and queue capacity for methods that set no limits of their own.
     pub(crate) fn limits(&self) -> (u32, u32) {
         let running = self.info.concurrency().unwrap_or(DEFAULT_CONCURRENT);
@@ -235,7 +246,12 @@ impl ServiceCore {
             (running as usize, queue.unwrap_or(DEFAULT_QUEUE) as usize)
         };
         let (running, queue) = bounds(info.concurrency(), info.queue_len());
-        let shared = Gate::new(running, queue);
+        // Calls of one actor wait for each other however many others run, and internal services
+        // have their own flow control.
+        let is_adaptive = info.concurrency().is_none()
+            && !info.is_keyed()
+            && !is_internal_service(info.service_name());
+        let shared = if is_adaptive { Gate::adaptive } else { Gate::new }(running, queue);
         // Streams may last for days, and must not use up the permits of short calls.
         let streams = Gate::new(running, queue);
         let own = info.by_index(|method| {

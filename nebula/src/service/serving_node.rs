@@ -32,6 +32,7 @@ pub(crate) struct ServingNode {
     /// The callers of exported services.
     pub(crate) callers: CallerDirectory,
     pub(crate) grace: Duration,
+    pub(crate) has_overload_protection: bool,
     /// The node itself, for plugins that need it.
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,
 }

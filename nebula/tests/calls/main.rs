@@ -5,5 +5,6 @@ mod failures;
 mod hedging;
 mod io_thread;
 mod large_cluster;
+mod overload;
 mod policies;
 mod targets;

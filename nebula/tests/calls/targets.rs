@@ -414,11 +414,9 @@ async fn call_rejected_by_the_local_node_is_retried_only_among_its_targets() {
             [Attempt { outcome: Outcome::Overloaded, path: Path::Local, .. }]
         ));
     }
-    // Failing over to another node is a retry, and the retry budget is a fraction of all calls.
-    let mut elsewhere = 0;
-    while work.alone(false).await.is_ok() {
-        elsewhere += 1;
-        assert!(elsewhere < 10_000);
+    // Successful failover does not drain the retry budget.
+    for _ in 0..2000 {
+        assert_eq!(work.alone(false).await.unwrap(), "b");
     }
 }
 

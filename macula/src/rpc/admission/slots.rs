@@ -4,12 +4,13 @@
 //! each. The lock is taken only while calls are queued. A released slot goes to the head of the
 //! queue, so calls get slots in arrival order.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use tokio::sync::{Notify, oneshot};
 
+use super::fair_queue::{FairQueue, Rivals};
+use super::flow::Flow;
 use crate::sync::Mutex;
 use crate::util::on_drop::OnDrop;
 
@@ -24,14 +25,9 @@ const ONE_TAKEN: u64 = 1 << (RUNNING_BITS + WAITING_BITS);
 pub(super) struct CallSlots<T> {
     capacity: u64,
     counts: AtomicU64,
-    queue: Mutex<WaitQueue<T>>,
+    queue: Mutex<FairQueue<oneshot::Sender<T>>>,
     idle: Notify,
     idle_waiters: AtomicUsize,
-}
-
-struct WaitQueue<T> {
-    next: u64,
-    waiting: BTreeMap<u64, oneshot::Sender<T>>,
 }
 
 impl<T> CallSlots<T> {
@@ -40,7 +36,7 @@ impl<T> CallSlots<T> {
         Self {
             capacity: (capacity as u64).clamp(1, (1 << RUNNING_BITS) - 1),
             counts: AtomicU64::new(u64::from(taken) * ONE_TAKEN),
-            queue: Mutex::new(WaitQueue { next: 0, waiting: BTreeMap::new() }),
+            queue: Mutex::new(FairQueue::new()),
             idle: Notify::new(),
             idle_waiters: AtomicUsize::new(0),
         }
@@ -86,7 +82,7 @@ impl<T> CallSlots<T> {
 
     /// Joins the queue if fewer than `capacity` calls wait. If a slot has become free meanwhile,
     /// takes it instead.
-    pub(super) fn join(&self, capacity: usize) -> QueueOutcome<T> {
+    pub(super) fn join(&self, capacity: usize, flow: Option<Flow>) -> QueueOutcome<T> {
         let mut queue = self.queue.lock();
         let capacity = (capacity as u64).min((1 << WAITING_BITS) - 1);
         let mut counts = self.counts.load(SeqCst);
@@ -103,16 +99,34 @@ impl<T> CallSlots<T> {
             }
         }
         let (give, turn) = oneshot::channel();
-        let number = queue.next;
-        queue.next += 1;
-        queue.waiting.insert(number, give);
-        QueueOutcome::Queued(number, turn)
+        QueueOutcome::Queued(queue.push(flow, give), turn)
+    }
+
+    /// Evicts calls in favour of `flow`, until as few are queued as `allowed` returns for the
+    /// current length. Returns false, and evicts nothing, if there are too few fair victims.
+    pub(super) fn evict_for(
+        &self,
+        flow: Flow,
+        rivals: Rivals,
+        allowed: impl FnOnce(usize) -> Option<usize>,
+    ) -> bool {
+        let mut queue = self.queue.lock();
+        // Most rejected calls belong to the heaviest flow, and stop at the first step.
+        let victims = queue.victims(flow, 1, rivals).and_then(|_| {
+            queue.victims(flow, queue.len().saturating_sub(allowed(queue.len())?), rivals)
+        });
+        let Some(victims) = victims else { return false };
+        let evicted = Vec::from_iter(victims.into_iter().filter_map(|number| queue.remove(number)));
+        self.counts.fetch_sub(evicted.len() as u64 * ONE_WAITING, SeqCst);
+        // Dropping the senders wakes the evicted calls, so the lock is released first.
+        drop(queue);
+        true
     }
 
     /// Leaves the queue, unless the call has already been granted a slot.
     pub(super) fn leave(&self, number: u64) {
         let mut queue = self.queue.lock();
-        if queue.waiting.remove(&number).is_some() {
+        if queue.remove(number).is_some() {
             self.counts.fetch_sub(ONE_WAITING, SeqCst);
         }
     }
@@ -143,13 +157,13 @@ impl<T> CallSlots<T> {
         loop {
             let first = {
                 let mut queue = self.queue.lock();
-                let first = queue.waiting.pop_first();
+                let first = queue.pop_oldest();
                 if first.is_some() {
                     self.counts.fetch_add(ONE_TAKEN.wrapping_sub(ONE_WAITING), SeqCst);
                 }
                 first
             };
-            match first.map(|(_, first)| first.send(turn())) {
+            match first.map(|first| first.send(turn())) {
                 Some(Ok(())) => return,
                 Some(Err(unwanted)) => taken_back(unwanted),
                 None => {}

@@ -1,3 +1,5 @@
+mod adaptive;
+mod fairness;
 mod waits;
 
 use std::sync::atomic::AtomicUsize;
@@ -6,6 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use futures_util::poll;
 use rand::{RngExt, SeedableRng};
 
+use super::shedding::{DEFAULT_HOLD_TIME, STALE_AFTER};
 use super::*;
 
 fn admitted(gate: &Arc<Gate>) -> Permit {

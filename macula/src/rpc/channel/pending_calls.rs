@@ -156,8 +156,8 @@ pub(super) struct PeerLoad {
     all: AtomicU16,
     /// The part of the load that this node did not cause.
     foreign: AtomicU16,
-    /// The time of the report, in milliseconds since the link was created.
-    at: AtomicU64,
+    /// When the report expires, in milliseconds since the link was created.
+    valid_until: AtomicU64,
 }
 
 impl Channel {
@@ -166,18 +166,16 @@ impl Channel {
         let ours = u16::try_from(ours).unwrap_or(u16::MAX);
         self.load.all.store(load, Ordering::Relaxed);
         self.load.foreign.store(load.saturating_sub(ours), Ordering::Relaxed);
-        self.load.at.store(self.link.age_at(now), Ordering::Relaxed);
+        self.load.valid_until.store(self.link.age_at(now) + LOAD_VALID_MS, Ordering::Relaxed);
     }
 
     /// The peer's last reported load, and the part that this node did not cause. A stale report is
     /// ignored, because it would divert calls from the peer, so that no reply would ever refresh
     /// it.
-    pub(crate) fn recent_load(&self) -> (u16, u16) {
-        let age = self.link.age_ms().saturating_sub(self.load.at.load(Ordering::Relaxed));
-        if age >= LOAD_VALID_MS {
-            return (0, 0);
-        }
-        (self.load.all.load(Ordering::Relaxed), self.load.foreign.load(Ordering::Relaxed))
+    pub(crate) fn recent_load(&self) -> Option<(u16, u16)> {
+        let PeerLoad { all, foreign, valid_until } = &self.load;
+        (self.link.age_ms() < valid_until.load(Ordering::Relaxed))
+            .then(|| (all.load(Ordering::Relaxed), foreign.load(Ordering::Relaxed)))
     }
 }
 

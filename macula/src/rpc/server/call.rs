@@ -55,12 +55,13 @@ impl IncomingCall {
         service: &Arc<Service>,
         method: &Method,
         incoming: Incoming,
-        permit: Permit,
+        mut permit: Permit,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let position = incoming.method;
         let may_block = method.polls.count_call();
         if may_block || method.spawn {
+            permit.observe(method.id, &self.control);
             self.register()?;
             let owned = Arc::clone(service);
             self.spawn(service, position, may_block, |call| async move {
@@ -78,10 +79,12 @@ impl IncomingCall {
         }
         match polled {
             Handled::Done(ran) => {
+                permit.complete();
                 let status = self.finish(ran);
                 count(&method.counters, *now - began, status);
             }
             Handled::Running(run) => {
+                permit.observe(method.id, &self.control);
                 self.register()?;
                 let counters = Arc::clone(&method.counters);
                 let needs_timer = !service.handler.passes_calls_on();
@@ -98,7 +101,7 @@ impl IncomingCall {
         mut self,
         service: &Arc<Service>,
         incoming: Incoming,
-        turn: BoxFuture<'static, Permit>,
+        turn: BoxFuture<'static, Result<Permit, Duration>>,
     ) -> Result<(), ProtocolViolation> {
         self.register()?;
         let deadline = self.control.deadline();
@@ -117,7 +120,13 @@ impl IncomingCall {
                     method.inspect(|method| method.counters.note_overload());
                     call.refuse(ReplyStatus::Expired, method);
                 }
-                permit = turn => call.run(&owned, incoming, permit).await,
+                turn = turn => match turn {
+                    Ok(permit) => call.run(&owned, incoming, permit).await,
+                    Err(retry_after) => {
+                        method.inspect(|method| method.counters.note_overload());
+                        call.refuse(ReplyStatus::Overloaded { retry_after }, method);
+                    }
+                },
             }
         });
         Ok(())
@@ -142,7 +151,7 @@ impl IncomingCall {
         self.channel.running.begin(self.id, self.control.cancelled().clone())
     }
 
-    async fn run(self, service: &Arc<Service>, incoming: Incoming, permit: Permit) {
+    async fn run(self, service: &Arc<Service>, incoming: Incoming, mut permit: Permit) {
         // The task may have waited for a permit to block a thread.
         if self.control.is_cancelled() {
             return self.dismiss();
@@ -152,8 +161,10 @@ impl IncomingCall {
         if self.control.deadline() <= began {
             return self.refuse(ReplyStatus::Expired, Some(method));
         }
+        permit.observe(method.id, &self.control);
         match first_poll(service, incoming, self.key) {
             Handled::Done(ran) => {
+                permit.complete();
                 let status = self.finish(ran);
                 count(&method.counters, began.elapsed(), status);
             }
@@ -168,7 +179,7 @@ impl IncomingCall {
     async fn run_on(
         self,
         run: HandlerFuture,
-        permit: Permit,
+        mut permit: Permit,
         counters: Arc<CallCounters>,
         began: Instant,
         needs_timer: bool,
@@ -179,6 +190,7 @@ impl IncomingCall {
             biased;
             // A panic of the handler fails only its own call.
             ran = AssertUnwindSafe(run).catch_unwind() => {
+                permit.complete();
                 end(self.finish(ran.unwrap_or_else(|panic| Err(panicked(&*panic)))));
             }
             // Cancellation must work even if the handler exhausts the task's coop budget on every

@@ -42,6 +42,7 @@ struct SettingOverrides {
     default_timeout: Option<HumanDuration>,
     join_timeout: Option<HumanDuration>,
     grace: Option<HumanDuration>,
+    overload_protection: Option<bool>,
     limits: LimitOverrides,
 }
 
@@ -157,7 +158,8 @@ impl NodeBuilder {
     /// the methods of this builder: `tags`, `realm`, `identity`, `listen`, `advertise`,
     /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`, `seeds`, `seed_files`,
     /// `local_discovery`, `lan` (with the feature of that name), `runtime_dir`, `topology` (a
-    /// file), `default_timeout`, `join_timeout`, `grace` and `limits`. The fields of
+    /// file), `default_timeout`, `join_timeout`, `grace`, `overload_protection` and `limits`.
+    /// The fields of
     /// [`Limits`](crate::Limits) are the keys of that table. Durations are written as `500ms`,
     /// `2s`, `5m` or `1h`.
     ///
@@ -256,6 +258,7 @@ impl NodeSettings {
         set(&mut self.default_timeout, time(config.default_timeout));
         set(&mut self.join_timeout, time(config.join_timeout));
         set(&mut self.grace, time(config.grace));
+        set(&mut self.overload_protection, config.overload_protection);
         if let Some(path) = &config.topology {
             self.topology = Some(Topology::from_file(path)?);
         }

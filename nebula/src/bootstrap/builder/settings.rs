@@ -65,6 +65,7 @@ pub(crate) struct NodeSettings {
     pub(crate) roles: Option<Roles>,
     pub(crate) generic_on_mismatch: bool,
     pub(crate) encode_local_calls: bool,
+    pub(crate) overload_protection: bool,
 }
 
 impl NodeSettings {
@@ -76,6 +77,7 @@ impl NodeSettings {
             local_discovery: true,
             join_timeout: JOIN_TIMEOUT,
             grace: DEFAULT_GRACE_PERIOD,
+            overload_protection: true,
             encode_local_calls: cfg!(debug_assertions),
             ..Self::default()
         }

@@ -18,7 +18,7 @@ use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
 use crate::client::history::{MethodHistories, ProviderCache};
-use crate::client::strategy::retry::RetryBudget;
+use crate::client::service_history::ServiceHistories;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{LiveCluster, follow};
@@ -39,10 +39,6 @@ use crate::service::serve::{Dispatch, Serve as _};
 use crate::service::served::ServedService;
 use crate::service::serving_node::{LocalServiceRegistry, ServingNode};
 use crate::service::slot::{ServiceSlot, ServiceSlots};
-
-/// The retry budget: retries per thousand calls, and the burst allowance for an outage.
-const RETRY_PERMILLE: u32 = 200;
-const RETRY_RESERVE: u32 = 1000;
 
 impl NodeBuilder {
     /// Starts the node.
@@ -109,6 +105,9 @@ impl NodeBuilder {
             for (name, served) in &services {
                 let slot = slots.slot(name);
                 slot.put(Arc::clone(served));
+                if !settings.overload_protection {
+                    served.disable_overload_protection();
+                }
                 if served.info().is_global() {
                     mesh = mesh.service(export(
                         &slot,
@@ -140,7 +139,13 @@ impl NodeBuilder {
             let history = Arc::new(NodeHistory::new());
             let (node, key_file) = (Arc::clone(&diagnostics), settings.identity.as_deref());
             let recorder = HistoryRecorder::start(Arc::clone(&history), node, &mesh, key_file);
-            let monitor = NodeMonitor::new(&settings.name, Arc::clone(&slots), recorder);
+            let histories = ServiceHistories::new(settings.overload_protection);
+            let monitor = NodeMonitor::new(
+                &settings.name,
+                Arc::clone(&slots),
+                Arc::clone(&histories),
+                recorder,
+            );
             let following = follow(
                 live.clone(),
                 mesh.clone(),
@@ -170,11 +175,10 @@ impl NodeBuilder {
                 slots,
                 contracts,
                 topology: TopologyCell::new(settings.topology),
-                retries: RetryBudget::new(RETRY_PERMILLE, RETRY_RESERVE),
                 choices: CallRandomSource::new(settings.random_seed),
                 routes: ProviderCache::default(),
                 far_routes: ProviderCache::default(),
-                histories: MethodHistories::default(),
+                histories: MethodHistories::new(histories),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
                 background: BackgroundCalls::new(Handle::current()),
@@ -192,6 +196,7 @@ impl NodeBuilder {
                 events: Arc::default(),
                 callers,
                 grace: settings.grace,
+                has_overload_protection: settings.overload_protection,
                 node: OnceLock::new(),
             });
             let weak = Arc::downgrade(&server);

@@ -16,19 +16,21 @@ use std::task::{Context as Task, Poll, ready};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use macula::rpc::admission::{Entry, Permit};
+use macula::rpc::admission::{Admission, Flow, Permit, Priority};
 use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcError};
 use tokio::time::Instant;
 
 use super::AttemptResult;
 use super::failed::{FailedAttempt, FailureContext};
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalOutcome, LocalStreams};
+use super::local_health::{TrackedAttempt, outcome_of, report_failure};
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::method::CalledMethod;
 use crate::client::observe::record_attempt;
 use crate::client::plan::{CallPlan, CallStart, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
+use crate::client::service_history::AttemptOutcome;
 use crate::client::streams::source::{OpenedStream, StreamOrigin};
 use crate::cluster::logic::snapshot::Path;
 use crate::context::trace::wanted;
@@ -40,6 +42,9 @@ use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
+
+/// The caller of local calls in a gate's fair queue. Remote callers have a part of their node id.
+const LOCAL_CALLER: u64 = 0;
 
 /// The state from which an attempt resumes.
 pub(crate) enum LocalStart {
@@ -59,6 +64,7 @@ pub(crate) struct LocalAttempt {
     /// The deadline and the cancellation of the call.
     pub(crate) control: CallControl,
     run: BoxFuture<'static, LocalOutcome>,
+    tracked: Option<Box<TrackedAttempt>>,
 }
 
 impl LocalAttempt {
@@ -84,8 +90,9 @@ impl LocalAttempt {
             began,
         };
         let run = match (start, payload.values()) {
-            (LocalStart::Running(call, _permit), Some(values)) => {
-                let handler = AdmittedHandler { call, values: values.take(), _permit };
+            (LocalStart::Running(call, mut permit), Some(values)) => {
+                permit.observe(plan.method.wire_id(), &control);
+                let handler = AdmittedHandler { call, values: values.take(), permit };
                 let executed = executed_while_pending(&served);
                 Ok(deadline.watch(handler.run(), move || executed).boxed())
             }
@@ -97,7 +104,8 @@ impl LocalAttempt {
             }
         };
         let run = run.unwrap_or_else(|failure| ready(LocalOutcome::Failed(None, failure)).boxed());
-        Self { own_node, served, began, control, run }
+        let tracked = TrackedAttempt::if_in_doubt(own_node.as_ref(), &served, plan, began);
+        Self { own_node, served, began, control, run, tracked }
     }
 
     /// The node that runs the attempt.
@@ -131,6 +139,23 @@ impl LocalAttempt {
                 Err(failure)
             }
         };
+        let outcome = match &ended {
+            Ok(_) if payload.is_error() => AttemptOutcome::MethodError,
+            Ok(_) => AttemptOutcome::Succeeded,
+            Err(failure) => outcome_of(failure),
+        };
+        match (self.tracked.take(), self.own_node.as_ref().zip(plan.history.as_ref())) {
+            (Some(mut tracked), _) => tracked.outcome = Some(outcome),
+            (None, Some((_, history))) if outcome == AttemptOutcome::Succeeded => {
+                history.service.count_local_success();
+            }
+            (None, Some((own_node, history))) => {
+                let (method, call) =
+                    ((history, plan.method.wire_id()), (self.began, self.control.deadline()));
+                report_failure(own_node, method, call, plan.is_comparable(), outcome);
+            }
+            (None, None) => {}
+        }
         Poll::Ready(ended.map_err(|failure| self.failed(*failure, plan)))
     }
 
@@ -259,10 +284,11 @@ impl UnadmittedCall {
     }
 
     async fn run(mut self, values: Box<dyn TypedPayload>, deadline: DeadlineWatch) -> LocalOutcome {
-        let _permit = match self.admit(&deadline).await {
+        let mut permit = match self.admit(&deadline).await {
             Ok(permit) => permit,
             Err(failure) => return LocalOutcome::Failed(Some(values), failure),
         };
+        permit.observe(self.method.wire_id(), &deadline.control);
         let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
         record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
         let (caller, control) =
@@ -277,7 +303,7 @@ impl UnadmittedCall {
         let (is_waiting, executed) =
             (Arc::new(AtomicBool::new(is_spawned)), executed_while_pending(&served));
         let call = Box::new(RunningCall::new(served, position, cx, true));
-        let handler = AdmittedHandler { call, values, _permit };
+        let handler = AdmittedHandler { call, values, permit };
         let mut handler = match is_spawned {
             true => handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed(),
             false => handler.run().boxed(),
@@ -299,26 +325,31 @@ impl UnadmittedCall {
 
     /// Waits for a permit to run the method.
     async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
-        let left = || self.term.deadline().saturating_duration_since(Instant::now());
-        let permit = match self.served.gate(self.position).enter_for(left) {
-            Entry::Admitted(permit) => permit,
-            Entry::Queued(turn) => tokio::select! {
+        let call = || {
+            let (priority, method) = (Priority::from_headers(&self.headers), self.method.wire_id());
+            let left = self.term.deadline().saturating_duration_since(Instant::now());
+            (Flow { priority, method, caller: LOCAL_CALLER }, left)
+        };
+        let decision = match self.served.gate(self.position).admit(call) {
+            Admission::Admitted(permit) => Ok(permit),
+            Admission::Queued(turn) => tokio::select! {
                 // A permit that arrives just as the call expires or is cancelled is too late.
                 biased;
                 failure = deadline.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
-                permit = turn => permit,
+                decision = turn => decision,
             },
-            Entry::Refused { retry_after } => {
-                if let Some(own_node) = &self.own_node {
-                    own_node.mesh.note_overloaded();
-                    let (service, method) = self.method.names();
-                    let name = format!("{service}.{method}");
-                    own_node.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
-                }
-                return Err(RpcError::Overloaded { retry_after }.into());
-            }
+            Admission::Rejected(retry_after) => Err(retry_after),
         };
+        let permit = decision.map_err(|retry_after| {
+            if let Some(own_node) = &self.own_node {
+                own_node.mesh.note_overloaded();
+                let (service, method) = self.method.names();
+                let name = format!("{service}.{method}");
+                own_node.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
+            }
+            RpcError::Overloaded { retry_after }
+        })?;
         // The plugins of the service may have changed during the wait.
         let now = self.own_node.as_ref().and_then(|own_node| own_node.serving(&self.method));
         if let Some(now) = now.filter(|now| now.is_same_service(&self.served)) {

@@ -103,12 +103,14 @@ impl DeadlineWatch {
 pub(super) struct AdmittedHandler {
     pub(super) call: Box<RunningCall>,
     pub(super) values: Box<dyn TypedPayload>,
-    pub(super) _permit: Permit,
+    pub(super) permit: Permit,
 }
 
 impl AdmittedHandler {
     pub(super) async fn run(mut self) -> LocalOutcome {
-        match poll_fn(|task| self.call.poll(&mut *self.values, task)).await {
+        let ended = poll_fn(|task| self.call.poll(&mut *self.values, task)).await;
+        self.permit.complete();
+        match ended {
             Ok(headers) => LocalOutcome::Replied(self.values, headers),
             Err(failure) => LocalOutcome::Failed(Some(self.values), failure),
         }

@@ -7,6 +7,7 @@ pub(crate) mod encoding;
 pub(crate) mod failed;
 pub(crate) mod local;
 mod local_handler;
+pub(crate) mod local_health;
 pub(crate) mod remote;
 pub(crate) mod request;
 mod round_trip;

@@ -16,7 +16,7 @@ use super::AttemptResult;
 use super::encoded_args::EncodedArgs;
 use super::encoding::{NegotiatedEncoding, check_replies};
 use super::failed::{FailedAttempt, FailureContext};
-use super::request::{RemoteRequest, verdict};
+use super::request::{RemoteRequest, outcome_of};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::counters;
 use crate::client::error::attempt::Executed;
@@ -24,10 +24,13 @@ use crate::client::history::MethodHistory;
 use crate::client::observe::record_attempt;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
+use crate::client::service_history::{AttemptOutcome, AttemptTicket};
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
+use crate::cluster::logic::instances::LoadReport;
 use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::cluster::outlier_detector::{AttemptVerdict, EndedAttempt};
+use crate::cluster::outlier_detector::AttemptVerdict;
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::payload::load_report::{self, LOAD_HEADER};
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
 use crate::service::failure::Failure;
@@ -41,13 +44,12 @@ pub(crate) struct RemoteAttempt {
     args: Option<Box<EncodedArgs>>,
     /// The history of the method, if one is kept.
     history: Option<Arc<MethodHistory>>,
-    /// The attempt probes whether an ejected node has recovered.
-    is_probe: bool,
+    /// `None` once the end of the attempt is reported.
+    ticket: Option<AttemptTicket>,
     calling: ResponseFuture,
     /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
     is_registered: bool,
     cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    is_over: bool,
 }
 
 /// The maximum number of resends. A node that follows the protocol needs fewer.
@@ -87,6 +89,10 @@ impl RemoteAttempt {
         let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
         let known =
             history.and_then(|known| known.encoding(&own_node.mesh, &target.id, plan.types));
+        let may_ask = can_fail_over && plan.gets_load_reports() && !plan.policy.is_keyed();
+        let ticket =
+            plan.service().map(|it| it.begin(&target.id, began, plan.is_comparable(), may_ask));
+        let asks_for_load = ticket.is_some_and(|ticket| ticket.asks_for_load);
         let mut request = RemoteRequest {
             own_node: Arc::clone(own_node),
             target: target.clone(),
@@ -94,24 +100,30 @@ impl RemoteAttempt {
             key: plan.key_on(own_node, &target.id),
             encoding: known.unwrap_or(NegotiatedEncoding::first(plan.types)),
             leaves_if_silent: can_fail_over && plan.idempotent,
-            asks_for_run_time: can_fail_over
-                && history.is_some_and(|known| known.batcher.asks_for_run_time()),
+            asks_for_run_time: asks_for_load
+                || (can_fail_over
+                    && history.is_some_and(|known| known.batcher.asks_for_run_time())),
+            asks_for_load,
             moved,
             sent: plan.cancellation.as_ref().map(|_| SentFlag::default()),
         };
         let now = task.map(|task| (began, task.waker()));
-        let calling = request.send(plan, (args, payload), keeps_args, now)?;
+        let calling = request.send(plan, (args, payload), keeps_args, now).inspect_err(|_| {
+            if let Some((service, ticket)) = plan.service().zip(ticket) {
+                let unsent = Some(AttemptOutcome::Other(AttemptVerdict::Neither));
+                service.end(own_node, target, (ticket, plan.term.deadline()), unsent);
+            }
+        })?;
         Ok(Self {
             request,
             began,
             repeats: 0,
             args: keeps_args.then(|| Box::new(args.clone())),
             history: plan.history.clone(),
-            is_probe: own_node.live.outliers().begins(&target.id, began),
+            ticket,
             is_registered: calling.is_sent(),
             calling,
             cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
-            is_over: false,
         })
     }
 
@@ -165,7 +177,7 @@ impl RemoteAttempt {
             return None;
         }
         self.request.term = term;
-        self.report_verdict(AttemptVerdict::Failed);
+        self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Failed));
         self.measure(false);
         Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
     }
@@ -189,7 +201,7 @@ impl RemoteAttempt {
                     Err(why) => {
                         // The next call requests samples first.
                         self.keep_encoding(plan);
-                        self.report_verdict(AttemptVerdict::Neither);
+                        self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Neither));
                         let theirs = theirs.unwrap_or(NO_KEY);
                         Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
                     }
@@ -235,8 +247,8 @@ impl RemoteAttempt {
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
         self.request.term = term;
-        self.report_verdict(verdict(&result));
         if let Some(items) = self.calling.take_items() {
+            self.report_outcome(AttemptOutcome::Succeeded);
             self.measure(true);
             self.open_stream(items, plan, payload);
             return Ok(headers);
@@ -244,14 +256,22 @@ impl RemoteAttempt {
         let failure = match result {
             Ok(body) => match self.read_reply(&body, &mut headers, payload) {
                 Ok(()) => {
+                    self.report_outcome(match payload.is_error() {
+                        true => AttemptOutcome::MethodError,
+                        false => AttemptOutcome::Succeeded,
+                    });
                     self.measure(true);
                     return Ok(headers);
                 }
-                Err(reason) => Failure::Undecodable(reason),
+                Err(reason) => {
+                    self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Answered));
+                    Failure::Undecodable(reason)
+                }
             },
             Err(error) => {
                 self.measure(false);
                 // Only an actual reply from the node carries its load.
+                self.report_outcome(outcome_of(&error, load.is_some()));
                 self.failure(error, load.is_some())
             }
         };
@@ -317,6 +337,12 @@ impl RemoteAttempt {
             let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
             history.batcher.set_run_time(micros);
             headers.remove(RUN_TIME_HEADER);
+            if self.request.asks_for_load {
+                let report = headers.get(LOAD_HEADER).and_then(load_report::read);
+                let report = report.map(|(calls, is_congested)| LoadReport { calls, is_congested });
+                history.service.set_report(&self.request.target.id, report);
+                headers.remove(LOAD_HEADER);
+            }
         }
         codec.read_reply(body, payload)
     }
@@ -344,12 +370,16 @@ impl RemoteAttempt {
         failed
     }
 
-    /// Reports the attempt's outcome to outlier detection.
-    fn report_verdict(&mut self, verdict: AttemptVerdict) {
-        self.is_over = true;
-        let RemoteRequest { own_node, target, .. } = &self.request;
-        let attempt = self.ended_attempt(self.request.term.deadline());
-        own_node.live.outliers().ended(&own_node.choices, &target.name, attempt, verdict);
+    /// Reports the end of the attempt to the history of the service. `None` if it was dropped.
+    fn report(&mut self, outcome: Option<AttemptOutcome>, deadline: Instant) {
+        if let (Some(ticket), Some(history)) = (self.ticket.take(), &self.history) {
+            let RemoteRequest { own_node, target, .. } = &self.request;
+            history.service.end(own_node, target, (ticket, deadline), outcome);
+        }
+    }
+
+    fn report_outcome(&mut self, outcome: AttemptOutcome) {
+        self.report(Some(outcome), self.request.term.deadline());
     }
 
     /// Adds the duration to the latency estimate of the method. An attempt without a reply counts
@@ -363,24 +393,13 @@ impl RemoteAttempt {
             history.latency.observe(took);
         }
     }
-
-    fn ended_attempt(&self, deadline: Instant) -> EndedAttempt {
-        EndedAttempt {
-            node: self.request.target.id,
-            began: self.began,
-            deadline,
-            is_probe: self.is_probe,
-        }
-    }
 }
 
 impl Drop for RemoteAttempt {
     fn drop(&mut self) {
-        if !self.is_over {
-            let RemoteRequest { own_node, target, term, .. } = &self.request;
+        if self.ticket.is_some() {
             // The node may have extended the deadline.
-            let attempt = self.ended_attempt(self.calling.deadline().unwrap_or(term.deadline()));
-            own_node.live.outliers().dropped(&own_node.choices, &target.name, attempt);
+            self.report(None, self.calling.deadline().unwrap_or(self.request.term.deadline()));
             self.measure(false);
         }
     }

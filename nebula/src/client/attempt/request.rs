@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use bytes::Bytes;
 use macula::rpc::{
     DeadlineBudget, DeadlineExtension, Phase, Request, ResponseFuture, RpcError, SentFlag,
 };
@@ -14,10 +13,12 @@ use super::encoding::NegotiatedEncoding;
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
+use crate::client::service_history::AttemptOutcome;
 use crate::client::streams::upload;
 use crate::cluster::outlier_detector::AttemptVerdict;
 use crate::contract::bridges::{CallHints, HINTS_HEADER};
 use crate::payload::codec::RUN_TIME_HEADER;
+use crate::payload::load_report::WITH_LOAD;
 use crate::payload::values::CallPayload;
 
 /// The parts of a request other than the call's arguments and options.
@@ -31,6 +32,8 @@ pub(super) struct RemoteRequest {
     pub(super) leaves_if_silent: bool,
     /// Asks the node to report the method's run time in the reply, if the method did not wait.
     pub(super) asks_for_run_time: bool,
+    /// Asks for the load of the service as well.
+    pub(super) asks_for_load: bool,
     /// Shares the deadline extension with other tasks.
     pub(super) moved: Option<DeadlineExtension>,
     /// Records whether the request was sent. Set for a call that can be cancelled.
@@ -74,8 +77,9 @@ impl RemoteRequest {
             request.headers.insert_optional(HINTS_HEADER, hints.text());
         }
         // The run time is not requested if the call's headers are full.
+        let value = if self.asks_for_load { WITH_LOAD } else { "" };
         self.asks_for_run_time =
-            self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");
+            self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, value);
         let (mesh, node) = (&self.own_node.mesh, self.target.id);
         Ok(match (plan.streams, now) {
             (None, Some((now, task))) => mesh.call_now(node, request, now, task),
@@ -92,26 +96,33 @@ impl RemoteRequest {
     }
 }
 
-/// Returns what the result of an attempt shows about the reliability of the node.
-pub(crate) fn verdict(result: &Result<Bytes, RpcError>) -> AttemptVerdict {
-    match result {
-        Ok(_)
-        | Err(
-            RpcError::Panicked(_)
-            | RpcError::Overran
-            | RpcError::Input(_)
-            | RpcError::Idle
-            | RpcError::ReplyTooLarge { .. }
-            | RpcError::ReplyUnwritable(_),
-        ) => AttemptVerdict::Answered,
+/// Returns what a failed request shows about the instance. Only a node that `has_replied` has
+/// rejected the call itself.
+pub(super) fn outcome_of(error: &RpcError, has_replied: bool) -> AttemptOutcome {
+    match error {
+        RpcError::Panicked(_) => AttemptOutcome::Panicked,
+        RpcError::Overloaded { retry_after } if has_replied => {
+            AttemptOutcome::Rejected(*retry_after)
+        }
+        _ => AttemptOutcome::Other(verdict(error)),
+    }
+}
+
+/// Returns what an error shows about the reliability of the node.
+pub(crate) fn verdict(error: &RpcError) -> AttemptVerdict {
+    match error {
+        RpcError::Overran
+        | RpcError::Input(_)
+        | RpcError::Idle
+        | RpcError::ReplyTooLarge { .. }
+        | RpcError::ReplyUnwritable(_) => AttemptVerdict::Answered,
         // The node is responsive, just busy.
-        Err(RpcError::Deadline { phase: Phase::Queue }) => AttemptVerdict::Neither,
-        Err(
-            RpcError::Unreachable(_)
-            | RpcError::Disconnected
-            | RpcError::Silent
-            | RpcError::Deadline { .. },
-        ) => AttemptVerdict::Failed,
-        Err(_) => AttemptVerdict::Neither,
+        RpcError::Deadline { phase: Phase::Queue } => AttemptVerdict::Neither,
+        RpcError::Unreachable(_)
+        | RpcError::Disconnected
+        | RpcError::Silent
+        | RpcError::Panicked(_)
+        | RpcError::Deadline { .. } => AttemptVerdict::Failed,
+        _ => AttemptVerdict::Neither,
     }
 }

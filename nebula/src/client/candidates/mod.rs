@@ -1,27 +1,24 @@
 //! Finds the nodes to which a call may be sent.
 //!
 //! [`query`] finds candidates in one view of the cluster, or explains why there are none.
-//! [`waiting`] waits for a candidate to appear, [`order`] ranks the candidates, and [`far`] finds
-//! bridges to other clusters.
+//! [`waiting`] waits for a candidate to appear, [`order`] ranks the candidates, [`pick`] lets a
+//! closure choose, and [`far`] finds bridges to other clusters.
 
 pub(crate) mod far;
 pub(crate) mod order;
+pub(crate) mod pick;
 pub(crate) mod query;
 mod waiting;
 
-use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::directory::{NodeView, View};
+use macula::directory::View;
 use macula::identity::NodeId;
-use nebula_util::panics::panic_message;
 use tokio_util::sync::CancellationToken;
 
 use self::order::{CandidateOrder, CandidateRanking};
 use self::query::{FoundProviders, ProviderQuery};
-use crate::client::call_spec::NodePicker;
 use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
@@ -31,9 +28,8 @@ use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::strategy::batching::CallBatcher;
 use crate::cluster::choices::{CallRandom, RoundRobinKey};
-use crate::cluster::live::info;
 use crate::cluster::logic::snapshot::Path;
-use crate::cluster::{NodeInfo, Nodes, Selector, Topology};
+use crate::cluster::{Selector, Topology};
 use crate::contract::ProviderWaitLimit;
 use crate::contract::method::SignatureKey;
 use crate::contract::policy::Policy;
@@ -198,51 +194,6 @@ impl Candidates {
         Self { nodes: nodes.into(), itself, complete: false, bridged_id: None }
     }
 
-    /// Runs the call's pick closure, if any, on the candidates. The closure runs only once, so a
-    /// retry uses only the nodes that it picked.
-    #[inline]
-    pub(crate) fn pick(
-        found: Result<Self, NoCandidates>,
-        own_node: &CallingNode,
-        plan: &mut CallPlan,
-        pick: Option<NodePicker<'_>>,
-    ) -> Result<Self, NoCandidates> {
-        match pick {
-            None => found,
-            Some(pick) => found?.pick_from(own_node, plan, pick),
-        }
-    }
-
-    fn pick_from(
-        self,
-        own_node: &CallingNode,
-        plan: &mut CallPlan,
-        pick: NodePicker<'_>,
-    ) -> Result<Self, NoCandidates> {
-        let (view, snapshot) = (own_node.mesh.view(), own_node.live.nodes());
-        let infos = self.nodes.iter().filter_map(|node| {
-            snapshot.get(node.id).or_else(|| unlisted(own_node, view.node(&node.id)?))
-        });
-        let nodes = Nodes::new(infos.collect());
-        let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| pick(nodes))) {
-            Ok(chosen) => (chosen, "was not picked".to_owned()),
-            Err(panic) => {
-                let message = panic_message(panic);
-                (Vec::new(), format!("the `pick` closure panicked: {message}"))
-            }
-        };
-        let mut serving: BTreeMap<_, _> =
-            self.nodes.iter().map(|node| (node.id, Some(node))).collect();
-        let chosen = chosen.iter().filter_map(|info| serving.get_mut(&info.id())?.take().cloned());
-        let chosen: Vec<_> = chosen.collect();
-        plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
-        if chosen.is_empty() {
-            let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
-            return Err(NoCandidates::Final(self.nodes.iter().fold(plan.why(), why)));
-        }
-        Ok(Self { complete: self.complete, ..Self::from_nodes(own_node, chosen) })
-    }
-
     /// Keeps only the voters of a quorum. Removes nodes that the topology, if any, does not declare
     /// with the requested tags. Of several live nodes with the same name, keeps the most recently
     /// started responsive node, so that each name counts once. The others are usually earlier
@@ -300,6 +251,11 @@ impl Candidates {
         draw: &mut Option<CallRandom>,
     ) -> CandidateOrder {
         if self.nodes.len() == 1 {
+            if let (Some(_), TargetFilter::AnyNode, Some(service)) =
+                (self.itself, &plan.targets, plan.service())
+            {
+                service.set_local_in_doubt(false);
+            }
             return CandidateOrder::only(0);
         }
         if let Policy::Keyed(key) = plan.policy {
@@ -310,7 +266,10 @@ impl Candidates {
             nodes: &self.nodes,
             itself: self.itself,
             local: &plan.local,
+            history: &plan.history,
+            uses_node_load: !plan.gets_load_reports(),
         };
+        let has_failed = |node: &NodeId| plan.service().is_some_and(|it| it.has_failed(node));
         // A call that restarts chooses a node independently instead of joining a batch.
         let batcher = self.batcher(plan).filter(|_| draw.is_none());
         let draw = draw.get_or_insert_with(|| self.draw(own_node, plan));
@@ -318,13 +277,14 @@ impl Candidates {
         if let Some((node, at)) = joined
             && self.nodes.get(at).is_some_and(|one| one.id == node)
             && can_join(own_node, &node)
+            && !has_failed(&node)
         {
             return CandidateOrder::starting_with(at, context, plan.policy, draw);
         }
         let order = CandidateOrder::new(context, plan.policy, draw);
         if let (Some(batcher), Some(at)) = (batcher, order.peek())
             && let Some(first) = self.nodes.get(at)
-            && !own_node.live.outliers().has_failed(&first.id)
+            && !has_failed(&first.id)
         {
             batcher.start(first.id, at, plan.started);
         }
@@ -345,13 +305,7 @@ impl Candidates {
 /// share no packets.
 fn can_join(own_node: &CallingNode, node: &NodeId) -> bool {
     let peer = own_node.mesh.peer(node);
-    peer.in_flight > 0 && !peer.suspect && !own_node.live.outliers().has_failed(node)
-}
-
-/// Returns the information on a node that is too new for the snapshot.
-fn unlisted(own_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
-    let record = known.record.as_ref()?;
-    Some(NodeInfo::new(info(&own_node.mesh, record, None)))
+    peer.in_flight > 0 && !peer.suspect
 }
 
 /// Resolves when the call is cancelled, if ever.

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::seq::index::sample;
-use tokio::time::Instant;
 
 use crate::client::calling_node::CallingNode;
+use crate::client::history::MethodHistory;
 use crate::client::key::EXCLUSIVE_METADATA;
 use crate::client::reply::NodeRef;
 use crate::cluster::choices::CallRandom;
+use crate::cluster::logic::instances::RankedCall;
 use crate::cluster::logic::order::Candidate;
 use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::contract::policy::Policy;
@@ -48,6 +49,8 @@ struct DeferredCandidates {
     nodes: Arc<[NodeRef]>,
     itself: Option<usize>,
     local: Option<Arc<ServedService>>,
+    history: Option<Arc<MethodHistory>>,
+    uses_node_load: bool,
     policy: Policy,
     turn: u64,
     rng: SmallRng,
@@ -63,6 +66,9 @@ pub(crate) struct CandidateRanking<'a> {
     pub(crate) itself: Option<usize>,
     /// The local service.
     pub(crate) local: &'a Option<Arc<ServedService>>,
+    pub(crate) history: &'a Option<Arc<MethodHistory>>,
+    /// Whether to compare the load of whole nodes instead of that of the service.
+    pub(crate) uses_node_load: bool,
 }
 
 impl CandidateOrder {
@@ -194,9 +200,26 @@ impl FusedIterator for CandidateOrder {}
 
 impl DeferredCandidates {
     fn order(self) -> Vec<usize> {
-        let Self { own_node, nodes, itself, local, policy, turn, mut rng, asked } = self;
-        let context =
-            CandidateRanking { own_node: &own_node, nodes: &nodes, itself, local: &local };
+        let Self {
+            own_node,
+            nodes,
+            itself,
+            local,
+            history,
+            uses_node_load,
+            policy,
+            turn,
+            mut rng,
+            asked,
+        } = self;
+        let context = CandidateRanking {
+            own_node: &own_node,
+            nodes: &nodes,
+            itself,
+            local: &local,
+            history: &history,
+            uses_node_load,
+        };
         let others: Vec<_> = (0..nodes.len()).filter(|at| !asked.contains(at)).collect();
         context.order(&others, policy, turn, &mut rng, true)
     }
@@ -215,6 +238,8 @@ impl CandidateRanking<'_> {
             nodes: self.nodes.clone(),
             itself: self.itself,
             local: self.local.clone(),
+            history: self.history.clone(),
+            uses_node_load: self.uses_node_load,
             policy,
             turn: draw.turn,
             rng: draw.rng.clone(),
@@ -233,7 +258,12 @@ impl CandidateRanking<'_> {
     ) -> Vec<usize> {
         let known = |at: &usize| Some((*at, self.candidate(*at, self.nodes.get(*at)?, policy)));
         let (places, mut candidates): (Vec<_>, Vec<_>) = places.iter().filter_map(known).unzip();
-        self.own_node.live.outliers().mark_ejected(&mut candidates, Instant::now());
+        if let Some(history) = self.history {
+            let is_local_congested = self.local.as_ref().is_some_and(|local| local.is_congested());
+            let call =
+                RankedCall { policy, uses_node_load: self.uses_node_load, is_local_congested };
+            history.service.rank(&mut candidates, call, rng);
+        }
         let order = policy.order(&candidates, turn, rng).into_iter();
         order.filter(|at| suspects || !candidates[*at].suspect).map(|at| places[at]).collect()
     }
@@ -241,8 +271,11 @@ impl CandidateRanking<'_> {
     fn candidate(&self, at: usize, target: &NodeRef, policy: Policy) -> Candidate {
         if self.itself == Some(at) {
             let here = self.local.as_ref().map_or(0, |served| served.load());
-            let load = u32::try_from(here.max(self.own_node.mesh.serving())).unwrap_or(u32::MAX);
-            return Candidate { node: target.id, itself: true, load, trip: None, suspect: false };
+            let is_adaptive = self.history.as_ref().is_some_and(|it| it.service.is_adaptive());
+            let node =
+                if is_adaptive && !self.uses_node_load { 0 } else { self.own_node.mesh.serving() };
+            let load = u32::try_from(here.max(node)).unwrap_or(u32::MAX);
+            return Candidate { itself: true, load, ..Candidate::new(target.id) };
         }
         let peer = self.own_node.mesh.peer(&target.id);
         let in_flight = u32::try_from(peer.in_flight).unwrap_or(u32::MAX);
@@ -251,6 +284,6 @@ impl CandidateRanking<'_> {
         if policy == Policy::Closest && path_to(&self.own_node.mesh, &target.id) == Path::Relayed {
             trip = trip.map(|trip| trip + RELAYED_PENALTY);
         }
-        Candidate { node: target.id, itself: false, load, trip, suspect }
+        Candidate { load, trip, suspect, ..Candidate::new(target.id) }
     }
 }

@@ -38,7 +38,7 @@ impl FanoutCall {
         let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
         // A bridge is not a replica, and two bridges may lead to the same node.
         plan.is_near_only = true;
-        let mut call = Self::new(&plan, spec.stragglers());
+        let mut call = Self::new(&plan, spec.stragglers(vote));
         match &spec.shared.place {
             ClientHome::Alone(served) => {
                 plan.local = Some(Arc::clone(served));
@@ -53,7 +53,7 @@ impl FanoutCall {
                     // A call that is already rejected does not wait for candidates.
                     Err(_) => Candidates::now(own_node, &plan),
                 };
-                let found = Candidates::pick(found, own_node, &mut plan, spec.take_pick());
+                let found = Candidates::pick_targets(found, own_node, &mut plan, spec.take_pick());
                 call.own_node = Some(Arc::clone(own_node));
                 call.set_targets(own_node, &plan, found, vote);
             }

@@ -13,7 +13,7 @@ use crate::client::calling_node::CallingNode;
 type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns a known name that differs by at most two letters: a method name, or a service name if
-/// the service has no such method.
+/// the service is unknown.
 pub(super) fn nearest(own_node: &CallingNode, service: &str, method: &str) -> Option<String> {
     let mut known = KnownMethodNames::new();
     for info in own_node.contracts.all() {

@@ -75,11 +75,12 @@ impl Caller {
                 load: here.map_or(foreign + known.in_flight as u32, |load| load as u32),
                 trip: known.trip.filter(|_| here.is_none()).map(Duration::from_micros),
                 suspect: known.silent,
+                deferred: false,
             }
         };
         let before: Vec<_> = self.known.iter().enumerate().map(one).collect();
         let mut after = before.clone();
-        self.trouble.mark_ejected(&mut after, instant);
+        self.trouble.mark_ejected(&mut after, instant, true);
         (before, after)
     }
 }

@@ -243,10 +243,10 @@ impl Cluster {
 
 /// The verdict of outlier detection about a response, computed as for real calls.
 fn verdict(response: &Response) -> AttemptVerdict {
-    request::verdict(&match response {
-        Response::Value(_) | Response::Error => Ok(bytes::Bytes::new()),
-        Response::Failure(failure) => Err(failure.clone()),
-    })
+    match response {
+        Response::Value(_) | Response::Error => AttemptVerdict::Answered,
+        Response::Failure(failure) => request::verdict(failure),
+    }
 }
 
 /// Converts a simulated time into an `Instant`, given the current time on both clocks.

@@ -5,7 +5,7 @@
 //! idempotent methods only; *executed* → never. A handler that was aborted before it returned
 //! counts as *unknown*.
 //!
-//! Limits: a retry budget caps the retries of all calls at a share of the traffic, one call makes
+//! Limits: a retry budget caps a service's failed retries at a share of its calls, one call makes
 //! at most [`MAX_ATTEMPTS`] attempts, and no attempt starts after the deadline.
 //!
 //! If a node is lost while it may have been running a call, the call is sent to one other node but
@@ -87,6 +87,8 @@ pub(crate) struct FailoverMachine {
     lacks_budget: bool,
     /// The number of nodes that were lost while they may have run the call.
     lost: u32,
+    /// The retries that were taken from the budget, without hedged attempts.
+    charged: u32,
 }
 
 impl FailoverMachine {
@@ -103,6 +105,7 @@ impl FailoverMachine {
             busy: None,
             lacks_budget: false,
             lost: 0,
+            charged: 0,
         }
     }
 
@@ -115,6 +118,11 @@ impl FailoverMachine {
     /// Whether the call failed only because the retry budget was exhausted.
     pub(crate) fn lacks_budget(&self) -> bool {
         self.lacks_budget
+    }
+
+    /// The number of retries that were taken from the budget, without hedged attempts.
+    pub(crate) fn charged(&self) -> u32 {
+        self.charged
     }
 
     /// Whether the call stops retrying because it may be crashing the nodes that run it.
@@ -219,6 +227,7 @@ impl FailoverMachine {
             return RetryDecision::GiveUp;
         }
         self.attempts += 1;
+        self.charged += u32::from(!is_free);
         match step {
             RetryDecision::TryNext => self.left -= 1,
             _ => {
@@ -249,11 +258,12 @@ pub(crate) fn backoff(round: u32, rng: &mut impl Rng) -> Duration {
     Duration::from_micros(rng.random_range(0..=most))
 }
 
-/// Retry budget: limits the retries of all calls to a share of the traffic, so that they cannot
+/// Retry budget: limits the retries of a service's calls to a share of the traffic, so that they cannot
 /// multiply the load on a failing cluster.
 ///
 /// It is a token bucket: each call adds `ratio` of a token, each retry takes one. It holds at most
-/// the reserve, and starts full: after n calls at most `reserve + ratio × n` retries were granted.
+/// the reserve, and starts full: after n calls at most `reserve + ratio × n` retries were granted,
+/// plus those that were [refunded](Self::refund).
 /// Shared by reference, without a lock.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
@@ -275,9 +285,17 @@ impl RetryBudget {
 
     /// Adds the share of a call that makes its first attempt.
     pub(crate) fn deposit(&self) {
-        let add = |tokens: u32| {
-            (tokens < self.cap).then(|| tokens.saturating_add(self.deposit).min(self.cap))
-        };
+        self.add(self.deposit);
+    }
+
+    /// Returns the retries of a call that has succeeded. They put no load on a failing service.
+    pub(crate) fn refund(&self, retries: u32) {
+        self.add(retries.saturating_mul(TOKEN));
+    }
+
+    fn add(&self, amount: u32) {
+        let add =
+            |tokens: u32| (tokens < self.cap).then(|| tokens.saturating_add(amount).min(self.cap));
         // An error means that the bucket is full. That is the usual case, and writes nothing.
         let _ = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }

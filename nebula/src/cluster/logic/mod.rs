@@ -1,9 +1,10 @@
-//! Node state and node selection, as plain values without clocks or I/O.
+//! Sans-IO logic for node state and node selection.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod conflict;
 pub(crate) mod contract_conflict;
+pub(crate) mod instances;
 pub(crate) mod names;
 pub(crate) mod order;
 pub(super) mod outlier;

@@ -1,7 +1,7 @@
 //! Load balancing: the order in which the candidates of a unicast call are tried.
 //!
-//! Guarantee: every candidate appears exactly once, with suspect candidates last. The same
-//! candidates, round-robin turn and random numbers give the same order.
+//! Guarantee: every candidate appears exactly once. Deferred candidates come after the others, and
+//! suspect candidates last. The same candidates, round-robin turn and random numbers give the same order.
 
 use std::time::Duration;
 
@@ -24,11 +24,12 @@ impl Policy {
         turn: u64,
         rng: &mut R,
     ) -> Vec<usize> {
-        let (suspects, sound): (Vec<_>, Vec<_>) =
-            (0..candidates.len()).partition(|at| candidates[*at].suspect);
-        let mut order = self.arrange(candidates, sound, turn, rng);
-        if !suspects.is_empty() {
-            order.extend(self.arrange(candidates, suspects, turn, rng));
+        let (available, rest): (Vec<_>, Vec<_>) =
+            (0..candidates.len()).partition(|at| candidates[*at].is_available());
+        let (suspects, deferred) = rest.into_iter().partition(|at| candidates[*at].suspect);
+        let mut order = self.arrange(candidates, available, turn, rng);
+        for tier in [deferred, suspects].into_iter().filter(|tier: &Vec<_>| !tier.is_empty()) {
+            order.extend(self.arrange(candidates, tier, turn, rng));
         }
         order
     }
@@ -59,7 +60,7 @@ impl Policy {
                 part
             }
             Self::LeastLoaded => two_choices(part, load, rng),
-            Self::Sticky(key) | Self::Keyed(key) => {
+            Self::Sticky(key) | Self::StickyBounded(key) | Self::Keyed(key) => {
                 // The highest weight comes first, and the lower id if two are equal.
                 part.sort_by_cached_key(|at| {
                     let node = candidates[*at].node;
@@ -115,6 +116,19 @@ pub(crate) struct Candidate {
     pub(crate) trip: Option<Duration>,
     /// Whether the node is unresponsive or has failed recently. Suspect nodes are tried last.
     pub(crate) suspect: bool,
+    /// Whether the node is healthy, but should get this call only if the others cannot take it.
+    pub(crate) deferred: bool,
+}
+
+impl Candidate {
+    /// Creates an idle, healthy remote node.
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self { node, itself: false, load: 0, trip: None, suspect: false, deferred: false }
+    }
+
+    pub(crate) fn is_available(&self) -> bool {
+        !self.suspect && !self.deferred
+    }
 }
 
 #[cfg(test)]

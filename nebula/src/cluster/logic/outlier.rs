@@ -8,8 +8,9 @@
 //! never does.
 //!
 //! Only failures that the node may have caused count: it was unreachable, was unresponsive, was
-//! lost, or exceeded the deadline. The caller of this module classifies failures. An ejected node
-//! can still be called, but only after the other candidates.
+//! lost, panicked or exceeded the deadline. The caller of this module classifies failures, and may
+//! also eject a node at once for its rate of method errors. An ejected node can still be called,
+//! but only after the other candidates.
 //!
 //! Limits: there is an entry for each node with failures, until it succeeds or
 //! [`retain`](OutlierTable::retain) removes it.
@@ -53,6 +54,8 @@ struct Ejection {
     until: Instant,
     /// The start of the call that probes the node, if one does.
     probe: Option<Instant>,
+    /// Whether the cause is the node's rate of method errors.
+    is_for_errors: bool,
 }
 
 impl Ejection {
@@ -118,19 +121,50 @@ impl OutlierTable {
             MIN_EJECTION.saturating_mul(2_u32.saturating_pow(entry.ejections)).min(MAX_EJECTION);
         let time = doubled * (1000 - JITTER + rng().min(2 * JITTER)) / 1000;
         entry.ejections = entry.ejections.saturating_add(1);
-        entry.ejected = Some(Ejection { at: now, until: now + time, probe: None });
+        entry.ejected =
+            Some(Ejection { at: now, until: now + time, probe: None, is_for_errors: false });
         Some(time)
     }
 
-    /// Marks the ejected nodes among the candidates of a call as suspect. This node itself is never
-    /// marked, and candidates that are suspect already do not count against the limit of one half.
-    pub(crate) fn mark_ejected(&self, candidates: &mut [Candidate], now: Instant) {
+    /// Like [`failed`](Self::failed), for an error of a node whose error rate is far above that of
+    /// its peers. One such error ejects the node.
+    pub(crate) fn error_prone(
+        &mut self,
+        node: NodeId,
+        began: Instant,
+        now: Instant,
+        rng: impl FnOnce() -> u32,
+    ) -> Option<Duration> {
+        self.nodes.entry(node).or_default().failures = FAILURES_TO_EJECT;
+        let time = self.failed(node, began, now, rng)?;
+        self.nodes.get_mut(&node)?.ejected.as_mut()?.is_for_errors = true;
+        Some(time)
+    }
+
+    /// Whether the node is ejected for its error rate, and the call that started at `began` is no
+    /// probe. Such a node also has successes, which must not end its ejection.
+    pub(crate) fn ignores_success(&self, node: &NodeId, began: Instant) -> bool {
+        let ejected = self.nodes.get(node).and_then(|entry| entry.ejected.as_ref());
+        ejected.is_some_and(|ejected| ejected.is_for_errors && began < ejected.until)
+    }
+
+    /// Marks the ejected nodes among the candidates of a call as suspect, those with a high error
+    /// rate only `with_errors`. Candidates that are suspect already do not count against the limit
+    /// of one half.
+    pub(crate) fn mark_ejected(
+        &self,
+        candidates: &mut [Candidate],
+        now: Instant,
+        with_errors: bool,
+    ) {
         let most = candidates.len() / 2;
-        let judged = candidates.iter().enumerate().filter(|(_, one)| !one.itself && !one.suspect);
+        let judged = candidates.iter().enumerate().filter(|(_, one)| !one.suspect);
         let mut worst: Vec<_> = judged
             .filter_map(|(at, candidate)| {
                 let entry = self.nodes.get(&candidate.node)?;
-                let ejected = entry.ejected.as_ref().filter(|ejected| ejected.is_active(now))?;
+                let applies =
+                    |it: &&Ejection| it.is_active(now) && (with_errors || !it.is_for_errors);
+                let ejected = entry.ejected.as_ref().filter(applies)?;
                 Some((Reverse((entry.ejections, ejected.until)), at))
             })
             .collect();

@@ -37,18 +37,30 @@ struct NodeIndex {
     by_name: Box<[NodeInfo]>,
     /// Indexes into `by_name`, sorted by id.
     by_id: Box<[usize]>,
+    /// Nodes that only lookups return, if no other node matches.
+    fallback: Option<Nodes>,
 }
 
 impl Nodes {
     /// Creates a snapshot of these nodes. Of several nodes with the same id, the first is kept.
-    pub fn new(mut nodes: Vec<NodeInfo>) -> Self {
+    pub fn new(nodes: Vec<NodeInfo>) -> Self {
+        Self::with_fallback(nodes, Vec::new())
+    }
+
+    /// Like `new`, with `fallback` nodes that are found by id, name, tag or selector if no other
+    /// node is. Without other nodes, they are listed normally.
+    pub(crate) fn with_fallback(mut nodes: Vec<NodeInfo>, mut fallback: Vec<NodeInfo>) -> Self {
+        if nodes.is_empty() {
+            nodes.append(&mut fallback);
+        }
+        let fallback = (!fallback.is_empty()).then(|| Self::new(fallback));
         nodes.sort_by_key(NodeInfo::id);
         nodes.dedup_by_key(|node| node.id());
         nodes.sort_by(|a, b| a.name().cmp(b.name()).then_with(|| a.id().cmp(&b.id())));
         let by_name = nodes.into_boxed_slice();
         let mut by_id: Box<[usize]> = (0..by_name.len()).collect();
         by_id.sort_by_key(|i| by_name[*i].id());
-        Self(Arc::new(NodeIndex { by_name, by_id }))
+        Self(Arc::new(NodeIndex { by_name, by_id, fallback }))
     }
 
     /// The number of known nodes, connected or not.
@@ -89,7 +101,8 @@ impl Nodes {
         &self,
         chosen: F,
     ) -> impl Iterator<Item = NodeInfo> + use<F> {
-        let Self(inner) = self.clone();
+        let fallback = self.0.fallback.as_ref().filter(|_| !self.0.by_name.iter().any(&chosen));
+        let Self(inner) = fallback.unwrap_or(self).clone();
         (0..inner.by_name.len()).filter_map(move |i| {
             let node = &inner.by_name[i];
             chosen(node).then(|| node.clone())
@@ -98,9 +111,11 @@ impl Nodes {
 
     /// The node with this id.
     pub fn get(&self, id: NodeId) -> Option<NodeInfo> {
-        let NodeIndex { by_name, by_id } = &*self.0;
-        let place = by_id.binary_search_by_key(&id, |i| by_name[*i].id()).ok()?;
-        Some(by_name[by_id[place]].clone())
+        let NodeIndex { by_name, by_id, fallback } = &*self.0;
+        match by_id.binary_search_by_key(&id, |i| by_name[*i].id()) {
+            Ok(place) => Some(by_name[by_id[place]].clone()),
+            Err(_) => fallback.as_ref()?.get(id),
+        }
     }
 
     /// The node with this full name. If several nodes have the name, connected ones have priority,
@@ -110,7 +125,8 @@ impl Nodes {
         let all = &self.0.by_name;
         let from = all.partition_point(|node| node.name() < name);
         let of_name = all[from..].iter().take_while(|node| node.name() == name);
-        of_name.min_by_key(|node| Reverse(node.connected())).cloned()
+        let found = of_name.min_by_key(|node| Reverse(node.connected())).cloned();
+        found.or_else(|| self.0.fallback.as_ref()?.by_name(name))
     }
 }
 
@@ -172,7 +188,14 @@ impl FusedIterator for NodesIter {}
 /// Reading it does no I/O, and cloning only increments a reference count. Use
 /// [`last_seen`](Self::last_seen) to decide whether its metrics are recent enough.
 #[derive(Clone)]
-pub struct NodeInfo(Arc<NodeFacts>);
+pub struct NodeInfo(Arc<NodeFacts>, LiveState);
+
+/// Values that are newer than the shared facts, in the snapshot that a `pick` closure gets.
+#[derive(Clone, Copy, Default)]
+struct LiveState {
+    load: Option<u16>,
+    is_ejected: bool,
+}
 
 /// The fields of a [`NodeInfo`]. Tests of closures that choose nodes can build them.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -236,7 +259,17 @@ impl NodeInfo {
 
     /// Wraps these facts in a shared value.
     pub fn new(facts: NodeFacts) -> Self {
-        Self(Arc::new(facts))
+        Self(Arc::new(facts), LiveState::default())
+    }
+
+    pub(crate) fn with_load(mut self, load: usize) -> Self {
+        self.1.load = Some(u16::try_from(load).unwrap_or(u16::MAX));
+        self
+    }
+
+    /// Makes the node lose every comparison of load, CPU or memory.
+    pub(crate) fn ejected(self) -> Self {
+        Self(self.0, LiveState { load: Some(u16::MAX), is_ejected: true })
     }
 
     /// The public key of the node, which is unique.
@@ -299,11 +332,13 @@ impl NodeInfo {
         self.0.runtime.as_ref()
     }
 
-    /// The node's last reported load: the number of running or queued calls from other nodes. The
-    /// load is sent with each reply to the local node, so it may be newer than
-    /// [`runtime`](Self::runtime). `None` without a connection.
+    /// The number of running or queued calls from other nodes: the local node's calls in flight,
+    /// plus the other calls that the node reported with its last reply, or else in its last
+    /// [sample](Self::runtime). `None` without a connection.
+    ///
+    /// In a [`pick`](crate::Call::pick) closure, the value is current and never `None`.
     pub fn load(&self) -> Option<u16> {
-        self.0.load
+        self.1.load.or(self.0.load)
     }
 
     /// The path of the current connection to the node: direct or relayed. `None` without a
@@ -342,13 +377,15 @@ impl NodeInfo {
     /// The memory in use on its machine, in thousandths (0 to 1000). 1001 if it is unknown, so that
     /// `min_by_key` never prefers a node without a sample.
     pub fn memory_permille(&self) -> u32 {
-        self.runtime().and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN)
+        let measured = self.runtime().filter(|_| !self.1.is_ejected);
+        measured.and_then(Runtime::memory_permille).unwrap_or(Self::UNKNOWN)
     }
 
     /// The CPU usage of its machine, in thousandths of all processors (0 to 1000). 1001 if it is
     /// unknown, so that `min_by_key` never prefers a node without a sample.
     pub fn cpu_permille(&self) -> u32 {
-        let measured = self.runtime().filter(|runtime| runtime.memory_total > 0);
+        let measured =
+            self.runtime().filter(|runtime| runtime.memory_total > 0 && !self.1.is_ejected);
         measured.map_or(Self::UNKNOWN, |runtime| runtime.cpu_permille.min(1000).into())
     }
 }

@@ -9,6 +9,7 @@ mod headers;
 mod tracestate;
 
 use macula::rpc::Headers;
+use macula::rpc::admission::PRIORITY_HEADER;
 use tracing::level_filters::LevelFilter;
 
 use crate::contract::bridges::VIA_HEADER;
@@ -57,9 +58,11 @@ pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
 #[cold]
 #[inline(never)]
 pub(crate) fn propagate(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
-    // Bridges use this header to detect loops, including loops through handlers.
-    if let Some(via) = outer.get(VIA_HEADER).filter(|_| said.get(VIA_HEADER).is_none()) {
-        said.insert_optional(VIA_HEADER, via);
+    // Bridges use the first header to detect loops, including loops through handlers.
+    for key in [VIA_HEADER, PRIORITY_HEADER] {
+        if let Some(value) = outer.get(key).filter(|_| said.get(key).is_none()) {
+            said.insert_optional(key, value);
+        }
     }
     if said.get(PARENT).is_some() {
         return said;
@@ -88,7 +91,7 @@ pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
     {
         let _ = handed.insert(STATE, state);
     }
-    for key in [KEY_HEADER, TURNS_HEADER, VIA_HEADER] {
+    for key in [KEY_HEADER, TURNS_HEADER, VIA_HEADER, PRIORITY_HEADER] {
         if let Some(value) = headers.get(key) {
             handed.insert_optional(key, value);
         }

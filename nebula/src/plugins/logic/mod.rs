@@ -1,4 +1,4 @@
-//! Sans-IO decision logic of the built-in plugins: plain values without a clock.
+//! Sans-IO decision logic of the built-in plugins: state machines that never read the clock.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

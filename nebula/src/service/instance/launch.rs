@@ -156,6 +156,9 @@ impl Service {
         node.contracts.serve(info);
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);
+        if !node.has_overload_protection {
+            core.disable_overload_protection();
+        }
         let initial = if self.paused { DesiredState::Paused } else { DesiredState::Active };
         let hooks = HookRunner { name, cell, managed: instance.clone(), grace };
         let lifecycle = instance.lifecycle.get_or_init(|| LifecycleHandle::new(hooks, initial));

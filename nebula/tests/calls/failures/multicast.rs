@@ -159,9 +159,9 @@ async fn quorum_succeeds_with_one_failed_and_one_hanging_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stragglers_are_cancelled_or_finish_as_the_method_declares() {
+async fn stragglers_are_cancelled_or_finish_as_configured() {
     let row = ScriptedCluster::new(&[Behavior::Answer, Behavior::Wait, Behavior::Answer]).await;
-    row.desk.act().quorum(majority()).await.unwrap();
+    row.desk.act().stragglers(nebula::Stragglers::Cancel).quorum(majority()).await.unwrap();
     timeout(LIMIT / 2, row.handlers[1].until("was dropped", |count| count.dropped == 1))
         .await
         .unwrap();

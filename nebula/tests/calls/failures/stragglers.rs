@@ -161,7 +161,7 @@ async fn most_specific_straggler_setting_wins() {
         }};
     }
     assert_eq!(ends!(usual.write()), Finish);
-    assert_eq!(ends!(usual.read()), Cancel);
+    assert_eq!(ends!(usual.read()), Finish);
     assert_eq!(ends!(usual.torn()), Cancel);
     assert_eq!(ends!(usual.kept()), Finish);
     assert_eq!(ends!(hasty.write()), Cancel);

@@ -12,7 +12,7 @@ fn id(number: u8) -> NodeId {
 }
 
 fn candidate(number: u8) -> Candidate {
-    Candidate { node: id(number), itself: false, load: 0, trip: None, suspect: false }
+    Candidate::new(id(number))
 }
 
 fn candidates(count: u8) -> Vec<Candidate> {
@@ -55,6 +55,7 @@ fn any_candidates() -> impl Strategy<Value = Vec<Candidate>> {
             load,
             trip: trip.map(Duration::from_millis),
             suspect: suspect && itself != Some(at),
+            deferred: false,
         };
         facts.into_iter().enumerate().map(one).collect()
     })

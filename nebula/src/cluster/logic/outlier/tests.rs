@@ -16,8 +16,7 @@ fn id(number: u8) -> NodeId {
 }
 
 fn candidates(count: u8) -> Vec<Candidate> {
-    let one =
-        |number| Candidate { node: id(number), itself: false, load: 0, trip: None, suspect: false };
+    let one = |number| Candidate::new(id(number));
     (0..count).map(one).collect()
 }
 
@@ -32,7 +31,7 @@ fn fails(outliers: &mut OutlierTable, node: u8, now: Instant) -> Option<Duration
 
 fn ejected_nodes(outliers: &OutlierTable, all: &[Candidate], now: Instant) -> Vec<u8> {
     let mut all = all.to_vec();
-    outliers.mark_ejected(&mut all, now);
+    outliers.mark_ejected(&mut all, now, true);
     let suspects = all.iter().filter(|candidate| candidate.suspect);
     suspects.map(|candidate| candidate.node.as_bytes()[0]).collect()
 }

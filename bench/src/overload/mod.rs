@@ -1,0 +1,99 @@
+//! `-- overload`: goodput against offered load, with an open-loop client and a server process that
+//! has a known capacity.
+
+mod chart;
+mod servers;
+
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use harness::Failure;
+use harness::args::Args;
+use harness::process::Process;
+use tokio::time::{Instant, sleep_until, timeout};
+
+pub use self::servers::serve;
+use self::servers::{CANDIDATES, Candidate, Client, TIMEOUT, WORKLOADS, Workload};
+use crate::role::pin;
+
+/// Calls are measured after the warm-up, in which a queue builds and a limit settles.
+const WARM_UP: Duration = Duration::from_secs(12);
+const MEASURED: Duration = Duration::from_secs(6);
+
+/// The result of one candidate at one load.
+#[derive(Clone, Copy, Debug)]
+struct Point {
+    /// Successes per second, as a share of the capacity.
+    goodput: f64,
+    /// The median latency of the successes.
+    latency: Option<Duration>,
+}
+
+/// The offered load as a multiple of the capacity, and the result of each candidate.
+type Row = (f64, Vec<Point>);
+
+/// Runs the benchmark.
+///
+/// # Errors
+/// The arguments are invalid, or a server does not start.
+pub fn run(mut args: Args) -> Result<(), Failure> {
+    let (only, chart) = (args.option("--only"), args.option("--chart"));
+    args.end()?;
+    pin(1)?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    println!("Goodput as a share of the capacity, and the median latency of successes.");
+    for workload in WORKLOADS.iter().filter(|it| only.as_ref().is_none_or(|id| id == it.id)) {
+        let names = CANDIDATES.map(Candidate::name).join(" | ");
+        println!("\n{}\n\n| offered load | {names} |\n|---|---:|---:|---:|", workload.title);
+        let mut rows = Vec::new();
+        for load in workload.loads {
+            let points = runtime.block_on(measure_all(workload, *load))?;
+            println!("| {load} × | {} |", Vec::from_iter(points.iter().map(cell)).join(" | "));
+            rows.push((*load, points));
+        }
+        if let Some(file) = chart.as_ref().filter(|_| !workload.uses_cpu) {
+            std::fs::write(file, chart::draw(&rows))?;
+        }
+    }
+    Ok(())
+}
+
+fn cell(point: &Point) -> String {
+    let latency = point.latency.map(|time| format!(", {} ms", time.as_millis()));
+    format!("{:.0} %{}", point.goodput * 100.0, latency.unwrap_or_default())
+}
+
+/// Servers that only wait can share their core, so they are measured at the same time.
+async fn measure_all(workload: &Workload, load: f64) -> Result<Vec<Point>, Failure> {
+    let runs = CANDIDATES.map(|candidate| measure(candidate, workload, load));
+    if !workload.uses_cpu {
+        return try_join_all(runs).await;
+    }
+    let mut points = Vec::new();
+    for run in runs {
+        points.push(run.await?);
+    }
+    Ok(points)
+}
+
+async fn measure(candidate: Candidate, workload: &Workload, load: f64) -> Result<Point, Failure> {
+    let words = ["--core", "0", "overload-server", candidate.name(), workload.id];
+    let mut server = Process::start(&words)?;
+    let client = Client::connect(candidate, server.line()?.trim()).await?;
+    let interval = Duration::from_secs_f64(1.0 / (workload.capacity * load));
+    let (start, end, mut calls) = (Instant::now(), WARM_UP + MEASURED, Vec::new());
+    // The load continues until the last measured call has ended.
+    for due in (0..).map(|n| interval * n).take_while(|due| *due < end + TIMEOUT) {
+        sleep_until(start + due).await;
+        let client = client.clone();
+        let call = tokio::spawn(async move {
+            let succeeded = timeout(TIMEOUT, client.call()).await.unwrap_or(false);
+            succeeded.then(|| (start + due).elapsed())
+        });
+        calls.extend((WARM_UP..end).contains(&due).then_some(call));
+    }
+    let mut latencies = Vec::from_iter(join_all(calls).await.into_iter().flatten().flatten());
+    latencies.sort_unstable();
+    let goodput = latencies.len() as f64 / MEASURED.as_secs_f64() / workload.capacity;
+    Ok(Point { goodput, latency: latencies.get(latencies.len() / 2).copied() })
+}

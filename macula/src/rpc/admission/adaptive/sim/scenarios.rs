@@ -1,0 +1,241 @@
+//! The guarantees of the adaptive limit, each over many shapes of service time, pool and timeout.
+
+use std::fmt::Debug;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::super::super::flow::{Flow, Priority};
+use super::model::{Request, Scenario, Shape, Summary};
+
+const FLOW: Flow = Flow { priority: Priority::Normal, method: 0, caller: 0 };
+
+/// A service whose handlers wait for a pool. Times are in seconds.
+#[derive(Clone, Copy, Debug)]
+struct Service {
+    shape: Shape,
+    pool: usize,
+    service_time: f64,
+    timeout: f64,
+    seed: u64,
+}
+
+impl Service {
+    fn capacity(&self) -> f64 {
+        self.pool as f64 / self.service_time
+    }
+
+    /// Runs the service for this many timeouts, with a load per flow as a share of its capacity.
+    fn run(
+        &self,
+        timeouts: f64,
+        load: &[(Flow, &dyn Fn(f64) -> f64)],
+        change: impl Fn(&mut Scenario<'_>),
+    ) -> Vec<Request> {
+        let rates = Vec::from_iter(load.iter().map(|(_, share)| |at| share(at) * self.capacity()));
+        let load = load.iter().zip(&rates).map(|((flow, _), rate)| (*flow, rate as _));
+        let mut scenario = Scenario {
+            seed: self.seed,
+            duration: timeouts * self.timeout,
+            timeout: self.timeout,
+            pool: self.pool,
+            load: &Vec::from_iter(load),
+            work: &|_, rng| Some(self.service_time * self.shape.draw(rng)),
+            tries: 1,
+            stall: 0.0..0.0,
+            has_limiter: true,
+        };
+        change(&mut scenario);
+        scenario.run()
+    }
+
+    fn summary(&self, requests: &[Request], from: f64, to: f64) -> Summary {
+        Summary::new(requests, from * self.timeout..to * self.timeout)
+    }
+}
+
+fn seeds() -> u64 {
+    test_support::by_profile(1, 1, 5)
+}
+
+fn services() -> impl Iterator<Item = Service> {
+    let sizes = [(1, 0.02, 5.0), (2, 0.05, 5.0), (10, 0.2, 5.0), (4, 0.02, 1.0), (40, 0.25, 5.0)];
+    let shapes = Shape::ALL.into_iter().flat_map(move |shape| sizes.map(|size| (shape, size)));
+    shapes.step_by(test_support::by_profile(6, 6, 1)).flat_map(
+        |(shape, (pool, service_time, timeout))| {
+            (0..seeds()).map(move |seed| Service { shape, pool, service_time, timeout, seed })
+        },
+    )
+}
+
+#[track_caller]
+fn assert_all<C: Debug>(cases: impl IntoIterator<Item = C>, check: impl Fn(&C) -> (bool, Summary)) {
+    assert_share(100, cases, check);
+}
+
+/// Asserts that this percentage of the cases meets its target, and prints those that do not.
+#[track_caller]
+fn assert_share<C: Debug>(
+    percent: usize,
+    cases: impl IntoIterator<Item = C>,
+    check: impl Fn(&C) -> (bool, Summary),
+) {
+    let checked = Vec::from_iter(cases.into_iter().map(|case| (check(&case), case)));
+    let failed = checked.iter().filter(|((is_ok, _), _)| !is_ok);
+    let failed =
+        Vec::from_iter(failed.map(|((_, summary), case)| format!("{case:?}: {summary:.3?}")));
+    println!("{} of {} cases miss the target\n{}", failed.len(), checked.len(), failed.join("\n"));
+    assert!(failed.len() * 100 <= checked.len() * (100 - percent));
+}
+
+fn with_each<T: Copy, const N: usize>(values: [T; N]) -> impl Iterator<Item = (Service, T)> {
+    services().flat_map(move |service| values.map(|value| (service, value)))
+}
+
+#[test]
+fn without_the_limiter_overload_collapses_goodput() {
+    let service =
+        Service { shape: Shape::Fixed, pool: 10, service_time: 0.2, timeout: 5.0, seed: 0 };
+    let requests = service.run(8.0, &[(FLOW, &|_| 2.0)], |it| it.has_limiter = false);
+    assert!(service.summary(&requests, 4.0, 7.0).goodput < 0.1 * service.capacity());
+}
+
+#[test]
+fn goodput_and_latency_hold_from_mild_to_tenfold_overload() {
+    assert_share(98, with_each([1.1, 2.0, 10.0]), |(service, load)| {
+        // At mild overload, the queue takes ten timeouts to reach the deadline.
+        let (from, to) = if *load < 2.0 { (30.0, 70.0) } else { (8.0, 28.0) };
+        let steady = service.summary(&service.run(to, &[(FLOW, &|_| *load)], |_| {}), from, to);
+        let unloaded = service.service_time * service.shape.median();
+        let is_fast = steady.median_latency <= 5.0 * unloaded;
+        (steady.goodput >= 0.9 * service.capacity() && is_fast, steady)
+    });
+}
+
+#[test]
+fn goodput_recovers_from_a_stall_despite_retries() {
+    assert_all(with_each([0.5, 2.0, 5.5]), |(service, timeouts)| {
+        let (start, end) = (4.0 * service.timeout, (4.0 + timeouts) * service.timeout);
+        let change = |it: &mut Scenario<'_>| (it.tries, it.stall) = (3, start..end);
+        let requests = service.run(timeouts + 21.0, &[(FLOW, &|_| 0.7)], change);
+        let after = Summary::new(&requests, end + 10.0..end + 15.0);
+        (after.success >= 0.95, after)
+    });
+}
+
+#[test]
+fn goodput_recovers_from_a_spike_despite_retries() {
+    assert_share(97, with_each([0.2, 1.0, 4.0]), |(service, timeouts)| {
+        let spike = 4.0 * service.timeout..(4.0 + timeouts) * service.timeout;
+        let load = |at| if spike.contains(&at) { 10.0 } else { 0.7 };
+        let requests = service.run(timeouts + 21.0, &[(FLOW, &load)], |it| it.tries = 3);
+        let after = Summary::new(&requests, spike.end + 10.0..spike.end + 15.0);
+        (after.success >= 0.95, after)
+    });
+}
+
+#[test]
+fn light_flow_is_isolated_from_a_heavy_flow() {
+    let quiet_caller = Flow { caller: 1, ..FLOW };
+    assert_share(
+        97,
+        with_each([quiet_caller, Flow { priority: Priority::High, ..FLOW }]),
+        |(it, light)| {
+            let requests = it.run(20.0, &[(FLOW, &|_| 5.0), (*light, &|_| 0.15)], |_| {});
+            let light = requests.iter().filter(|request| request.flow == *light);
+            let steady = Summary::new(light, 4.0 * it.timeout..20.0 * it.timeout);
+            (steady.success >= 0.99, steady)
+        },
+    );
+}
+
+#[test]
+fn no_call_is_rejected_below_capacity() {
+    assert_all(with_each([0.5, 0.8]), |(service, load)| {
+        let all = service.summary(&service.run(40.0, &[(FLOW, &|_| *load)], |_| {}), 0.0, 40.0);
+        (all.rejected == 0, all)
+    });
+}
+
+#[test]
+fn burst_that_fits_its_deadlines_succeeds() {
+    assert_all(services().filter(|it| !matches!(it.shape, Shape::Bimodal)), |service| {
+        let burst = 2.0 * service.timeout..2.02 * service.timeout;
+        let load = |at| if burst.contains(&at) { 25.0 } else { 0.2 };
+        let all = service.summary(&service.run(5.0, &[(FLOW, &load)], |_| {}), 0.0, 5.0);
+        (all.success == 1.0, all)
+    });
+}
+
+/// Runs a method with a 5 s timeout for two minutes.
+fn run_method(
+    seed: u64,
+    (pool, rate): (usize, f64),
+    work: &dyn Fn(f64, &mut StdRng) -> Option<f64>,
+    has_limiter: bool,
+) -> Vec<Request> {
+    let load = &[(FLOW, &(|_| rate) as _)];
+    let (duration, timeout, stall) = (120.0, 5.0, 0.0..0.0);
+    Scenario { seed, duration, timeout, pool, load, work, tries: 1, stall, has_limiter }.run()
+}
+
+#[test]
+fn method_without_a_bottleneck_loses_no_call() {
+    type Latency = fn(f64, &mut StdRng) -> f64;
+    let methods: [(&str, Latency); 7] = [
+        ("long polls", |_, rng| 5.0 * Shape::Exponential.draw(rng)),
+        ("long polls that mostly time out", |_, rng| 50.0 * Shape::Exponential.draw(rng)),
+        ("long polls that always time out", |_, _| 60.0),
+        ("long polls of one broadcast", |at, _| 7.3 - at % 7.3),
+        ("a reply or a timeout", |_, rng| if rng.random_ratio(3, 10) { 0.005 } else { 60.0 }),
+        ("1 ms to 3 s", |_, rng| 0.001 * 3000_f64.powf(rng.random())),
+        ("20 times slower", |at, _| if at < 20.0 { 0.1 } else { 2.0 }),
+    ];
+    let cases = (0..methods.len()).flat_map(|at| [5.0, 200.0].map(|rate| (at, rate)));
+    let cases = cases.flat_map(|(at, rate)| (0..seeds()).map(move |seed| (at, rate, seed)));
+    assert_all(cases.map(|(at, rate, seed)| (methods[at].0, at, rate, seed)), |case| {
+        let &(_, at, rate, seed) = case;
+        let work = |now, rng: &mut StdRng| Some(methods[at].1(now, rng));
+        let [with, without] = [true, false].map(|has_limiter| {
+            Summary::new(&run_method(seed, (usize::MAX, rate), &work, has_limiter), 0.0..120.0)
+        });
+        (with.success == without.success && with.rejected == 0, with)
+    });
+}
+
+#[test]
+fn trial_is_abandoned_when_a_dependency_is_slow_but_not_saturated() {
+    let ranges = [(2.25, 5.4), (3.5, 5.5), (4.0, 7.0)];
+    let cases = ranges.into_iter().flat_map(|range| (0..seeds()).map(move |seed| (range, seed)));
+    assert_all(cases, |&((low, high), seed)| {
+        let work =
+            |at, rng: &mut StdRng| Some(if at < 20.0 { 0.1 } else { rng.random_range(low..high) });
+        let [with, without] = [true, false]
+            .map(|has_limiter| run_method(seed, (usize::MAX, 100.0), &work, has_limiter));
+        let [late, expected] = [&with, &without].map(|all| Summary::new(all, 60.0..120.0));
+        let all = Summary::new(&with, 0.0..120.0);
+        (late.success >= expected.success - 0.02 && all.rejected == 0, all)
+    });
+}
+
+#[test]
+fn cache_hits_do_not_hide_overload() {
+    assert_all(0..seeds(), |seed| {
+        // The pool completes 50 misses per second, and gets 100 from the 20th second on.
+        let work = |at, rng: &mut StdRng| {
+            rng.random_ratio(if at < 20.0 { 1 } else { 4 }, 20).then_some(0.2)
+        };
+        let steady = Summary::new(&run_method(*seed, (10, 500.0), &work, true), 50.0..120.0);
+        // Shedding cannot tell hits from misses, so half of all calls fit.
+        (steady.success >= 0.45, steady)
+    });
+}
+
+#[test]
+fn limit_follows_a_change_of_capacity() {
+    assert_all([0.25, 4.0], |factor| {
+        let work = |at, _: &mut StdRng| Some(if at < 50.0 { 0.1 } else { 0.1 * factor });
+        let steady = Summary::new(&run_method(0, (10, 500.0), &work, true), 70.0..120.0);
+        (steady.goodput >= 90.0 / factor && steady.median_latency <= 0.5 * factor, steady)
+    });
+}

@@ -1,0 +1,169 @@
+//! Drives the [adaptive limits](super::adaptive) of a gate's methods: reads the clock, and wakes
+//! queued calls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::adaptive::{Arrival, Limiter, Outcome, Ticket};
+use super::flow::Flow;
+use crate::rpc::CallControl;
+use crate::sync::Mutex;
+
+type Decision = Result<Observation, Duration>;
+
+/// The limiters of the methods that share a gate.
+pub(super) struct MethodLimits {
+    origin: Instant,
+    max_queued: usize,
+    limiters: Mutex<BTreeMap<u64, Limiter<oneshot::Sender<Decision>>>>,
+    /// Totals over all methods, which are read without the lock.
+    limited: AtomicUsize,
+    congested: AtomicUsize,
+    queued: AtomicUsize,
+}
+
+/// The decision of a method's limiter for one call.
+pub(super) enum Limited {
+    Decided(Decision),
+    Queued(LimitedCall),
+}
+
+impl MethodLimits {
+    pub(super) fn new(max_queued: usize) -> Arc<Self> {
+        let [limited, congested, queued] = Default::default();
+        let (origin, limiters) = (Instant::now(), Mutex::default());
+        Arc::new(Self { origin, max_queued, limiters, limited, congested, queued })
+    }
+
+    #[inline]
+    pub(super) fn is_any_limited(&self) -> bool {
+        self.limited.load(Relaxed) > 0
+    }
+
+    #[inline]
+    pub(super) fn is_any_congested(&self) -> bool {
+        self.congested.load(Relaxed) > 0
+    }
+
+    pub(super) fn queued(&self) -> usize {
+        self.queued.load(Relaxed)
+    }
+
+    pub(super) fn limit(&self, method: u64) -> Option<usize> {
+        self.limiters.lock().get(&method)?.limit()
+    }
+
+    /// Measures a call that has started without asking its limiter.
+    #[cold]
+    pub(super) fn observe(self: &Arc<Self>, method: u64, deadline: Instant) -> Observation {
+        let ticket = self.update(method, |limiter, now| {
+            limiter.start(now, deadline.saturating_duration_since(self.origin + now))
+        });
+        self.observation(method, ticket)
+    }
+
+    pub(super) fn arrive(self: &Arc<Self>, flow: Flow, left: Duration) -> Limited {
+        let ((sender, decision), method) = (oneshot::channel(), flow.method);
+        match self.update(method, |limiter, now| limiter.arrive(now, flow, left, || sender)) {
+            Arrival::Start(ticket) => Limited::Decided(Ok(self.observation(method, ticket))),
+            Arrival::Rejected { retry_after } => Limited::Decided(Err(retry_after)),
+            Arrival::Queued(number) => {
+                Limited::Queued(LimitedCall { limits: Arc::clone(self), method, number, decision })
+            }
+        }
+    }
+
+    fn observation(self: &Arc<Self>, method: u64, ticket: Ticket) -> Observation {
+        Observation { limits: Arc::clone(self), method, call: Some(Box::new((ticket, None))) }
+    }
+
+    /// Applies a change to a method's limiter, and wakes the calls that it decides.
+    fn update<T>(
+        self: &Arc<Self>,
+        method: u64,
+        change: impl FnOnce(&mut Limiter<oneshot::Sender<Decision>>, Duration) -> T,
+    ) -> T {
+        let state = |limiter: &Limiter<_>| {
+            [limiter.limit().is_some().into(), limiter.is_congested().into(), limiter.queued()]
+        };
+        let mut limiters = self.limiters.lock();
+        let limiter = limiters.entry(method).or_insert_with(|| Limiter::new(self.max_queued));
+        // Reading the clock under the lock keeps the limiter's time monotonic.
+        let (before, now) = (state(limiter), self.origin.elapsed());
+        let result = change(limiter, now);
+        let decided = Vec::from_iter(std::iter::from_fn(|| limiter.decided(now)));
+        let totals = [&self.limited, &self.congested, &self.queued];
+        for ((total, before), after) in totals.into_iter().zip(before).zip(state(limiter)) {
+            if before != after {
+                total.store(total.load(Relaxed) + after - before, Relaxed);
+            }
+        }
+        drop(limiters);
+        for (waiter, decision) in decided {
+            // If the call is gone, dropping its observation frees the slot, which needs the lock.
+            let _ = waiter.send(decision.map(|ticket| self.observation(method, ticket)));
+        }
+        result
+    }
+}
+
+/// A running call that its limiter counts, until this is ended or dropped.
+pub(super) struct Observation {
+    limits: Arc<MethodLimits>,
+    method: u64,
+    /// Boxed, because every permit has room for an observation. The control has the deadline with
+    /// any extensions.
+    call: Option<Box<(Ticket, Option<CallControl>)>>,
+}
+
+impl Observation {
+    pub(super) fn set_control(&mut self, control: &CallControl) {
+        if let Some(call) = &mut self.call {
+            call.1.get_or_insert_with(|| control.clone());
+        }
+    }
+
+    /// Ends the call with this outcome, unless it has reached its deadline.
+    #[cold]
+    pub(super) fn end(&mut self, outcome: Outcome) {
+        let Some((ticket, control)) = self.call.take().map(|call| *call) else { return };
+        let deadline =
+            control.map(|it| it.deadline().saturating_duration_since(self.limits.origin));
+        self.limits.update(self.method, |limiter, now| {
+            limiter.end(now, ticket, ticket.outcome(now, deadline, outcome));
+        });
+    }
+}
+
+impl Drop for Observation {
+    fn drop(&mut self) {
+        self.end(Outcome::Cancelled);
+    }
+}
+
+/// An entry in a limiter's queue, removed when dropped.
+pub(super) struct LimitedCall {
+    limits: Arc<MethodLimits>,
+    method: u64,
+    number: u64,
+    decision: oneshot::Receiver<Decision>,
+}
+
+impl LimitedCall {
+    pub(super) async fn decision(mut self) -> Decision {
+        // The sender is dropped only after it has sent, or together with this future.
+        (&mut self.decision).await.unwrap_or(Err(Duration::ZERO))
+    }
+}
+
+impl Drop for LimitedCall {
+    fn drop(&mut self) {
+        self.limits.update(self.method, |limiter, _| limiter.leave(self.number));
+    }
+}

@@ -1,0 +1,164 @@
+//! The guards that hold a slot of a gate.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::adaptive::Outcome;
+use super::method_limits::Observation;
+use super::{Gate, SAMPLED_FROM};
+use crate::rpc::CallControl;
+
+/// With at least this many calls running, an adaptive gate observes every call that waits. Below
+/// it, only sampled calls are observed, because overload needs concurrency.
+const OBSERVE_ALL_FROM: usize = 4;
+
+/// A slot in a gate and in its outer gate, released on drop.
+pub struct Permit {
+    gate: Arc<Gate>,
+    since: Option<Instant>,
+    pub(super) observation: Option<Observation>,
+}
+
+impl Permit {
+    pub(super) fn new(gate: Arc<Gate>) -> Self {
+        let since = sampled(gate.slots.taken());
+        Self { gate, since, observation: None }
+    }
+
+    /// Lets an [adaptive](Gate::adaptive) gate measure this call of `method`. Call it when the
+    /// handler turns out to wait or block, and call [`complete`](Self::complete) when the handler
+    /// returns. Other gates ignore it.
+    #[inline]
+    pub fn observe(&mut self, method: u64, call: &CallControl) {
+        if let Some(limits) = &self.gate.limits
+            && (self.since.is_some() || self.gate.running() >= OBSERVE_ALL_FROM)
+            && self.observation.is_none()
+            && !self.gate.is_static()
+        {
+            self.observation = Some(limits.observe(method, call.deadline()));
+        }
+        if let Some(observation) = &mut self.observation {
+            observation.set_control(call);
+        }
+    }
+
+    /// Records that the handler has returned. Without this, an adaptive gate counts the call as
+    /// aborted.
+    #[inline]
+    pub fn complete(&mut self) {
+        if let Some(observation) = &mut self.observation {
+            observation.end(Outcome::Completed);
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.gate.leave(self.since);
+    }
+}
+
+impl fmt::Debug for Permit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Permit")
+    }
+}
+
+/// Like a [`Permit`], but borrows its gate.
+pub struct Pass<'g> {
+    gate: &'g Arc<Gate>,
+    since: Option<Instant>,
+    kept: bool,
+}
+
+/// Returns the current time if the call is sampled. `taken` is the number of calls so far.
+#[inline]
+fn sampled(taken: u8) -> Option<Instant> {
+    (taken >= SAMPLED_FROM).then(Instant::now)
+}
+
+impl<'g> Pass<'g> {
+    #[inline]
+    pub(super) fn new(gate: &'g Arc<Gate>, taken: u8) -> Self {
+        Self { gate, since: sampled(taken), kept: false }
+    }
+
+    /// Converts the pass into an owned permit for the same slot.
+    pub fn keep(mut self) -> Permit {
+        self.kept = true;
+        Permit { gate: Arc::clone(self.gate), since: self.since, observation: None }
+    }
+}
+
+impl Drop for Pass<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if !self.kept {
+            self.gate.leave(self.since);
+        }
+    }
+}
+
+impl fmt::Debug for Pass<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Pass")
+    }
+}
+
+/// An entry in the queue, removed when dropped.
+pub(super) struct QueuedCall {
+    pub(super) gate: Arc<Gate>,
+    pub(super) number: u64,
+    pub(super) turn: oneshot::Receiver<ReservedSlot>,
+}
+
+impl QueuedCall {
+    /// Waits for a slot. Fails with a `retry_after` if the call is evicted.
+    pub(super) async fn turn(mut self) -> Result<ReservedSlot, Duration> {
+        (&mut self.turn).await.map_err(|_| self.gate.retry_after())
+    }
+}
+
+impl Drop for QueuedCall {
+    fn drop(&mut self) {
+        if !cfg!(mutant = "queue_seat_kept") {
+            self.gate.slots.leave(self.number);
+        }
+    }
+}
+
+/// A slot that has no permit yet, released on drop.
+pub(super) struct ReservedSlot {
+    pub(super) gate: Arc<Gate>,
+    kept: bool,
+}
+
+impl ReservedSlot {
+    pub(super) fn new(gate: &Arc<Gate>) -> Self {
+        Self { gate: Arc::clone(gate), kept: false }
+    }
+
+    /// Converts this slot, and an already acquired slot in the outer gate, into a permit.
+    pub(super) fn permit(self) -> Permit {
+        let permit = Permit::new(Arc::clone(&self.gate));
+        self.keep();
+        permit
+    }
+
+    /// Consumes the guard without releasing the slot.
+    pub(super) fn keep(mut self) {
+        self.kept = true;
+    }
+}
+
+impl Drop for ReservedSlot {
+    fn drop(&mut self) {
+        if !self.kept && !cfg!(mutant = "permit_leaked") {
+            self.gate.release_slot();
+        }
+    }
+}

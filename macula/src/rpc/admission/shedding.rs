@@ -1,0 +1,131 @@
+//! Decides whether a call that finds no free slot may queue, and at whose expense.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::fair_queue::Rivals;
+use super::flow::Flow;
+use super::permit::ReservedSlot;
+use super::slots::QueueOutcome;
+use super::{Gate, SAMPLED_FROM, hold_time};
+
+/// After this many calls without a sample, the estimate is stale and rejects no calls.
+pub(super) const STALE_AFTER: u8 = 64;
+
+/// The assumed duration of calls before the first sample.
+pub(super) const DEFAULT_HOLD_TIME: Duration = Duration::from_millis(50);
+
+pub(super) const RETRY_MIN: Duration = Duration::from_millis(1);
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(10);
+
+/// Overload is sustained when the gate has rejected calls for this long. Before that, it may be a
+/// burst, whose queued calls are not evicted for calls of the same priority.
+const SUSTAINED_AFTER: Duration = Duration::from_secs(1);
+/// Overload is over after this time without a rejection.
+const SUSTAINED_UNTIL: Duration = Duration::from_secs(10);
+
+/// A call that wants to queue.
+#[derive(Clone, Copy)]
+pub(super) struct Applicant {
+    /// `None` for a call that neither evicts nor is evicted.
+    pub(super) flow: Option<Flow>,
+    /// Zero if the call has no deadline, or has already missed it.
+    pub(super) left: Duration,
+}
+
+impl Gate {
+    /// Takes a slot if one is free, or joins the queue if the call can meet its deadline. `inner`
+    /// is the gate that the call came from, if any.
+    #[inline]
+    pub(super) fn take_or_join(
+        &self,
+        inner: Option<&Self>,
+        call: &impl Fn() -> Applicant,
+    ) -> QueueOutcome<ReservedSlot> {
+        if self.slots.take() { QueueOutcome::Free } else { self.join(inner, call()) }
+    }
+
+    fn join(&self, inner: Option<&Self>, call: Applicant) -> QueueOutcome<ReservedSlot> {
+        if self.queued_here() >= self.max_queued || self.meets_deadline(inner, call.left) {
+            match self.slots.join(self.max_queued, call.flow) {
+                QueueOutcome::Full => {}
+                joined => return joined,
+            }
+        }
+        match call.flow {
+            Some(flow) if !self.is_static() && self.evict_for(inner, flow, call.left) => {
+                self.slots.join(self.max_queued, call.flow)
+            }
+            _ => QueueOutcome::Full,
+        }
+    }
+
+    /// Like `take_or_join`, but never rejects. For a call that has already queued once.
+    pub(super) fn take_or_force_join(self: &Arc<Self>) -> QueueOutcome<ReservedSlot> {
+        if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX, None) }
+    }
+
+    /// Evicts as many calls of less important or heavier flows as it takes for a call of `flow` to
+    /// meet its deadline, or none. The order of the remaining calls does not change.
+    fn evict_for(&self, inner: Option<&Self>, flow: Flow, left: Duration) -> bool {
+        let rivals = if self.note_shedding() { Rivals::Any } else { Rivals::LowerPriority };
+        self.slots.evict_for(flow, rivals, |queued| {
+            let mut ahead = (0..=queued.min(self.max_queued.checked_sub(1)?)).rev();
+            ahead.find(|ahead| self.fits_behind(*ahead, inner, left) != Some(false))
+        })
+    }
+
+    /// Records that some call is rejected. Returns whether the overload is sustained.
+    fn note_shedding(&self) -> bool {
+        let (mut shedding, now) = (self.shedding.lock(), Instant::now());
+        let ongoing = shedding.filter(|(_, last)| now - *last < SUSTAINED_UNTIL);
+        let (first, last) = ongoing.unwrap_or((now, now));
+        *shedding = Some((first, now));
+        last - first >= SUSTAINED_AFTER
+    }
+
+    /// Whether a call would finish in time if it waited, or whether there are too few samples to
+    /// decide.
+    fn meets_deadline(&self, inner: Option<&Self>, left: Duration) -> bool {
+        if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {
+            self.held.expire();
+        }
+        let in_time = self.fits_behind(self.queued_here(), inner, left);
+        if in_time != Some(true) {
+            // The estimate rejects a call, or is not reliable enough to do so: take more samples.
+            inner.into_iter().chain([self]).for_each(|gate| gate.slots.recount(SAMPLED_FROM));
+        }
+        in_time.unwrap_or(true)
+    }
+
+    /// Whether a call would finish in time behind `ahead` queued calls. `None` without an estimate.
+    fn fits_behind(&self, ahead: usize, inner: Option<&Self>, left: Duration) -> Option<bool> {
+        let held = self.held.reliable_mean()?;
+        // A call that has a slot here keeps it while it waits for the outer gate.
+        let beyond = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
+        let turn = hold_time::turn(held.saturating_add(beyond), ahead, self.max_concurrent);
+        let held = inner.and_then(|inner| inner.held.reliable_mean()).unwrap_or(held);
+        let fits = left.is_zero() || hold_time::fits(turn.saturating_add(beyond), held, left);
+        Some(fits || cfg!(mutant = "all_wait"))
+    }
+
+    fn queued_here(&self) -> usize {
+        self.slots.waiting()
+    }
+
+    /// The expected wait of a new call, if there is an estimate.
+    fn wait(&self) -> Duration {
+        let full = self.running() >= self.max_concurrent;
+        let held = self.held.reliable_mean().filter(|_| full).unwrap_or_default();
+        hold_time::turn(held, self.queued_here(), self.max_concurrent)
+    }
+
+    /// The estimated time until a new call finds a free slot: the total hold time of the queued
+    /// calls and the new call, divided by the number of slots.
+    pub(super) fn retry_after(&self) -> Duration {
+        let held = self.held.mean().unwrap_or(DEFAULT_HOLD_TIME);
+        hold_time::turn(held, self.queued_here(), self.max_concurrent).clamp(RETRY_MIN, RETRY_MAX)
+    }
+}

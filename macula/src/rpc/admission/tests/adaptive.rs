@@ -1,0 +1,53 @@
+//! An adaptive gate with real tasks. The simulation covers the limiter's decisions.
+
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout_at};
+
+use super::*;
+use crate::rpc::{CallControl, DeadlineBudget};
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Offers twice the capacity of a pool to method 1. The calls that are left keep running.
+async fn overload(gate: &Arc<Gate>) -> JoinSet<()> {
+    let (pool, mut calls) = (Arc::new(Semaphore::new(4)), JoinSet::new());
+    for _ in 0..3000 {
+        let (gate, pool, deadline) =
+            (Arc::clone(gate), Arc::clone(&pool), Instant::now() + TIMEOUT);
+        let call = async move {
+            let admission = gate.admit(|| (Flow { method: 1, ..Flow::default() }, TIMEOUT));
+            let Ok(mut permit) = admission.decided().await else { return };
+            permit.observe(1, &CallControl::new(DeadlineBudget::fixed(deadline)));
+            let _connection = pool.acquire().await;
+            sleep(Duration::from_millis(40)).await;
+            permit.complete();
+        };
+        calls.spawn(timeout_at(deadline, call).map(drop));
+        sleep(Duration::from_millis(5)).await;
+    }
+    calls
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_overloaded_method_is_limited_and_cancelled_calls_leak_nothing() {
+    let gate = Gate::adaptive(1024, 1024);
+    let mut calls = overload(&gate).await;
+    assert!(gate.adaptive_limit(1).is_some_and(|limit| limit < 16) && gate.is_congested());
+    assert_eq!(gate.adaptive_limit(2), None);
+    assert!(gate.queued() > 0);
+    calls.shutdown().await;
+    assert_eq!((gate.running(), gate.queued()), (0, 0));
+    sleep(10 * TIMEOUT).await;
+    let call = gate.admit(|| (Flow { method: 1, ..Flow::default() }, TIMEOUT));
+    assert!(matches!(call, Admission::Admitted(_)));
+    assert_eq!(gate.adaptive_limit(1), None, "the limit must be removed after the overload");
+}
+
+#[tokio::test(start_paused = true)]
+async fn static_gate_sets_no_limit() {
+    let gate = Gate::adaptive(1024, 1024);
+    gate.make_static();
+    let _calls = overload(&gate).await;
+    assert_eq!(gate.adaptive_limit(1), None);
+}

@@ -1,0 +1,186 @@
+//! Lets the application's closure pick among the candidates, with their current load and health.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use macula::directory::NodeView;
+use macula::identity::NodeId;
+use nebula_util::panics::panic_message;
+use tokio::time::Instant;
+
+use super::{Candidates, NoCandidates};
+use crate::client::calling_node::CallingNode;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::reply::NodeRef;
+use crate::cluster::live::{info, remote_load};
+use crate::cluster::logic::order::Candidate;
+use crate::cluster::{NodeInfo, Nodes};
+
+/// A closure that picks nodes.
+pub(crate) enum NodePicker<'a> {
+    Once(Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>),
+    Repeated(Box<RepeatedPick>),
+}
+
+/// A closure that picks one node, and picks again on failover.
+pub(crate) struct RepeatedPick {
+    choose: Box<dyn FnMut(Nodes) -> Option<NodeInfo> + Send>,
+    /// The nodes that it has picked in this round.
+    pub(crate) tried: Vec<NodeId>,
+    /// Whether the last pick left any candidate.
+    pub(crate) has_others: bool,
+}
+
+impl RepeatedPick {
+    pub(crate) fn new(choose: impl FnMut(Nodes) -> Option<NodeInfo> + Send + 'static) -> Box<Self> {
+        Box::new(Self { choose: Box::new(choose), tried: Vec::new(), has_others: false })
+    }
+
+    /// Offers the untried healthy nodes, and then all untried nodes.
+    fn pick(&mut self, mut offers: Vec<Offer>) -> Vec<NodeInfo> {
+        offers.retain(|offer| !self.tried.contains(&offer.info.id()));
+        let infos = |keep: fn(&&Offer) -> bool| {
+            Vec::from_iter(offers.iter().filter(keep).map(|offer| offer.info.clone()))
+        };
+        let (healthy, all) = (infos(|offer| offer.health == Health::Good), infos(|_| true));
+        let fallback = (healthy.len() < all.len()).then_some(all);
+        let sets = [healthy].into_iter().chain(fallback).filter(|set| !set.is_empty());
+        let chosen = sets.map(Nodes::new).find_map(&mut self.choose);
+        self.tried.extend(chosen.as_ref().map(NodeInfo::id));
+        self.has_others = offers.len() > 1;
+        Vec::from_iter(chosen)
+    }
+}
+
+/// A candidate as the closure sees it.
+struct Offer {
+    info: NodeInfo,
+    health: Health,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Health {
+    Good,
+    Ejected,
+    Unresponsive,
+}
+
+/// The snapshot for a closure that runs only once, and so cannot be asked about the healthy nodes
+/// first. Ejected nodes stay, because the closure may need one of them, but lose every comparison
+/// of load, CPU or memory. Unresponsive nodes are found only by lookups.
+fn single_snapshot(offers: Vec<Offer>) -> Nodes {
+    let (mut listed, mut unresponsive) = (Vec::new(), Vec::new());
+    for Offer { info, health } in offers {
+        match health {
+            Health::Good => listed.push(info),
+            Health::Ejected => listed.push(info.ejected()),
+            Health::Unresponsive => unresponsive.push(info),
+        }
+    }
+    Nodes::with_fallback(listed, unresponsive)
+}
+
+impl Candidates {
+    /// Runs the pick closure of a multicast call, if any. It sees all candidates, because hiding
+    /// one would lower a majority.
+    pub(crate) fn pick_targets(
+        found: Result<Self, NoCandidates>,
+        own_node: &CallingNode,
+        plan: &mut CallPlan,
+        pick: Option<NodePicker<'_>>,
+    ) -> Result<Self, NoCandidates> {
+        let Some(pick) = pick else { return found };
+        found?.pick_with(own_node, plan, |offers| {
+            let nodes = Nodes::new(offers.into_iter().map(|offer| offer.info).collect());
+            match pick {
+                NodePicker::Once(choose) => choose(nodes),
+                NodePicker::Repeated(mut pick) => Vec::from_iter((pick.choose)(nodes)),
+            }
+        })
+    }
+
+    /// Runs the pick closure of a unicast call. A closure that can run again is put into `kept`.
+    pub(crate) fn pick(
+        self,
+        own_node: &CallingNode,
+        plan: &mut CallPlan,
+        pick: NodePicker<'_>,
+        kept: &mut Option<Box<RepeatedPick>>,
+    ) -> Result<Self, NoCandidates> {
+        self.pick_with(own_node, plan, |offers| match pick {
+            NodePicker::Once(choose) => choose(single_snapshot(offers)),
+            NodePicker::Repeated(mut pick) => {
+                let chosen = pick.pick(offers);
+                *kept = Some(pick);
+                chosen
+            }
+        })
+    }
+
+    fn pick_with(
+        self,
+        own_node: &CallingNode,
+        plan: &mut CallPlan,
+        choose: impl FnOnce(Vec<Offer>) -> Vec<NodeInfo>,
+    ) -> Result<Self, NoCandidates> {
+        let offers = self.offers(own_node, plan);
+        let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| choose(offers))) {
+            Ok(chosen) => (chosen, "was not picked".to_owned()),
+            Err(panic) => {
+                let message = panic_message(panic);
+                (Vec::new(), format!("the `pick` closure panicked: {message}"))
+            }
+        };
+        let mut serving: BTreeMap<_, _> =
+            self.nodes.iter().map(|node| (node.id, Some(node))).collect();
+        let chosen = chosen.iter().filter_map(|info| serving.get_mut(&info.id())?.take().cloned());
+        let chosen: Vec<_> = chosen.collect();
+        plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
+        if chosen.is_empty() {
+            let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
+            return Err(NoCandidates::Final(self.nodes.iter().fold(plan.why(), why)));
+        }
+        Ok(Self { complete: self.complete, ..Self::from_nodes(own_node, chosen) })
+    }
+
+    /// Returns the candidates with their live load and their health.
+    fn offers(&self, own_node: &CallingNode, plan: &CallPlan) -> Vec<Offer> {
+        let (mesh, snapshot) = (&own_node.mesh, own_node.live.nodes());
+        let view = mesh.view();
+        let infos = self.nodes.iter().filter_map(|node| {
+            snapshot.get(node.id).or_else(|| unlisted(own_node, view.node(&node.id)?))
+        });
+        let Some(service) = plan.service().filter(|service| service.is_adaptive()) else {
+            return infos.map(|info| Offer { info, health: Health::Good }).collect();
+        };
+        let offer = |info: NodeInfo| {
+            let id = info.id();
+            let (load, suspect) = match info.is_self() {
+                true => (plan.local.as_ref().map_or(0, |it| it.load()).max(mesh.serving()), false),
+                false => {
+                    let peer = mesh.peer(&id);
+                    let own = peer.in_flight.max(service.in_flight(&id) as usize);
+                    (remote_load(mesh, &id, own, info.runtime()), peer.suspect)
+                }
+            };
+            let health = if suspect { Health::Unresponsive } else { Health::Good };
+            let candidate = Candidate { suspect, ..Candidate::new(id) };
+            (Offer { info: info.with_load(load), health }, candidate)
+        };
+        let (mut offers, mut candidates): (Vec<_>, Vec<_>) = infos.map(offer).unzip();
+        service.mark_failing(&mut candidates, Instant::now());
+        for (offer, candidate) in offers.iter_mut().zip(candidates) {
+            if candidate.suspect && offer.health == Health::Good {
+                offer.health = Health::Ejected;
+            }
+        }
+        offers
+    }
+}
+
+/// Returns the information on a node that is too new for the snapshot.
+fn unlisted(own_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
+    let record = known.record.as_ref()?;
+    Some(NodeInfo::new(info(&own_node.mesh, record, None)))
+}

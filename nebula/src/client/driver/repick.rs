@@ -1,0 +1,50 @@
+//! Runs a call's pick closure, and runs it again on failover if it allows that.
+
+use super::CallDriver;
+use crate::client::candidates::order::CandidateOrder;
+use crate::client::candidates::pick::NodePicker;
+use crate::client::candidates::{Candidates, NoCandidates};
+use crate::client::plan::TargetFilter;
+use crate::client::strategy::retry::{RetryFacts, may_retry};
+
+impl CallDriver {
+    /// Keeps the candidates that the closure picks, if there is one.
+    #[inline]
+    pub(super) fn pick(
+        &mut self,
+        found: Result<Candidates, NoCandidates>,
+        pick: Option<NodePicker<'_>>,
+    ) -> Result<Candidates, NoCandidates> {
+        match (pick, &self.own_node) {
+            (Some(pick), Some(own)) => found?.pick(own, &mut self.plan, pick, &mut self.repick),
+            _ => found,
+        }
+    }
+
+    /// Returns the closure for a new round over all providers, if it can run again.
+    pub(super) fn restart_pick(&mut self) -> Option<NodePicker<'static>> {
+        let mut pick = self.repick.take()?;
+        pick.tried.clear();
+        self.plan.targets = TargetFilter::PickPending;
+        Some(NodePicker::Repeated(pick))
+    }
+
+    /// Makes the closure's next choice the next candidate, if the call may be retried.
+    pub(super) fn pick_again_after(&mut self, failed: RetryFacts) {
+        let may_continue = may_retry(failed.executed, self.plan.idempotent);
+        let (Some(own_node), Some(pick)) = (&self.own_node, self.repick.take_if(|_| may_continue))
+        else {
+            return;
+        };
+        let picked = std::mem::replace(&mut self.plan.targets, TargetFilter::PickPending);
+        let found = Candidates::now(own_node, &self.plan);
+        match self.pick(found, Some(NodePicker::Repeated(pick))) {
+            Ok(next) => {
+                (self.candidates, self.order) = (next, Some(CandidateOrder::only(0)));
+                // The attempt that has failed is the first of this round.
+                self.failover.recount(2);
+            }
+            Err(_) => self.plan.targets = picked,
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Load and health of the instances of one service, as one calling node sees them.
+//!
+//! The table adjusts the candidates of a call before its policy orders them:
+//!
+//! - **Load** is this caller's calls in flight, plus the load of other callers that the instance
+//!   last reported.
+//! - An instance that **rejected** a call is deferred until its `retry_after`.
+//! - A preferred instance that is **congested** is deferred while another has clearly less load.
+//! - A **new** instance is deferred with a probability that falls to zero (slow start).
+//!
+//! It also compares the instances' rates of method errors: see [`InstanceTable::is_error_prone`].
+//!
+//! Limits: there is an entry for each instance that was ranked or called, until
+//! [`retain`](InstanceTable::retain) removes it.
+
+mod error_rate;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use rand::{Rng, RngExt};
+use tokio::time::Instant;
+
+use self::error_rate::ErrorRate;
+use super::order::Candidate;
+use crate::contract::policy::Policy;
+
+/// An instance is asked for its load at most this often, and its report expires after the TTL. An
+/// older report would keep callers away, and so prevent any reply from refreshing it.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+const REPORT_TTL: Duration = Duration::from_secs(2);
+/// The longest time for which a rejection defers an instance.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// A preferred instance may have this many calls more than its bound.
+const LOAD_MARGIN: u32 = 2;
+/// The duration of the slow start, and the share with which it begins.
+const SLOW_START: Duration = Duration::from_secs(10);
+const INITIAL_SHARE: f64 = 0.1;
+/// The most calls that leave a failing preferred instance to sample its peers, per interval.
+const MAX_EXPLORED: u32 = 16;
+const EXPLORATION_INTERVAL: Duration = Duration::from_secs(30);
+/// The number of peers with which an instance's error rate is compared.
+const MAX_PEERS: usize = 16;
+
+/// The load of an instance: its running and queued calls, and whether it falls behind.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct LoadReport {
+    pub(crate) calls: u32,
+    pub(crate) is_congested: bool,
+}
+
+/// What the ranking needs to know about a call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RankedCall {
+    pub(crate) policy: Policy,
+    /// Keep the candidates' load, which covers all services, because this call gets no reports.
+    pub(crate) uses_node_load: bool,
+    pub(crate) is_local_congested: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct InstanceTable {
+    instances: BTreeMap<NodeId, Instance>,
+    /// The start of the current exploration interval, and its calls so far.
+    explored: Option<(Instant, u32)>,
+}
+
+#[derive(Debug)]
+struct Instance {
+    first_seen: Instant,
+    in_flight: u32,
+    /// When a request last asked for the load.
+    asked: Option<Instant>,
+    /// The last report, without this caller's calls, and its time.
+    report: Option<(LoadReport, Instant)>,
+    /// The node runs a release that reports no load per service.
+    lacks_reports: bool,
+    busy_until: Option<Instant>,
+    errors: ErrorRate,
+}
+
+impl Instance {
+    fn report(&self, now: Instant) -> Option<LoadReport> {
+        self.report.filter(|(_, at)| now < *at + REPORT_TTL).map(|(report, _)| report)
+    }
+}
+
+impl InstanceTable {
+    fn entry(&mut self, node: &NodeId, now: Instant) -> &mut Instance {
+        self.instances.entry(*node).or_insert_with(|| Instance {
+            first_seen: now,
+            in_flight: 0,
+            asked: None,
+            report: None,
+            lacks_reports: false,
+            busy_until: None,
+            errors: ErrorRate::default(),
+        })
+    }
+
+    /// Records the start of an attempt. Returns whether it should ask for the load, if it `may_ask`.
+    pub(crate) fn begin(&mut self, node: &NodeId, now: Instant, may_ask: bool) -> bool {
+        let instance = self.entry(node, now);
+        instance.in_flight += 1;
+        let asks = may_ask && instance.asked.is_none_or(|at| now >= at + REPORT_INTERVAL);
+        if asks {
+            instance.asked = Some(now);
+        }
+        asks
+    }
+
+    /// Records the end of an attempt that started at `began`, and whether it was an error, if it
+    /// counts towards the error rate.
+    pub(crate) fn end(&mut self, node: &NodeId, began: Instant, is_error: Option<bool>) {
+        let Some(instance) = self.instances.get_mut(node) else { return };
+        instance.in_flight = instance.in_flight.saturating_sub(1);
+        if let Some(is_error) = is_error {
+            instance.errors.add(began, is_error);
+        }
+    }
+
+    /// Records successes that were counted elsewhere.
+    pub(crate) fn add_successes(&mut self, node: &NodeId, now: Instant, count: u32) {
+        self.entry(node, now).errors.add_successes(now, count);
+    }
+
+    /// Stores the answer to a request for the load, before that attempt [ends](Self::end). `None`
+    /// means that the reply had no report.
+    pub(crate) fn set_report(&mut self, node: &NodeId, now: Instant, report: Option<LoadReport>) {
+        let instance = self.entry(node, now);
+        let foreign = |report: LoadReport| report.calls.saturating_sub(instance.in_flight);
+        instance.report = report.map(|it| (LoadReport { calls: foreign(it), ..it }, now));
+        instance.lacks_reports = report.is_none();
+    }
+
+    /// Records that the instance rejected a call as overloaded.
+    pub(crate) fn set_busy(&mut self, node: &NodeId, now: Instant, retry_after: Duration) {
+        self.entry(node, now).busy_until = Some(now + retry_after.min(MAX_BACKOFF));
+    }
+
+    pub(crate) fn in_flight(&self, node: &NodeId) -> u32 {
+        self.instances.get(node).map_or(0, |instance| instance.in_flight)
+    }
+
+    /// Whether the instance's rate of method errors is far above that of its peers, beyond chance.
+    pub(crate) fn is_error_prone(&self, node: &NodeId, now: Instant) -> bool {
+        let own = self.errors(node, now);
+        own.may_be_outlier() && own.is_far_above(self.peer_errors(node, now))
+    }
+
+    /// Whether most calls of the instance fail, and too little is known of its peers to compare.
+    pub(crate) fn needs_exploration(&self, node: &NodeId, now: Instant) -> bool {
+        self.errors(node, now).is_mostly_errors()
+            && self.exploration(now).1 < MAX_EXPLORED
+            && !self.peer_errors(node, now).is_significant()
+    }
+
+    fn exploration(&self, now: Instant) -> (Instant, u32) {
+        self.explored.filter(|(since, _)| now < *since + EXPLORATION_INTERVAL).unwrap_or((now, 0))
+    }
+
+    fn errors(&self, node: &NodeId, now: Instant) -> ErrorRate {
+        self.instances.get(node).and_then(|it| it.errors.recent(now)).unwrap_or_default()
+    }
+
+    fn peer_errors(&self, node: &NodeId, now: Instant) -> ErrorRate {
+        let peers = self.instances.iter().filter(|(peer, _)| *peer != node);
+        peers.filter_map(|(_, peer)| peer.errors.recent(now)).take(MAX_PEERS).sum()
+    }
+
+    /// Sets the load of the remote candidates, and marks the candidates that are to be deferred.
+    pub(crate) fn adjust(
+        &mut self,
+        candidates: &mut [Candidate],
+        call: RankedCall,
+        now: Instant,
+        rng: &mut impl Rng,
+    ) {
+        if matches!(call.policy, Policy::Sticky(_) | Policy::Keyed(_)) {
+            return;
+        }
+        let mut congested = Vec::new();
+        for (at, candidate) in candidates.iter_mut().enumerate() {
+            let instance = self.entry(&candidate.node, now);
+            let report = instance.report(now);
+            if !candidate.itself && !call.uses_node_load && !instance.lacks_reports {
+                candidate.load = instance.in_flight.saturating_add(report.map_or(0, |it| it.calls));
+            }
+            candidate.deferred = instance.busy_until.is_some_and(|until| now < until);
+            let is_congested = report.is_some_and(|report| report.is_congested);
+            if is_congested || (candidate.itself && call.is_local_congested) {
+                congested.push(at);
+            }
+        }
+        match call.policy {
+            Policy::StickyBounded(_) => return bound_load(candidates),
+            Policy::RoundRobin | Policy::Random => return,
+            _ => {}
+        }
+        if congested.is_empty() {
+            self.slow_start(candidates, now, rng);
+        }
+        let is_preferred = |candidate: &Candidate| match call.policy {
+            Policy::LocalFirst => candidate.itself,
+            policy => policy == Policy::Closest,
+        };
+        let least = candidates.iter().filter(|it| it.is_available()).map(|it| it.load).min();
+        let bound = least.map_or(u32::MAX, |least| least.saturating_add(LOAD_MARGIN));
+        for (at, candidate) in candidates.iter_mut().enumerate() {
+            if is_preferred(candidate) && candidate.is_available() {
+                candidate.deferred = (candidate.load > bound && congested.contains(&at))
+                    || self.explore(&candidate.node, now);
+            }
+        }
+    }
+
+    /// Returns whether this call should sample a peer of the node, and counts it if so.
+    pub(crate) fn explore(&mut self, node: &NodeId, now: Instant) -> bool {
+        let explores = self.needs_exploration(node, now);
+        if explores {
+            let (since, calls) = self.exploration(now);
+            self.explored = Some((since, calls + 1));
+        }
+        explores
+    }
+
+    /// Defers remote candidates at random, the more often the newer they are than the oldest one.
+    fn slow_start(&self, candidates: &mut [Candidate], now: Instant, rng: &mut impl Rng) {
+        let age = |candidate: &Candidate| {
+            let since = self.instances.get(&candidate.node).map_or(now, |it| it.first_seen);
+            now.saturating_duration_since(since).min(SLOW_START)
+        };
+        let oldest = candidates.iter().filter(|it| it.is_available()).map(age).max();
+        for candidate in candidates.iter_mut().filter(|it| !it.itself && it.is_available()) {
+            let lag = oldest.unwrap_or_default().saturating_sub(age(candidate));
+            let probability = lag.div_duration_f64(SLOW_START) * (1.0 - INITIAL_SHARE);
+            candidate.deferred = !lag.is_zero() && rng.random_bool(probability);
+        }
+    }
+
+    /// Removes the nodes that have left the cluster.
+    pub(crate) fn retain(&mut self, alive: impl Fn(&NodeId) -> bool) {
+        self.instances.retain(|node, _| alive(node));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.instances.is_empty()
+    }
+}
+
+/// Defers the candidates with over 1.25 times the mean load, as in "Consistent hashing with bounded
+/// loads" (V. Mirrokni, M. Thorup and M. Zadimoghaddam, 2018).
+fn bound_load(candidates: &mut [Candidate]) {
+    let loads = candidates.iter().filter(|it| !it.suspect).map(|it| u64::from(it.load));
+    let (total, count) = loads.fold((0, 0), |(total, count), load| (total + load, count + 1));
+    let bound = (total * 5).div_ceil(4 * u64::max(count, 1)) + u64::from(LOAD_MARGIN);
+    for candidate in candidates {
+        candidate.deferred |= u64::from(candidate.load) >= bound;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! A service whose handlers wait for a connection pool, and a Poisson load generator.
+
+use std::future::pending;
+use std::ops::Range;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, ms};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until};
+
+#[service(global)]
+pub(super) trait Store {
+    #[api]
+    async fn query(&self) -> Result<(), String>;
+    #[api(idempotent)]
+    async fn read(&self) -> Result<(), String>;
+    #[api(timeout = "1s")]
+    async fn ping(&self);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fault {
+    Hung,
+    FailsFast,
+    Panics,
+    TenTimesSlower,
+    /// Every second call returns an error, after the usual time.
+    HalfErrors,
+}
+
+/// The size of a pool, and the mean time for which a call holds a connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    pub(super) pool: usize,
+    pub(super) millis: u64,
+    /// Whether the time varies by half in either direction.
+    pub(super) varies: bool,
+}
+
+impl Shape {
+    pub(super) const USUAL: Self = Self { pool: 10, millis: 200, varies: false };
+
+    /// Calls per second.
+    pub(super) fn capacity(self) -> f64 {
+        self.pool as f64 * 1000.0 / self.millis as f64
+    }
+}
+
+pub(super) struct Database {
+    shape: Shape,
+    pub(super) pool: Semaphore,
+    fault: Mutex<Option<Fault>>,
+    calls: AtomicUsize,
+}
+
+impl Database {
+    pub(super) fn new(shape: Shape) -> Arc<Self> {
+        let (pool, fault) = (Semaphore::new(shape.pool), Mutex::default());
+        Arc::new(Self { shape, pool, fault, calls: AtomicUsize::new(0) })
+    }
+
+    pub(super) fn set_fault(&self, fault: Option<Fault>) {
+        *self.fault.lock().unwrap() = fault;
+    }
+
+    /// Returns the number of calls since the last time.
+    pub(super) fn take_calls(&self) -> usize {
+        self.calls.swap(0, SeqCst)
+    }
+}
+
+impl Store for Database {
+    async fn query(&self) -> Result<(), String> {
+        let (number, fault) = (self.calls.fetch_add(1, SeqCst) as u64, *self.fault.lock().unwrap());
+        let Shape { millis, varies, .. } = self.shape;
+        let time = match fault {
+            Some(Fault::Hung) => pending().await,
+            Some(Fault::FailsFast) => return Err("connection refused".to_owned()),
+            // Unlike `panic!`, this prints nothing.
+            Some(Fault::Panics) => std::panic::resume_unwind(Box::new("broken")),
+            Some(Fault::TenTimesSlower) => millis * 10,
+            _ if varies => StdRng::seed_from_u64(number).random_range(millis / 2..=millis * 3 / 2),
+            _ => millis,
+        };
+        let _connection = self.pool.acquire().await;
+        sleep(ms(time)).await;
+        match fault == Some(Fault::HalfErrors) && number % 2 == 0 {
+            true => Err("not found".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    async fn read(&self) -> Result<(), String> {
+        self.query().await
+    }
+
+    async fn ping(&self) {}
+}
+
+/// Starts the nodes `db-0` and so on, and the node `web`, which serves nothing.
+pub(super) async fn start(
+    cluster: &mut Cluster,
+    count: usize,
+    shape: Shape,
+) -> (Vec<TestNode>, Vec<Arc<Database>>, TestNode) {
+    let (mut nodes, databases) =
+        (Vec::new(), Vec::from_iter((0..count).map(|_| Database::new(shape))));
+    for (number, database) in databases.iter().enumerate() {
+        nodes.push(cluster.node(format!("db-{number}")).serve(database.clone()).start().await);
+    }
+    let web = cluster.node("web").start().await;
+    cluster.settle().await;
+    (nodes, databases, web)
+}
+
+/// The calls of one run.
+pub(super) struct Calls(Vec<Record>);
+
+struct Record {
+    /// Seconds since the start of the run.
+    began: f64,
+    took: Duration,
+    succeeded: bool,
+}
+
+/// Starts `rate` calls per second for `seconds`, however slow they are.
+pub(super) async fn offer<F>(seed: u64, rate: f64, seconds: f64, call: impl Fn() -> F) -> Calls
+where
+    F: Future<Output = bool> + Send + 'static,
+{
+    let (mut rng, start, mut began) = (StdRng::seed_from_u64(seed), Instant::now(), 0.0);
+    let mut calls = Vec::new();
+    while began < seconds {
+        sleep_until(start + Duration::from_secs_f64(began)).await;
+        let (call, since) = (call(), Instant::now());
+        calls.push(tokio::spawn(async move {
+            let succeeded = call.await;
+            Record { began, took: since.elapsed(), succeeded }
+        }));
+        began -= (1.0 - rng.random::<f64>()).ln() / rate;
+    }
+    Calls(join_all(calls).await.into_iter().map(Result::unwrap).collect())
+}
+
+/// Calls `query` with this client.
+pub(super) fn query(store: &StoreClient) -> impl Future<Output = bool> + use<> {
+    let store = store.clone();
+    async move { store.query().await.is_ok() }
+}
+
+impl Calls {
+    fn within(&self, seconds: Range<f64>) -> impl Iterator<Item = &Record> {
+        self.0.iter().filter(move |call| seconds.contains(&call.began))
+    }
+
+    /// The share of successes among the calls that began at or after this second.
+    pub(super) fn success_rate(&self, from: f64) -> f64 {
+        let successes = self.within(from..f64::MAX).filter(|call| call.succeeded).count();
+        successes as f64 / self.within(from..f64::MAX).count() as f64
+    }
+
+    /// Successes per second.
+    pub(super) fn goodput(&self, seconds: Range<f64>) -> f64 {
+        let length = seconds.end - seconds.start;
+        self.within(seconds).filter(|call| call.succeeded).count() as f64 / length
+    }
+
+    /// The median time after which calls failed, from this second.
+    pub(super) fn time_to_fail(&self, from: f64) -> Duration {
+        let failures = self.within(from..f64::MAX).filter(|call| !call.succeeded);
+        percentile(failures.map(|call| call.took).collect(), 50)
+    }
+
+    /// A percentile of the latency of successes that began at or after this second.
+    pub(super) fn latency(&self, from: f64, percent: usize) -> Duration {
+        let successes = self.within(from..f64::MAX).filter(|call| call.succeeded);
+        percentile(successes.map(|call| call.took).collect(), percent)
+    }
+}
+
+fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
+    times.sort_unstable();
+    times.get(times.len() * percent / 100).copied().unwrap_or(Duration::MAX)
+}
+
+/// Fails if any case of a sweep has missed its target, and lists those.
+pub(super) fn assert_none_missed(misses: &[String], cases: usize) {
+    println!("{} of {cases} cases missed their target", misses.len());
+    assert!(misses.is_empty(), "{}", misses.join("\n"));
+}

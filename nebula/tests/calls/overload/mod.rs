@@ -1,0 +1,9 @@
+//! Overload and bad nodes with default settings, under open-loop load in virtual time.
+
+mod bad_nodes;
+mod fixture;
+mod goodput;
+mod isolation;
+mod locality;
+mod picking;
+mod unaffected;
