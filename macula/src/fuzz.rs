@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::directory::facts::{LoadReportBatchEntry, decode_batch, encode_batch};
+use crate::directory::facts::{LoadReportBatchEntry, decode_batch, decode_broadcast, encode_batch};
 use crate::directory::record::{MethodRecord, NodeRecord, ServiceRecord, SignedRecord};
 use crate::directory::replica::{
     DirectoryReplica, NodeRecordVersion, decode_digest, encode_digest,
@@ -315,6 +315,7 @@ fn digests() -> Vec<Vec<u8>> {
 }
 
 fn facts(bytes: &[u8]) {
+    let _ = decode_broadcast(bytes);
     if let Ok(batch) = decode_batch(bytes) {
         assert!(batch.iter().all(|entry| entry.bytes.len() <= 192));
     }

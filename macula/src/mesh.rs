@@ -5,6 +5,7 @@ mod builder;
 mod calls;
 pub(crate) mod connections;
 mod directory_sync;
+pub(crate) mod fact_broadcast;
 mod hidden;
 mod hole_punching;
 mod join;
@@ -310,6 +311,7 @@ pub(crate) struct ClusterState {
     pub(crate) own: SignedRecord,
     pub(crate) replica: DirectoryReplica,
     pub(crate) facts: LoadReportTable,
+    pub(crate) broadcasts: LoadReportTable,
     /// The live members other than this node.
     pub(crate) alive: BTreeMap<NodeId, Member>,
     /// Nodes whose changes are not in the view yet, and the events to send when they are.
@@ -328,7 +330,9 @@ impl ClusterState {
             replica.insert(own.clone(), now.into_std());
         }
         let facts = LoadReportTable::new(me, own.record().incarnation);
+        let broadcasts = LoadReportTable::new(me, own.record().incarnation)
+            .with_max_bytes(fact_broadcast::MAX_BROADCAST_BYTES);
         let (alive, stale) = (BTreeMap::new(), BTreeSet::from([me]));
-        Self { own, replica, facts, alive, stale, events: Vec::new(), changed: now }
+        Self { own, replica, facts, broadcasts, alive, stale, events: Vec::new(), changed: now }
     }
 }

@@ -12,6 +12,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use crate::cli::CallCommand;
 use crate::error::{CommandError, CommandResult, command_error};
 use crate::inspect::not_served;
+use crate::multicast;
 use crate::output::{self, Output};
 
 pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
@@ -50,7 +51,19 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     if let Some(selector) = &call.on {
         request = request.on(selector.clone());
     }
-    if !method.is_some_and(|method| method.returns_stream) {
+    let returns_stream = method.is_some_and(|method| method.returns_stream);
+    if call.multicast.is_multicast() && returns_stream {
+        let advice =
+            "cannot call a method that returns a stream on many nodes; select one with `--on`";
+        return Err(CommandError::Usage(advice.to_owned()));
+    }
+    if call.multicast.dry_run {
+        return multicast::dry_run(&request, &call.multicast, output);
+    }
+    if call.multicast.is_multicast() {
+        return multicast::call(request, &call.multicast, output).await;
+    }
+    if !returns_stream {
         return output::json_text(request.await.map_err(command_error)?.get(), output);
     }
     if let Some(idle) = method.and_then(|method| method.idle) {

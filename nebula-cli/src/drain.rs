@@ -1,7 +1,9 @@
 //! Commands that change the expected state of a node: `drain`, `resume` and `forget`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use nebula::diagnostics::is_internal_service;
 use nebula::{CallError, Node, NodeInfo};
 use serde_json::json;
@@ -21,16 +23,58 @@ pub(crate) async fn drain(
     options: &cli::DrainCommand,
     output: Output,
 ) -> CommandResult {
-    let other = find(node, &options.node)?;
+    let selected = select(node, &options.nodes)?;
     if !options.force {
-        let only_here = only_served_by(node, &other).await;
+        let only_here = only_served_by(node, &selected).await;
         if !only_here.is_empty() {
-            let (name, services) = (other.name(), join_limited(&only_here, 8));
-            let text = format!("only {name} serves {services}; add `--force` to drain it anyway");
+            let names = join_limited(&Vec::from_iter(selected.iter().map(NodeInfo::name)), 8);
+            let (serves, it) =
+                if selected.len() == 1 { ("serves", "it") } else { ("serve", "them") };
+            let services = join_limited(&only_here, 8);
+            let text =
+                format!("only {names} {serves} {services}; add `--force` to drain {it} anyway");
             return Err(CommandError::NotRun(text));
         }
     }
-    let busy = node.cluster().drain(other.id(), options.timeout).await.map_err(admin_error)?;
+    change_each(node, &selected, true, async |other| {
+        drain_one(node, other, options.timeout, output).await
+    })
+    .await
+}
+
+/// Changes the nodes one by one, and stops at the first failure.
+async fn change_each(
+    node: &Node,
+    selected: &[NodeInfo],
+    is_drained: bool,
+    change: impl AsyncFn(&NodeInfo) -> CommandResult,
+) -> CommandResult {
+    for (done, other) in selected.iter().enumerate() {
+        match change(other).await {
+            Ok(()) | Err(CommandError::BrokenPipe) => {}
+            Err(error) if done == 0 => return Err(error),
+            Err(error) => {
+                error.print();
+                let text = format!(
+                    "stopped at {}, after {done} of {} nodes",
+                    other.name(),
+                    selected.len()
+                );
+                return Err(CommandError::Partial(text));
+            }
+        }
+    }
+    join_all(selected.iter().map(|other| wait_until_shown(node, other, is_drained))).await;
+    Ok(())
+}
+
+async fn drain_one(
+    node: &Node,
+    other: &NodeInfo,
+    limit: Duration,
+    output: Output,
+) -> CommandResult {
+    let busy = node.cluster().drain(other.id(), limit).await.map_err(admin_error)?;
     if !busy.is_empty() {
         let (name, busy) = (other.name(), join_limited(&busy, 8));
         let text = format!(
@@ -39,7 +83,6 @@ pub(crate) async fn drain(
         );
         return Err(CommandError::Failed(text));
     }
-    wait_until_shown(node, &other, true).await;
     print(other.name(), "drained", output)
 }
 
@@ -55,25 +98,36 @@ async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
     let _ = timeout(Duration::from_secs(4), shown).await;
 }
 
-/// The services that have no other provider or standby.
-async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
+/// The services that have no provider or standby on another node.
+async fn only_served_by(node: &Node, selected: &[NodeInfo]) -> Vec<String> {
+    let is_selected = |id| selected.iter().any(|other| other.id() == id);
     let is_alone =
-        |name: &&str| node.cluster().instances(name).iter().all(|one| one.node == other.id());
-    let services = other.services().filter(|name| !is_internal_service(name));
+        |name: &&str| node.cluster().instances(name).iter().all(|one| is_selected(one.node));
+    let services = BTreeSet::from_iter(selected.iter().flat_map(NodeInfo::services));
+    let services = services.into_iter().filter(|name| !is_internal_service(name));
     let mut services: Vec<_> = services.filter(is_alone).map(str::to_owned).collect();
     if !services.is_empty() {
         let responses = query_all(node).await;
-        let all = reports(&responses).into_iter().flat_map(|(_, report)| &report.services);
+        let mut others = reports(&responses);
+        others.retain(|(name, _)| selected.iter().all(|other| other.name() != *name));
+        let all = others.into_iter().flat_map(|(_, report)| &report.services);
         let standing_by: Vec<_> = all.filter(|service| service.state == "stands by").collect();
         services.retain(|name| standing_by.iter().all(|service| service.name != *name));
     }
     services
 }
 
-pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandResult {
-    let other = find(node, name)?;
+pub(crate) async fn resume(
+    node: &Node,
+    nodes: &cli::NodeSelection,
+    output: Output,
+) -> CommandResult {
+    let selected = select(node, nodes)?;
+    change_each(node, &selected, false, async |other| resume_one(node, other, output).await).await
+}
+
+async fn resume_one(node: &Node, other: &NodeInfo, output: Output) -> CommandResult {
     let failures = node.cluster().resume(other.id()).await.map_err(admin_error)?;
-    wait_until_shown(node, &other, false).await;
     match failures.is_empty() {
         true => print(other.name(), "up", output),
         false => Err(CommandError::Failed(format!(
@@ -135,6 +189,21 @@ fn print(name: &str, state: &str, output: Output) -> CommandResult {
     match output {
         Output::Json => output::json(&json!({ "name": name, "state": state }), output),
         Output::Table => output::line(&output::escaped(&format!("{name} is {state}"))),
+    }
+}
+
+/// Returns the named node, or the live nodes that match the selector, sorted by name.
+fn select(node: &Node, nodes: &cli::NodeSelection) -> Result<Vec<NodeInfo>, CommandError> {
+    let Some(selector) = &nodes.on else {
+        return Ok(vec![find(node, nodes.node.as_deref().unwrap_or_default())?]);
+    };
+    let mut matching = others(node);
+    matching.retain(|other| other.matches(selector));
+    match matching.is_empty() {
+        true => Err(CommandError::NotRun(format!(
+            "no live node matches `{selector}`; see `nebula nodes`"
+        ))),
+        false => Ok(matching),
     }
 }
 

@@ -15,6 +15,8 @@ pub(crate) enum CommandError {
     NotRun(String),
     /// The method ran, or may have run.
     MayHaveRun(String),
+    /// The command succeeded on some nodes only.
+    Partial(String),
     /// `lock` did not acquire its lock, or its child process exited with this status.
     Status(u8),
     /// The reader of stdout is gone (broken pipe).
@@ -33,6 +35,7 @@ impl CommandError {
             Self::NoNodeFound(_) => 3,
             Self::NotRun(_) => 4,
             Self::MayHaveRun(_) => 5,
+            Self::Partial(_) => 6,
             Self::Status(status) => *status,
         }
     }
@@ -43,6 +46,7 @@ impl CommandError {
             | Self::Usage(text)
             | Self::NoNodeFound(text)
             | Self::NotRun(text)
+            | Self::Partial(text)
             | Self::MayHaveRun(text) => Some(text),
             Self::Status(_) | Self::BrokenPipe => None,
         }

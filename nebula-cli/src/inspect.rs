@@ -46,13 +46,15 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     if output == Output::Json {
         return output::json(&json!(nodes), output);
     }
-    let headings = [
+    let mut headings = vec![
         "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
         "QUEUED", "P99", "UP", "VERSION",
     ];
-    let optional =
-        ["VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "CALLS/S", "FAILED/S"];
-    let cells = |node: &NodeRow| headings.map(|heading| node.cell(heading)).to_vec();
+    let optional = [
+        "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "GAUGES", "CALLS/S", "FAILED/S",
+    ];
+    headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
+    let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();
     output::table(&headings, &optional, nodes.iter().map(cells))?;
     let gone = nodes.iter().filter(|node| !node.is_live() && !node.services.is_empty());
     for node in gone.take(MAX_NOTES) {

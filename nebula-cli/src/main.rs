@@ -19,6 +19,7 @@ mod jobs;
 mod keys;
 mod locate;
 mod lock;
+mod multicast;
 mod output;
 mod routes;
 mod rows;
@@ -117,7 +118,9 @@ async fn dispatch(
         CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         CliCommand::Routes { .. } => routes::routes(node, output),
         CliCommand::Describe { service } => inspect::describe(node, service, output).await,
-        CliCommand::Why { method, exit_zero } => why::why(node, method, *exit_zero, output).await,
+        CliCommand::Why { method, on, exit_zero } => {
+            why::why(node, method, on.as_ref(), *exit_zero, output).await
+        }
         CliCommand::Call(call) => call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {
             events::follow(node, name, key.as_deref(), output).await
@@ -131,7 +134,7 @@ async fn dispatch(
             inspect::history(node, about.as_deref(), *since, output).await
         }
         CliCommand::Drain(options) => drain::drain(node, options, output).await,
-        CliCommand::Resume { node: name } => drain::resume(node, name, output).await,
+        CliCommand::Resume(nodes) => drain::resume(node, nodes, output).await,
         CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
@@ -157,12 +160,12 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         // Ctrl-c is the normal way to exit these commands.
         CliCommand::Events { name: Some(_), .. } | CliCommand::Dashboard(_) => Ok(()),
         CliCommand::Routes { watch: true } | CliCommand::Top if output == Output::Table => Ok(()),
-        CliCommand::Call(_) => {
+        CliCommand::Call(call) if !call.multicast.dry_run => {
             Err(CommandError::MayHaveRun("interrupted; the method may have run".to_owned()))
         }
         CliCommand::Voters { command: Some(_) }
         | CliCommand::Drain(_)
-        | CliCommand::Resume { .. }
+        | CliCommand::Resume(_)
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "interrupted; the change may still take effect".to_owned(),
         )),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nebula::diagnostics::IncidentKind;
-use nebula::{CallError, Node};
+use nebula::{CallError, Node, Selector};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -42,6 +42,7 @@ pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<Com
 pub(crate) async fn why(
     node: &Node,
     method: &MethodName,
+    on: Option<&Selector>,
     exit_zero: bool,
     output: Output,
 ) -> CommandResult {
@@ -51,7 +52,13 @@ pub(crate) async fn why(
     let responses = responses.unwrap_or_default();
     let (mut eligible, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     let stays_here = is_keyed_and_imported(node, &method.service).await;
-    for (other, reason) in node.why(&method.service, &method.method).nodes() {
+    let report = match on {
+        Some(selector) => {
+            node.call_raw(&method.service, &method.method, json!([])).on(selector).why()
+        }
+        None => node.why(&method.service, &method.method),
+    };
+    for (other, reason) in report.nodes() {
         // A bridge is listed as `bridge-1 → hq`.
         if let Some((_, clusters)) = other.split_once(" → ").filter(|_| stays_here) {
             let cluster = clusters.split(',').next().unwrap_or(clusters);

@@ -42,8 +42,12 @@ pub use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 pub use crate::client::error::attempt_log::AttemptLog;
 pub use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 pub use crate::client::error::fanout_error::{FirstError, QuorumError};
+pub use crate::client::fanout::agreed::Agreed;
 pub use crate::client::fanout::all::All;
+pub use crate::client::fanout::multicast::Multicast;
 pub use crate::client::fanout::quorum::{First, Quorum};
+pub use crate::client::fanout::rolling::{Rolling, RollingError};
+pub use crate::client::fanout::scatter::scatter;
 pub use crate::client::future::Unicast;
 pub use crate::client::key::{
     ChoosesNodes, EXCLUSIVE_METADATA, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key,
@@ -53,6 +57,7 @@ pub use crate::client::options::Options;
 pub use crate::client::raw::RawCall;
 pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
 pub use crate::client::stored::{StoreError, StoredCall};
+pub use crate::client::strategy::agreement::{Agreement, AgreementError, Answers};
 pub use crate::client::strategy::threshold::{
     AnyTarget, AtLeast, AvailableMajority, Configured, Majority, PickedTarget, Threshold, at_least,
     available_majority, majority,

@@ -50,6 +50,7 @@
 //! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
 //! | serve a trait that I already have | [`#[service(transparent)]`](macro@service), [`RemoteError`] | [Bring your own trait](guide::your_own_trait) |
 //! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
+//! | roll out a change, or route by my own metrics | [`call::Rolling`], [`call::scatter`], [`Node::gauge`], [`Routing`] | [Cluster-wide operations](guide::cluster_wide) |
 //! | stay up under load | [`Priority`], [`Policy`] | [Overload](guide::overload) |
 //! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
@@ -179,6 +180,7 @@ pub use nodes::{
     BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
     VersionRequirement,
 };
+pub use nodes::{Gauge, Routing, Score, Share};
 pub use payload::method::Idempotent;
 pub use payload::streams::incoming::Incoming;
 pub use registry::Registry;
@@ -251,6 +253,8 @@ mod pages {
     struct YourOwnTrait;
     #[doc = include_str!("../../docs/guide/calls.md")]
     struct Calls;
+    #[doc = include_str!("../../docs/guide/cluster-wide.md")]
+    struct ClusterWide;
     #[doc = include_str!("../../docs/guide/command-line.md")]
     struct CommandLine;
     #[doc = include_str!("../../docs/guide/configuration.md")]

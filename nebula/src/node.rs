@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod drain_guard;
 pub(crate) mod history;
 mod routes;
+mod routing;
 pub(crate) mod signals;
 mod wait;
 

@@ -17,9 +17,12 @@
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
+pub use crate::cluster::gauge::{Gauge, GaugeError};
 pub use crate::cluster::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
 };
+pub use crate::cluster::logic::gauges::GaugeValues;
+pub use crate::cluster::routing::{Routing, Score, Share, ShareError};
 pub use crate::cluster::{
     BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
     Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime, Selector,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
 
-use serde::de::{DeserializeOwned, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -164,8 +164,8 @@ pub(crate) fn encode_list<T: Serialize>(
 }
 
 /// Decodes at most `most` entries that take at least `min_bytes` each.
-pub(crate) fn decode_list<T: DeserializeOwned>(
-    bytes: &[u8],
+pub(crate) fn decode_list<'a, T: Deserialize<'a>>(
+    bytes: &'a [u8],
     min_bytes: usize,
     most: usize,
 ) -> Result<Vec<T>, ListCodecError> {

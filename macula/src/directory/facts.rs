@@ -36,6 +36,7 @@ const MIN_ENTRY_BYTES: usize = 36;
 pub(crate) struct LoadReportTable {
     node: NodeId,
     incarnation: u64,
+    max_bytes: usize,
     own: Option<StoredLoadReport>,
     others: BTreeMap<NodeId, StoredLoadReport>,
 }
@@ -75,7 +76,12 @@ impl LoadReportTable {
     /// Creates an empty table. `incarnation` is that of the local record. It increases at every
     /// node start, so facts from this run supersede those from the previous run.
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
-        Self { node, incarnation, own: None, others: BTreeMap::new() }
+        Self { node, incarnation, max_bytes: MAX_FACT_BYTES, own: None, others: BTreeMap::new() }
+    }
+
+    /// Sets another limit than [`MAX_FACT_BYTES`].
+    pub(crate) fn with_max_bytes(self, max_bytes: usize) -> Self {
+        Self { max_bytes, ..self }
     }
 
     /// Replaces the local node's fact.
@@ -83,7 +89,7 @@ impl LoadReportTable {
     /// # Errors
     /// Returns the bytes if they exceed [`MAX_FACT_BYTES`]. The previous fact is kept.
     pub(crate) fn set_own(&mut self, bytes: Bytes, now: Instant) -> Result<(), Bytes> {
-        if bytes.len() > MAX_FACT_BYTES {
+        if bytes.len() > self.max_bytes {
             return Err(bytes);
         }
         let incarnation = self.incarnation;
@@ -100,7 +106,7 @@ impl LoadReportTable {
         let mut purged = false;
         for entry in entries {
             let row = StoredLoadReport::received(&entry, now);
-            if entry.node == self.node || row.age > MAX_AGE || row.bytes.len() > MAX_FACT_BYTES {
+            if entry.node == self.node || row.age > MAX_AGE || row.bytes.len() > self.max_bytes {
                 continue;
             }
             if let Some(known) = self.others.get_mut(&entry.node) {
@@ -207,7 +213,7 @@ impl StoredLoadReport {
 
 impl LoadReportBatchEntry {
     /// Returns the size of this entry in a batch.
-    fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         let integers = [self.incarnation, self.seq, self.age_ms.into(), self.bytes.len() as u64];
         32 + integers.map(varint_len).iter().sum::<usize>() + self.bytes.len()
     }
@@ -233,6 +239,23 @@ pub(crate) fn encode_batch(batch: &[LoadReportBatchEntry]) -> Result<Vec<u8>, Li
 /// The bytes are not a batch, or it exceeds these limits.
 pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Vec<LoadReportBatchEntry>, ListCodecError> {
     decode_list(bytes, MIN_ENTRY_BYTES, MAX_BATCH_ENTRIES)
+}
+
+/// Like [`decode_batch`], for broadcast facts, whose size only the table limits.
+///
+/// # Errors
+/// The bytes are not a batch, or it has too many entries.
+pub(crate) fn decode_broadcast(bytes: &[u8]) -> Result<Vec<LoadReportBatchEntry>, ListCodecError> {
+    let entries: Vec<(NodeId, u64, u64, u32, &[u8])> =
+        decode_list(bytes, MIN_ENTRY_BYTES, MAX_BATCH_ENTRIES)?;
+    let entry = |(node, incarnation, seq, age_ms, bytes)| LoadReportBatchEntry {
+        node,
+        incarnation,
+        seq,
+        age_ms,
+        bytes: Bytes::copy_from_slice(bytes),
+    };
+    Ok(entries.into_iter().map(entry).collect())
 }
 
 /// Length-prefixed encoding of a blob.
@@ -485,6 +508,7 @@ mod tests {
             if budget >= 40 + own {
                 prop_assert_eq!(batch.first().map(|entry| entry.node), Some(id(0)));
             }
+            prop_assert_eq!(&decode_broadcast(&bytes).unwrap(), &batch);
             prop_assert_eq!(decode_batch(&bytes), Ok(batch));
         }
 
@@ -524,6 +548,7 @@ mod tests {
 
         #[test]
         fn decode_batch_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+            let _ = decode_broadcast(&bytes);
             if let Ok(batch) = decode_batch(&bytes) {
                 let facts = merged(batch, origin());
                 prop_assert!(facts.others.len() <= bytes.len() / MIN_ENTRY_BYTES);

@@ -262,10 +262,11 @@ impl MeshInner {
         self.close_unused();
         self.send_keep_alives();
         let me = self.me().id;
-        let ClusterState { replica, facts, alive, .. } = &mut *self.state();
+        let ClusterState { replica, facts, broadcasts, alive, .. } = &mut *self.state();
         let lives = |node: &NodeId| *node == me || alive.contains_key(node);
         replica.expire(lives, Instant::now().into_std());
         facts.retain(lives);
+        broadcasts.retain(lives);
     }
 
     /// Runs once per round: compares with one peer, sends facts, and removes dead nodes.

@@ -15,6 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::MeshInner;
+use super::fact_broadcast::BROADCAST;
 use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_FACT_BYTES, encode_batch};
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput, MembershipOutput, read_members};
@@ -152,7 +153,11 @@ impl ControlMessageHandler for MemberMessageHandler {
         }
     }
 
-    fn datagram(&self, _: &Arc<Channel>, _: Bytes) {}
+    fn datagram(&self, _: &Arc<Channel>, datagram: Bytes) {
+        if let Some((&BROADCAST, facts)) = datagram.split_first() {
+            self.0.on_broadcast(facts);
+        }
+    }
 
     fn closed(&self, channel: &Arc<Channel>) {
         self.0.remove_channel(channel);
@@ -191,6 +196,8 @@ impl MeshInner {
             let now = Instant::now().into_std();
             let reports = inner.state().facts.batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
             let reports = encode_batch(&reports).unwrap_or_default();
+            // First, so that they have usually arrived when the load reports do.
+            inner.send_broadcasts(&link);
             // If the link closes in the meantime, these messages are not needed.
             let _ = link.send(Message::Members(table));
             let _ = link.send(Message::LoadReports(reports.into()));

@@ -38,6 +38,8 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
                 "Call a node with the tag `db`, with a timeout",
                 "nebula call Users.find 42 --on '&db' --timeout 2s",
             ),
+            ("Compare the versions of all nodes", "nebula call Admin.version --all"),
+            ("Reload two nodes at a time", "nebula call Admin.reload --batch 2"),
             ("Call an actor of a keyed service", "nebula call Cart.add tea --key ada"),
         ],
         "nebula events" => &[
@@ -110,7 +112,10 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
                 "nebula lock backup --no-wait --at-least 1m -- ./backup",
             ),
         ],
-        "nebula drain" => &[("Drain a node before maintenance", "nebula drain db-2 --timeout 2m")],
+        "nebula drain" => &[
+            ("Drain a node before maintenance", "nebula drain db-2 --timeout 2m"),
+            ("Drain a whole rack", "nebula drain --on '&rack-2'"),
+        ],
         "nebula resume" => &[("Return a node to service after maintenance", "nebula resume db-2")],
         "nebula forget" => &[("Forget two decommissioned nodes", "nebula forget db-3 db-4")],
         "nebula context" => &[

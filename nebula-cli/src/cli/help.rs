@@ -31,6 +31,7 @@ const EXIT_STATUS: &str = "  \
   3   No node was found
   4   The command failed or was interrupted, and no method ran
   5   The command failed or was interrupted, and the method ran or may have run
+  6   A command for many nodes succeeded on some of them only
   75  `lock`: the lock is already held";
 
 const FOOTER: &str = "\

@@ -3,6 +3,7 @@
 
 mod examples;
 mod help;
+mod multicast;
 mod servers;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::{ArgValueCandidates as Names, Shell};
 
 pub(crate) use self::help::command;
+pub(crate) use self::multicast::{MulticastOptions, QuorumSize};
 pub(crate) use self::servers::{DashboardCommand, GatewayCommand, NodeOptions, RelayCommand};
 pub(crate) use self::values::{MethodName, context_name, realm, seed};
 use self::values::{connect_timeout, duration, method, seconds};
@@ -106,6 +108,9 @@ pub(crate) enum CliCommand {
         /// Service and method, such as `Users.find`
         #[arg(value_parser = method, add = Names::new(complete::methods))]
         method: MethodName,
+        /// Explain a call with this selector, such as `&db`
+        #[arg(long, value_name = "SELECTOR")]
+        on: Option<nebula::Selector>,
         /// Exit with 0 instead of 4 if no node serves the method
         #[arg(long, env = "NEBULA_WHY_EXIT_ZERO", value_parser = FalseyValueParser::new())]
         exit_zero: bool,
@@ -114,6 +119,9 @@ pub(crate) enum CliCommand {
     ///
     /// Each argument is parsed as JSON, or else taken as a string. A streaming response is printed
     /// as one line per item. The server must be built with the `json` Cargo feature.
+    ///
+    /// On many nodes, equal results are grouped, and JSON has one line per node. The exit status is
+    /// 0 if all nodes succeeded, or the first or the quorum did, and 6 if only some did.
     Call(CallCommand),
     /// List event types, or follow the events of one type
     Events {
@@ -166,11 +174,7 @@ pub(crate) enum CliCommand {
     /// Move calls and singletons off a node
     Drain(DrainCommand),
     /// Return a drained node to service
-    Resume {
-        /// Node name or id
-        #[arg(add = Names::new(complete::nodes))]
-        node: String,
-    },
+    Resume(NodeSelection),
     /// Stop reporting lost nodes that will not return
     ///
     /// Fails if the node responds. If an unresponsive node is still a member of the cluster, waits
@@ -244,6 +248,8 @@ pub(crate) struct CallCommand {
     /// Key of the actor to call, if the service is keyed
     #[arg(long, conflicts_with = "on")]
     pub(crate) key: Option<String>,
+    #[command(flatten)]
+    pub(crate) multicast: MulticastOptions,
 }
 
 #[derive(Args, Debug)]
@@ -310,10 +316,19 @@ pub(crate) struct LockCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct DrainCommand {
+pub(crate) struct NodeSelection {
     /// Node name or id
-    #[arg(add = Names::new(complete::nodes))]
-    pub(crate) node: String,
+    #[arg(add = Names::new(complete::nodes), required_unless_present = "on")]
+    pub(crate) node: Option<String>,
+    /// Instead of one node, every node that matches this selector, such as `&rack-2`, one by one
+    #[arg(long, value_name = "SELECTOR", conflicts_with = "node")]
+    pub(crate) on: Option<nebula::Selector>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DrainCommand {
+    #[command(flatten)]
+    pub(crate) nodes: NodeSelection,
     /// Maximum time to wait for calls in flight, such as `90s` or `15m`
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,

@@ -1,5 +1,6 @@
 //! Rows for live and departed nodes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,6 +31,11 @@ pub(crate) struct NodeRow {
     pub(crate) roles: Vec<ClusterRole>,
     /// Time since the node was lost or left.
     pub(crate) gone_seconds: Option<u64>,
+    /// The application's gauges, unless they are stale.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) gauges: BTreeMap<String, f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gauges_age_ms: Option<u64>,
     #[serde(flatten)]
     pub(crate) metrics: Option<NodeMetrics>,
 }
@@ -142,6 +148,8 @@ impl NodeRow {
             reach: if node.needs_relay() { NodeAccess::Relayed } else { NodeAccess::Direct },
             roles: roles(node.is_relay(), is_voter),
             gone_seconds: None,
+            gauges: node.gauges().iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+            gauges_age_ms: node.gauges().age().map(|age| micros(age) / 1000),
             metrics,
         }
     }
@@ -163,6 +171,8 @@ impl NodeRow {
             reach: if node.needed_relay { NodeAccess::Relayed } else { NodeAccess::Direct },
             roles: roles(node.was_relay, node.was_voter),
             gone_seconds: Some(node.ago.as_secs()),
+            gauges: BTreeMap::new(),
+            gauges_age_ms: None,
             metrics: None,
         }
     }
@@ -188,6 +198,7 @@ impl NodeRow {
             "ADDRESS" => Some(self.address_text()),
             "MACHINE" => self.machine.clone(),
             "TAGS" => Some(self.tags.join(" ")),
+            "GAUGES" => self.gauges_text(),
             "VERSION" => self.metrics.as_ref().map(|metrics| metrics.version.clone()),
             "CPU" => metric.map(|permille| format!("{} %", permille / 10)),
             "MEMORY" => metric.map(|bytes| format!("{} MiB", bytes >> 20)),
@@ -196,6 +207,14 @@ impl NodeRow {
             _ => metric.map(|count| count.to_string()),
         };
         text.unwrap_or_else(|| "-".to_owned())
+    }
+
+    /// The gauges as `name=value`, with their age if it is unusually high.
+    fn gauges_text(&self) -> Option<String> {
+        let seconds = self.gauges_age_ms? / 1000;
+        let gauges = self.gauges.iter().map(|(name, value)| format!("{name}={value}"));
+        let age = (seconds >= 5).then(|| format!("({} ago)", age(seconds)));
+        Some(Vec::from_iter(gauges.chain(age)).join(" ")).filter(|text| !text.is_empty())
     }
 
     /// The value for the column `heading`, if the column is numeric and the value is known.
@@ -277,6 +296,8 @@ impl NodeRow {
             machine: Some(format!("h{machine}")),
             reach: NodeAccess::Direct,
             roles: Vec::new(),
+            gauges: BTreeMap::new(),
+            gauges_age_ms: None,
             gone_seconds: None,
             metrics: Some(NodeMetrics::default()),
         }

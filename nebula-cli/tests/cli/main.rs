@@ -9,6 +9,7 @@ mod doctor_outages;
 mod jobs;
 #[cfg(unix)]
 mod lock;
+mod multicast;
 mod operate;
 mod script_options;
 

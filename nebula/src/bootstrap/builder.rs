@@ -18,6 +18,7 @@ use macula::{Io, Limits, MemoryNetwork, Reach, RelayLimits};
 use crate::bootstrap::serve::Servable;
 use crate::client::intercept::Interceptor;
 use crate::cluster::Topology;
+use crate::cluster::routing::Routing;
 use crate::contract::policy::Policy;
 use crate::node::Node;
 use crate::service::instance::Service;
@@ -265,6 +266,13 @@ impl NodeBuilder {
     /// Calls, clients and attributes can override it.
     pub fn policy(mut self, policy: Policy) -> Self {
         self.settings.policy = Some(policy);
+        self
+    }
+
+    /// Sets the routing rules for this node's calls of a service. Calls and clients can override
+    /// each rule, and [`Node::set_routing`](crate::Node::set_routing) replaces them at run time.
+    pub fn routing(mut self, service: impl Into<String>, routing: Routing) -> Self {
+        self.settings.routing.push((service.into(), routing));
         self
     }
 

@@ -364,7 +364,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Erases the `Targets` typestate.
-    fn unsent(self) -> UnsentCall<'a, M> {
+    pub(super) fn unsent(self) -> UnsentCall<'a, M> {
         UnsentCall { spec: self.spec, args: self.args, input: self.input }
     }
 

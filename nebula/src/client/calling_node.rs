@@ -27,6 +27,7 @@ use crate::client::intercept::InterceptorChain;
 use crate::client::method::CalledMethod;
 use crate::client::observe::outcome_of_error;
 use crate::client::reply::NodeRef;
+use crate::client::routing::RoutingTable;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::LiveCluster;
 use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
@@ -56,6 +57,7 @@ pub(crate) struct CallingNode {
     pub(crate) contracts: Arc<ContractRegistry>,
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
+    pub(crate) routing: RoutingTable,
     pub(crate) choices: CallRandomSource,
     pub(crate) routes: ProviderCache,
     /// Like `routes`, for bridges.

@@ -19,6 +19,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
+use crate::client::routing::CallRouting;
 use crate::client::service_history::AttemptOutcome;
 use crate::client::state::ClientHome;
 use crate::cluster::topology_cell::DeclaredTopology;
@@ -307,7 +308,10 @@ impl<'a> CallRoute<'a> {
 fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
     let is_plain =
         matches!(spec.target, CallTarget::Unsaid) && !spec.hedge && spec.options.is_plain();
-    is_plain && spec.defaults().prefers_local && !is_local_in_doubt(spec)
+    is_plain
+        && spec.defaults().prefers_local
+        && !is_local_in_doubt(spec)
+        && !own_node.routing.is_used()
         || matches_local(spec, own_node, served)
 }
 
@@ -325,6 +329,8 @@ fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedSer
         CallTarget::Unsaid => {
             spec.policy().prefers_local()
                 && !is_local_in_doubt(spec)
+                && !(CallRouting::may_apply(spec, own_node)
+                    && CallRouting::rules(spec, own_node).is_some())
                 && spec.selector().is_none_or(|selector| {
                     // A selector that the topology does not know is rejected wherever it is used.
                     let is_known =

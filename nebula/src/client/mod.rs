@@ -10,6 +10,7 @@
 pub(crate) mod attempt;
 pub(crate) mod background;
 pub(crate) mod call;
+mod call_routing;
 pub(crate) mod call_spec;
 pub(crate) mod calling_node;
 pub(crate) mod candidates;
@@ -34,6 +35,7 @@ pub(crate) mod plan;
 #[cfg(feature = "json")]
 pub(crate) mod raw;
 pub(crate) mod reply;
+pub(crate) mod routing;
 pub(crate) mod service_history;
 #[cfg(test)]
 mod sim;

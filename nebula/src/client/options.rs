@@ -1,5 +1,6 @@
 //! The options of a call, and of all calls of a client.
 
+use std::hash::Hash;
 use std::time::Duration;
 
 use macula::rpc::admission::Priority;
@@ -7,6 +8,7 @@ use macula::rpc::{Headers, MAX_EXTENSIONS};
 
 use crate::client::headers::CallHeaders;
 use crate::client::reply::ReplyMetadataSlot;
+use crate::cluster::routing::{Routing, Score, Share};
 use crate::cluster::{IntoSelector, Selector, VersionRequirement};
 use crate::context::trace::{KEY_HEADER, TraceContext};
 use crate::contract::limits::TIMEOUT_MAX;
@@ -33,6 +35,8 @@ struct RareOptions {
     version: Option<VersionRequirement>,
     on: Option<Selector>,
     policy: Option<Policy>,
+    routing: Routing,
+    share_key: Option<StickyKey>,
     stragglers: Option<Stragglers>,
     wait: Option<ProviderWaitLimit>,
     headers: CallHeaders,
@@ -158,6 +162,40 @@ impl Options {
     pub fn priority(mut self, priority: Priority) -> Self {
         self.extra().headers.priority = Some(priority);
         self
+    }
+
+    /// Prefers the nodes that match the selector: see [`Call::prefer`](crate::Call::prefer).
+    pub fn prefer(mut self, selector: impl IntoSelector) -> Self {
+        self.extra().routing.prefer = Some(selector.into_selector());
+        self
+    }
+
+    /// Sends a fraction of the calls to a group of nodes: see [`Call::share`](crate::Call::share).
+    pub fn share(mut self, share: Share) -> Self {
+        self.extra().routing.share = Some(share);
+        self
+    }
+
+    /// Sets the key for a share: see [`Call::share_key`](crate::Call::share_key).
+    pub fn share_key(mut self, key: impl Hash) -> Self {
+        self.extra().share_key = Some(StickyKey::of(&key));
+        self
+    }
+
+    /// Balances calls by a score: see [`Call::balance_by`](crate::Call::balance_by).
+    pub fn balance_by(mut self, score: Score) -> Self {
+        self.extra().routing.score = Some(score);
+        self
+    }
+
+    /// The routing rules, if there is any.
+    #[inline]
+    pub(crate) fn routing(&self) -> Option<&Routing> {
+        Some(&self.extra.as_ref()?.routing).filter(|routing| !routing.is_empty())
+    }
+
+    pub(crate) fn share_key_option(&self) -> Option<StickyKey> {
+        self.extra.as_ref()?.share_key
     }
 
     fn extra(&mut self) -> &mut RareOptions {

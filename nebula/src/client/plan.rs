@@ -19,6 +19,7 @@ use crate::client::history::MethodHistory;
 use crate::client::key::propagate_call_chain;
 use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
+use crate::client::routing::CallRouting;
 use crate::client::service_history::ServiceHistory;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, VersionRequirement};
@@ -30,6 +31,7 @@ use crate::service::served::ServedService;
 
 /// A call whose options are merged and whose deadline is fixed. Its values are in its
 /// [`CallValues`](crate::payload::values::CallValues).
+#[derive(Clone)]
 pub(crate) struct CallPlan {
     pub(crate) method: CalledMethod,
     /// The signature key that a provider must serve. With `None`, each node is called with the
@@ -40,6 +42,8 @@ pub(crate) struct CallPlan {
     pub(crate) targets: TargetFilter,
     /// The load-balancing policy.
     pub(crate) policy: Policy,
+    /// The preference, share and score, if the call has any.
+    pub(crate) routing: Option<Arc<CallRouting>>,
     /// The version that the service must have.
     pub(crate) version: Option<VersionRequirement>,
     pub(crate) started: Instant,
@@ -83,7 +87,7 @@ pub(crate) struct StreamOptions {
 }
 
 /// The nodes that a call targets, once call, client and attributes are merged.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum TargetFilter {
     /// Any node that serves the method.
     AnyNode,
@@ -125,6 +129,7 @@ impl CallPlan {
             idempotent: info.is_some_and(MethodInfo::is_idempotent),
             targets,
             policy,
+            routing: CallRouting::new(spec),
             version: shared.options.requirement().cloned(),
             started: start.started,
             term: start.term,

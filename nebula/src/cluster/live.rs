@@ -14,8 +14,10 @@ use macula::text::Safe;
 
 use super::call_history::{CallMetricsSampler, ServedCallHistory};
 use super::callers::{CallerDirectory, caller};
+use super::gauge::GaugeRegistry;
 use super::logic::conflict::{ConflictLog, conflicts};
 use super::logic::contract_conflict::ContractConflicts;
+use super::logic::gauges::GaugeValues;
 use super::sample::UsageSampler;
 use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
 use crate::cluster::logic::contract_conflict::ContractConflict;
@@ -36,6 +38,7 @@ const MAX_REMEMBERED_NODES: usize = 16_384;
 pub(crate) struct LiveCluster {
     nodes: ArcSwap<Nodes>,
     served_calls: ServedCallHistory,
+    gauges: GaugeRegistry,
     /// The view at the last refresh. Locked during a refresh.
     last_refresh: Mutex<LastRefresh>,
     /// Changes with each snapshot.
@@ -71,6 +74,7 @@ impl LiveCluster {
         Self {
             nodes: ArcSwap::from_pointee(Nodes::new(Vec::new())),
             served_calls: ServedCallHistory::default(),
+            gauges: GaugeRegistry::default(),
             last_refresh: Mutex::default(),
             #[cfg(feature = "testing")]
             refreshed: tokio::sync::watch::Sender::new(()),
@@ -85,6 +89,10 @@ impl LiveCluster {
     #[inline]
     pub(crate) fn nodes(&self) -> Nodes {
         Nodes::clone(&self.nodes.load())
+    }
+
+    pub(crate) fn gauges(&self) -> &GaugeRegistry {
+        &self.gauges
     }
 
     /// The calls that this node has served recently.
@@ -127,10 +135,13 @@ impl LiveCluster {
     pub(crate) fn refresh(&self, mesh: &Mesh, callers: &CallerDirectory) {
         let view = mesh.view();
         let facts = mesh.facts(view.nodes().iter().map(|node| node.id));
-        let known = view.nodes().iter().zip(facts).filter_map(|(node, fact)| {
-            let record = node.record.as_ref()?;
-            Some(NodeInfo::new(info(mesh, record, fact)))
-        });
+        let gauges = mesh.broadcast_facts(view.nodes().iter().map(|node| node.id));
+        let known =
+            view.nodes().iter().zip(facts).zip(gauges).filter_map(|((node, fact), gauges)| {
+                let gauges = gauges.map(|(bytes, age)| GaugeValues::decode(&bytes, age));
+                let facts = info(mesh, node.record.as_ref()?, fact);
+                Some(NodeInfo::new(NodeFacts { gauges: gauges.unwrap_or_default(), ..facts }))
+            });
         self.nodes.store(Arc::new(Nodes::new(known.collect())));
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
@@ -278,8 +289,10 @@ pub(crate) async fn follow(
     let mut period = tokio::time::interval(REFRESH_INTERVAL);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut sampler, mut calls) = (UsageSampler::new(), CallMetricsSampler::new());
+    let mut publishing = std::pin::pin!(live.gauges.publish(&mesh));
     loop {
         tokio::select! {
+            () = &mut publishing => return,
             news = changed.changed() => {
                 if news.is_err() {
                     return;

@@ -8,11 +8,13 @@ pub(crate) mod call_history;
 pub(crate) mod callers;
 pub(crate) mod choices;
 mod cpu_quota;
+pub(crate) mod gauge;
 pub(crate) mod instances;
 pub(crate) mod live;
 pub(crate) mod logic;
 pub(crate) mod outlier_detector;
 pub(crate) mod routes;
+pub(crate) mod routing;
 pub(crate) mod sample;
 pub(crate) mod topology_cell;
 

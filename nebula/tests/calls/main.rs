@@ -2,9 +2,11 @@
 
 mod discovery;
 mod failures;
+mod fleet;
 mod hedging;
 mod io_thread;
 mod large_cluster;
+mod open_loop;
 mod overload;
 mod policies;
 mod targets;

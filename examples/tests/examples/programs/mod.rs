@@ -51,6 +51,15 @@ fn hello_example_prints_its_greeting() {
 }
 
 #[test]
+fn rollout_example_stops_at_a_failing_canary_and_then_updates_all_nodes() {
+    let story = output_of(env!("CARGO_BIN_EXE_rollout"));
+    let (failed, succeeded) = story.split_once("version 3,").unwrap();
+    assert!(failed.contains("stopped: the pool size") && !failed.contains("updated"), "{story}");
+    assert_eq!(succeeded.matches(": updated").count(), 5, "{story}");
+    assert!(succeeded.ends_with("6 nodes agree on version 3\n"), "{story}");
+}
+
+#[test]
 fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
     let story = output_of(env!("CARGO_BIN_EXE_selectors"));
     assert_has_lines(

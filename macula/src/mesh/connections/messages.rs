@@ -10,6 +10,7 @@ use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput, Packet};
 use crate::mesh::MeshInner;
 use crate::mesh::directory_sync::FACTS;
+use crate::mesh::fact_broadcast::BROADCAST;
 use crate::mesh::hole_punching::CANDIDATES;
 use crate::mesh::reach::needs_relay;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
@@ -86,6 +87,7 @@ impl ControlMessageHandler for PeerMessageHandler {
                 self.node.membership.try_send(MembershipInput::Datagram(datagram.slice(1..)));
             }
             Some((&FACTS, facts)) => self.node.on_facts(facts),
+            Some((&BROADCAST, facts)) => self.node.on_broadcast(facts),
             Some((&CANDIDATES, candidates)) => self.node.on_candidates(channel, candidates),
             _ => tracing::debug!(
                 target: "macula::mesh::connections::messages",

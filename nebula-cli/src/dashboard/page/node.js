@@ -34,6 +34,8 @@ const about = (node, report) => {
     ["Roles", node.roles.join(", ")],
     ["Tags", node.tags.join(", ")],
     ...metrics,
+    ...Object.entries(node.gauges ?? {}).map(([name, value]) => [name, String(value)]),
+    node.gauges_age_ms !== undefined && ["Age of gauges", duration(node.gauges_age_ms)],
     !report && node.services.length > 0 && [isGone(node) ? "Last services" : "Services", linkList(node.services, serviceLink), "wide"],
     ["Id", h("code", node.id), "wide"],
   ));

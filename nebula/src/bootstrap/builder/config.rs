@@ -1,5 +1,6 @@
 //! Reads the settings of a node from a file and from the environment.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use super::NodeBuilder;
 use super::settings::NodeSettings;
 use crate::cluster::Topology;
+use crate::cluster::routing::Routing;
 use crate::error::Result;
 
 /// Settings from a file or the environment. An absent setting keeps the value set in code.
@@ -43,6 +45,7 @@ struct SettingOverrides {
     join_timeout: Option<HumanDuration>,
     grace: Option<HumanDuration>,
     overload_protection: Option<bool>,
+    routing: BTreeMap<String, Routing>,
     limits: LimitOverrides,
 }
 
@@ -158,7 +161,7 @@ impl NodeBuilder {
     /// the methods of this builder: `tags`, `realm`, `identity`, `listen`, `advertise`,
     /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`, `seeds`, `seed_files`,
     /// `local_discovery`, `lan` (with the feature of that name), `runtime_dir`, `topology` (a
-    /// file), `default_timeout`, `join_timeout`, `grace`, `overload_protection` and `limits`.
+    /// file), `default_timeout`, `join_timeout`, `grace`, `overload_protection`, `routing` and `limits`.
     /// The fields of
     /// [`Limits`](crate::Limits) are the keys of that table. Durations are written as `500ms`,
     /// `2s`, `5m` or `1h`.
@@ -259,6 +262,12 @@ impl NodeSettings {
         set(&mut self.join_timeout, time(config.join_timeout));
         set(&mut self.grace, time(config.grace));
         set(&mut self.overload_protection, config.overload_protection);
+        for (service, routing) in config.routing {
+            let earlier =
+                self.routing.iter().rfind(|(known, _)| known.eq_ignore_ascii_case(&service));
+            let routing = routing.or(earlier.map_or(&Routing::new(), |(_, earlier)| earlier));
+            self.routing.push((service, routing));
+        }
         if let Some(path) = &config.topology {
             self.topology = Some(Topology::from_file(path)?);
         }

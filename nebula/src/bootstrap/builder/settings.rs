@@ -16,6 +16,7 @@ use crate::bootstrap::roles::{NodeStartDecision, Roles, boot};
 use crate::client::intercept::InterceptorChain;
 use crate::cluster::Topology;
 use crate::cluster::logic::topology::{name_fault, tag_fault};
+use crate::cluster::routing::Routing;
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::contract::policy::Policy;
 use crate::error::{Error, Result};
@@ -66,6 +67,8 @@ pub(crate) struct NodeSettings {
     pub(crate) generic_on_mismatch: bool,
     pub(crate) encode_local_calls: bool,
     pub(crate) overload_protection: bool,
+    /// Routing rules by service. A later entry replaces an earlier one.
+    pub(crate) routing: Vec<(String, Routing)>,
 }
 
 impl NodeSettings {
@@ -78,6 +81,7 @@ impl NodeSettings {
             join_timeout: JOIN_TIMEOUT,
             grace: DEFAULT_GRACE_PERIOD,
             overload_protection: true,
+            routing: Vec::new(),
             encode_local_calls: cfg!(debug_assertions),
             ..Self::default()
         }

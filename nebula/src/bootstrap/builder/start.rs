@@ -18,6 +18,7 @@ use crate::bootstrap::monitor::NodeMonitor;
 use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
 use crate::client::history::{MethodHistories, ProviderCache};
+use crate::client::routing::RoutingTable;
 use crate::client::service_history::ServiceHistories;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
@@ -176,6 +177,7 @@ impl NodeBuilder {
                 contracts,
                 topology: TopologyCell::new(settings.topology),
                 choices: CallRandomSource::new(settings.random_seed),
+                routing: RoutingTable::new(settings.routing),
                 routes: ProviderCache::default(),
                 far_routes: ProviderCache::default(),
                 histories: MethodHistories::new(histories),

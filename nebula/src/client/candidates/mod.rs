@@ -267,6 +267,7 @@ impl Candidates {
             itself: self.itself,
             local: &plan.local,
             history: &plan.history,
+            routing: plan.routing.as_deref().filter(|_| plan.bridged_id.is_none()),
             uses_node_load: !plan.gets_load_reports(),
         };
         let has_failed = |node: &NodeId| plan.service().is_some_and(|it| it.has_failed(node));
@@ -296,7 +297,8 @@ impl Candidates {
     fn batcher<'p>(&self, plan: &'p CallPlan) -> Option<&'p CallBatcher> {
         let history = plan.history.as_ref().filter(|history| history.batcher.is_quick())?;
         let is_open = matches!(plan.policy, Policy::LocalFirst | Policy::LeastLoaded)
-            && self.itself.is_none();
+            && self.itself.is_none()
+            && plan.routing.is_none();
         is_open.then_some(&history.batcher)
     }
 }

@@ -16,6 +16,7 @@ use crate::client::calling_node::CallingNode;
 use crate::client::history::MethodHistory;
 use crate::client::key::EXCLUSIVE_METADATA;
 use crate::client::reply::NodeRef;
+use crate::client::routing::CallRouting;
 use crate::cluster::choices::CallRandom;
 use crate::cluster::logic::instances::RankedCall;
 use crate::cluster::logic::order::Candidate;
@@ -67,6 +68,8 @@ pub(crate) struct CandidateRanking<'a> {
     /// The local service.
     pub(crate) local: &'a Option<Arc<ServedService>>,
     pub(crate) history: &'a Option<Arc<MethodHistory>>,
+    /// A call with routing rules compares all candidates at once.
+    pub(crate) routing: Option<&'a CallRouting>,
     /// Whether to compare the load of whole nodes instead of that of the service.
     pub(crate) uses_node_load: bool,
 }
@@ -80,7 +83,7 @@ impl CandidateOrder {
         let all = context.nodes.len();
         let may_sample =
             matches!(policy, Policy::LocalFirst | Policy::LeastLoaded | Policy::Random);
-        if all > SAMPLE_ABOVE && may_sample {
+        if all > SAMPLE_ABOVE && may_sample && context.routing.is_none() {
             let mut few = sample(&mut draw.rng, all, SAMPLE_SIZE).into_vec();
             few.extend(
                 context.itself.filter(|at| policy == Policy::LocalFirst && !few.contains(at)),
@@ -218,6 +221,7 @@ impl DeferredCandidates {
             itself,
             local: &local,
             history: &history,
+            routing: None,
             uses_node_load,
         };
         let others: Vec<_> = (0..nodes.len()).filter(|at| !asked.contains(at)).collect();
@@ -258,6 +262,10 @@ impl CandidateRanking<'_> {
     ) -> Vec<usize> {
         let known = |at: &usize| Some((*at, self.candidate(*at, self.nodes.get(*at)?, policy)));
         let (places, mut candidates): (Vec<_>, Vec<_>) = places.iter().filter_map(known).unzip();
+        let policy = self.routing.map_or(policy, |routing| {
+            routing.apply(self.own_node, &mut candidates);
+            routing.policy(policy)
+        });
         if let Some(history) = self.history {
             let is_local_congested = self.local.as_ref().is_some_and(|local| local.is_congested());
             let call =

@@ -12,7 +12,7 @@ use std::fmt;
 use macula::text::Safe;
 
 use crate::client::error::CallError;
-use crate::client::error::attempt::Outcome;
+use crate::client::error::attempt::{Executed, Outcome};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::reply::{Entry, NodeRef, Replies};
 use crate::cluster::TopologyHash;
@@ -204,14 +204,14 @@ pub(crate) fn write_mismatch(
 }
 
 /// Shows replies without their values.
-fn without_values<T, E: fmt::Debug>(replies: &Replies<T, E>) -> impl fmt::Debug {
+pub(crate) fn without_values<T, E: fmt::Debug>(replies: &Replies<T, E>) -> impl fmt::Debug {
     let results = || replies.iter().map(|one| (&*one.node.name, one.result.as_ref().map(|_| ())));
     fmt::from_fn(move |f| f.debug_map().entries(results()).finish())
 }
 
 /// Writes `1 of 3 nodes succeeded; db@h2 (overloaded), db@h3 (timed out)`. With `{:#}`, adds one
 /// line per node and attempt.
-fn write_outcome<T, E: fmt::Display>(
+pub(crate) fn write_outcome<T, E: fmt::Display>(
     replies: &Replies<T, E>,
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
@@ -251,7 +251,7 @@ fn write_lines<T, E: fmt::Display>(
 }
 
 /// Formats an error briefly, for use in a list.
-fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
+pub(crate) fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
     fmt::from_fn(move |f| {
         f.write_str(match error {
             CallError::App(error) => return write!(f, "{error}"),
@@ -260,6 +260,11 @@ fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
             }
             CallError::NoProvider(_) => "no eligible node",
             CallError::Deadline(_) => "timed out",
+            CallError::Cancelled(log)
+                if log.attempts().is_empty() && log.executed() == Executed::No =>
+            {
+                "not called"
+            }
             CallError::Cancelled(_) => "cancelled",
             CallError::Disconnected(_) => "connection failed",
             CallError::Overloaded { .. } => "overloaded",

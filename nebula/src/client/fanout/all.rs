@@ -1,19 +1,22 @@
+//! Multicast calls that wait for every target.
+
 use std::fmt;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, Stream, StreamExt};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 
-use super::{FanoutCall, MachineOf, fan_out};
+use super::multicast::{Multicast, Spans};
+use super::rolling::Rolling;
+use super::{FanoutCall, Judge};
 use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::in_runtime;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::NoTarget;
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::{CallObservers, span_of, within};
+use crate::client::observe::within;
 use crate::client::reply::{Entry, Replies};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::payload::method::{Error, Method, Value};
-use crate::payload::values::CallValues;
 
 /// An unsent multicast call that waits for every target.
 ///
@@ -29,28 +32,46 @@ impl<'a, M: Method> All<'a, M> {
     pub fn stream(
         self,
     ) -> impl Stream<Item = Entry<Value<M>, Error<M>>> + Send + Unpin + use<'a, M> {
-        let UnsentCall { mut spec, args, input } = self.0;
-        let node = spec.node();
-        let started = async move {
-            let mut values = CallValues::<M>::new(args, input);
-            let mut span = span_of(&mut spec, &mut values, "all");
-            let call =
-                within(span.as_mut(), FanoutCall::begin(spec, Box::new(values), false)).await;
-            let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone());
-            if let (Err(_), Some(span)) = (&machine, &mut span) {
-                span.ends("failed");
-            }
-            Some(StreamedAll::<M> {
-                machine: machine.ok()?,
-                call,
-                span,
-                tally: OutcomeTally::default(),
-            })
-        };
-        let steps =
-            stream::once(in_runtime(node, started)).flat_map(|all| stream::unfold(all, step::<M>));
-        steps.flat_map(stream::iter).boxed()
+        self.0.multicast().stream()
     }
+
+    /// Calls the targets in the order of their names, at most `batch` at a time, and stops at the
+    /// first failure. Calls in flight then finish, and no further node is called.
+    ///
+    /// The next node is called as soon as one finishes. The call's timeout applies to each node,
+    /// from when that node is called. A node that timed out may still be running the method.
+    ///
+    /// The targets are those at the start: a node that joins later is not called, and a node that
+    /// leaves or drains before its turn counts as a failure.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Admin { #[api] async fn reload(&self) -> Result<(), String>; }
+    /// # async fn run(admin: AdminClient) -> nebula::Result<()> {
+    /// let replies = admin.reload().all().rolling(2).max_failures(1).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn rolling(self, batch: usize) -> Rolling<'a, Value<M>, Error<M>> {
+        self.0.multicast().rolling(batch)
+    }
+}
+
+pub(super) fn stream_all<'a, T: Send + 'a, E: Send + 'a>(
+    call: Multicast<'a, T, E>,
+) -> BoxStream<'a, Entry<T, E>> {
+    let started = async move {
+        let (mut prepared, judge) = call.prepare("all").await;
+        let mut spans = Spans(std::mem::take(&mut prepared.spans));
+        let own_node = prepared.call.own_node.clone();
+        let call = in_runtime(own_node, within(spans.only(), async { prepared.start_all() })).await;
+        let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone());
+        let machine = machine.inspect_err(|_| spans.end("failed")).ok()?;
+        Some(StreamedAll { machine, call, judge, spans, tally: OutcomeTally::default() })
+    };
+    let steps = stream::once(started).flat_map(|all| stream::unfold(all, step));
+    steps.flat_map(stream::iter).boxed()
 }
 
 not_a_future!([M: Method] All<'a, M>);
@@ -60,12 +81,7 @@ impl<'a, M: Method> IntoFuture for All<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(fan_out(self.0, "all", outcome, |call| async move {
-            let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone())?;
-            Ok(call
-                .run::<M, _>(machine, None, |all, elapsed, log| all.into_replies(elapsed, log))
-                .await)
-        }))
+        self.0.multicast().all()
     }
 }
 
@@ -75,7 +91,7 @@ impl<M: Method> fmt::Debug for All<'_, M> {
     }
 }
 
-fn outcome<T, E>(replies: &Result<Replies<T, E>, NoTarget>) -> &'static str {
+pub(super) fn outcome_of_all<T, E>(replies: &Result<Replies<T, E>, NoTarget>) -> &'static str {
     let Ok(replies) = replies else { return "failed" };
     let mut tally = OutcomeTally::default();
     tally.take(replies.iter());
@@ -110,33 +126,32 @@ impl OutcomeTally {
 }
 
 /// A call to every target whose entries are read as they arrive.
-struct StreamedAll<M: Method> {
-    machine: MachineOf<M>,
+struct StreamedAll<'a, T, E> {
+    machine: FanoutMachine<T, E>,
     call: FanoutCall,
-    span: Option<CallObservers>,
+    judge: Judge<'a, T, E>,
+    spans: Spans,
     tally: OutcomeTally,
 }
 
 /// Waits for the next results. Returns the new entries, and the call if it is not finished.
-async fn step<M: Method>(
-    all: Option<StreamedAll<M>>,
-) -> Option<(Vec<Entry<Value<M>, Error<M>>>, Option<StreamedAll<M>>)> {
-    let (mut all, mut any) = (all?, None);
+async fn step<T, E>(
+    all: Option<StreamedAll<'_, T, E>>,
+) -> Option<(Vec<Entry<T, E>>, Option<StreamedAll<'_, T, E>>)> {
+    let mut all = all?;
     let next =
-        in_runtime(all.call.own_node.clone(), all.call.step::<M>(&mut all.machine, &mut any));
-    let goes_on = within(all.span.as_mut(), next).await;
+        in_runtime(all.call.own_node.clone(), all.call.step(&mut all.machine, &mut all.judge));
+    let goes_on = within(all.spans.only(), next).await;
     let mut entries: Vec<_> = all.machine.drain().collect();
     if goes_on {
         all.tally.take(&entries);
         return Some((entries, Some(all)));
     }
-    let StreamedAll { machine, call, span, mut tally } = all;
+    let StreamedAll { machine, call, mut spans, mut tally, .. } = all;
     let silent = |_, node: &_| call.unanswered_log(node, Outcome::Cancelled);
     entries.extend(machine.into_replies(call.started.elapsed(), silent));
     tally.take(&entries);
-    if let Some(mut span) = span {
-        span.ends(tally.outcome());
-    }
+    spans.end(tally.outcome());
     Some((entries, None))
 }
 

@@ -7,9 +7,14 @@
 //! when the result is decided are cancelled or finish in the background, depending on `Stragglers`.
 //! Dropping the future before then cancels all attempts.
 
+pub(crate) mod agreed;
 pub(crate) mod all;
+mod deadlines;
+pub(crate) mod multicast;
 pub(crate) mod quorum;
-mod targets;
+pub(crate) mod rolling;
+pub(crate) mod scatter;
+pub(crate) mod targets;
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -25,30 +30,31 @@ use nebula_util::panics::panic_message;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use self::targets::OpenDeadlines;
-use crate::client::call_spec::UnsentCall;
-use crate::client::calling_node::{CallingNode, in_runtime, spawn};
+use self::deadlines::OpenDeadlines;
+use crate::client::calling_node::{CallingNode, spawn};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::topology_mismatch::TopologyMismatch;
-use crate::client::observe::{span_of, within};
 use crate::client::reply::NodeRef;
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::Stragglers;
 use crate::payload::method::{Error, Method, Value};
-use crate::payload::values::{CallValues, TypedPayload};
+use crate::payload::values::{CallPayload, CallValues};
 
-/// A predicate for whether a value counts as a success.
-pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;
+/// Returns whether a value counts as a success.
+pub(crate) type SuccessPredicate<'a, T> = Box<dyn Fn(&T) -> bool + Send + 'a>;
 
-/// The index of a target, and the result of the attempt on it: its reply and the reply headers.
-type FanoutAttemptResult = (usize, Result<(Box<dyn TypedPayload>, Headers), CallError>);
+/// Restores the types of a reply.
+pub(crate) type ReplyDecoder<T, E> = fn(Box<dyn CallPayload>) -> Result<T, CallError<E>>;
 
-/// The state machine of a call of the method `M`.
-type MachineOf<M> = FanoutMachine<Value<M>, Error<M>>;
+/// The result of one attempt: its reply and the reply headers.
+type AttemptReply = Result<(Box<dyn CallPayload>, Headers), CallError>;
+
+/// The index of a target, and the result of the attempt on it.
+type FanoutAttemptResult = (usize, AttemptReply);
 
 /// The type-erased attempts of one multicast call.
 pub(crate) struct FanoutCall {
@@ -76,52 +82,29 @@ pub(crate) struct FanoutCall {
     results: BoxStream<'static, FanoutAttemptResult>,
 }
 
-/// Makes a call of this `kind` inside its span: finds the targets, and lets `run` call them.
-// Callers box the future. Under a bound like `T: 'a`, the compiler would repeatedly prove that a
-// node is `Send`.
-fn fan_out<M: Method, T, F: Future<Output = T>>(
-    UnsentCall { mut spec, args, input }: UnsentCall<'_, M>,
-    kind: &'static str,
-    outcome: fn(&T) -> &'static str,
-    run: impl FnOnce(FanoutCall) -> F,
-) -> impl Future<Output = T> {
-    let node = spec.node();
-    let made = async move {
-        let mut values = CallValues::<M>::new(args, input);
-        let mut span = span_of(&mut spec, &mut values, kind);
-        let begun = FanoutCall::begin(spec, Box::new(values), kind == "quorum");
-        let ended = within(span.as_mut(), async move { run(begun.await).await }).await;
-        if let Some(span) = &mut span {
-            span.ends(outcome(&ended));
-        }
-        ended
-    };
-    in_runtime(node, made)
-}
-
 impl FanoutCall {
-    /// Feeds the next results to the state machine. Returns whether the call continues.
-    // The predicate need not be `Sync`, so it is borrowed mutably over the await.
-    async fn step<M: Method>(
+    /// Passes the next results to the machine. Returns whether the call continues.
+    // The predicate need not be `Sync`, so the judge is borrowed mutably over the await.
+    async fn step<T, E>(
         &mut self,
-        machine: &mut MachineOf<M>,
-        success: &mut Option<SuccessPredicate<'_, M>>,
+        machine: &mut FanoutMachine<T, E>,
+        judge: &mut Judge<'_, T, E>,
     ) -> bool {
         let Some(arrived) = self.next().await else {
             machine.on_deadline();
             return false;
         };
-        machine.on_replies(votes::<M>(arrived, success.as_ref())).is_none()
+        machine.on_replies(judge.votes(arrived)).is_none()
     }
 
     /// Runs the call to completion, and converts the final state machine with `result`.
-    async fn run<M: Method, T>(
+    async fn run<T, E, R>(
         mut self,
-        mut machine: MachineOf<M>,
-        mut success: Option<SuccessPredicate<'_, M>>,
-        result: impl FnOnce(MachineOf<M>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> T,
-    ) -> T {
-        while self.step::<M>(&mut machine, &mut success).await {}
+        mut machine: FanoutMachine<T, E>,
+        mut judge: Judge<'_, T, E>,
+        result: impl FnOnce(FanoutMachine<T, E>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> R,
+    ) -> R {
+        while self.step(&mut machine, &mut judge).await {}
         let silent = |_, node: &NodeRef| self.unanswered_log(node, Outcome::Cancelled);
         let result = result(machine, self.started.elapsed(), &silent);
         self.decided();
@@ -130,7 +113,7 @@ impl FanoutCall {
 
     /// Waits for the next batch of results: one reply, or all attempts that expire at a deadline,
     /// since the decision must not depend on their order. `None` when no more results can arrive.
-    async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn TypedPayload>>>> {
+    async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn CallPayload>>>> {
         let mut arrived = Vec::new();
         while arrived.is_empty() {
             let ended = match self.deadlines.next() {
@@ -156,7 +139,7 @@ impl FanoutCall {
 
     /// Collects all results that have arrived, and expires the attempts whose deadlines have
     /// passed.
-    async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn TypedPayload>>>) {
+    async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn CallPayload>>>) {
         let mut ready = async || {
             let results = &mut self.results;
             unconstrained(poll_fn(|task| Poll::Ready(results.poll_next_unpin(task)))).await
@@ -178,14 +161,11 @@ impl FanoutCall {
     fn accept(
         &mut self,
         (index, result): FanoutAttemptResult,
-        arrived: &mut Vec<TargetResult<Box<dyn TypedPayload>>>,
+        arrived: &mut Vec<TargetResult<Box<dyn CallPayload>>>,
     ) {
         self.deadlines.close(index);
         let elapsed = self.started.elapsed();
-        let (result, headers) = match result {
-            Ok((payload, headers)) => (Ok(payload), headers),
-            Err(error) => (Err(error), Headers::new()),
-        };
+        let (result, headers) = split_headers(result);
         arrived.push(TargetResult { index, result, elapsed, headers });
     }
 
@@ -216,42 +196,59 @@ impl FanoutCall {
     }
 }
 
-/// Converts the results into typed replies, each with whether it counts as a success.
-fn votes<M: Method>(
-    arrived: Vec<TargetResult<Box<dyn TypedPayload>>>,
-    success: Option<&SuccessPredicate<'_, M>>,
-) -> impl Iterator<Item = (TargetResult<Value<M>, Error<M>>, bool)> {
-    arrived.into_iter().map(move |TargetResult { index, result, elapsed, headers }| {
-        let result = result.map_err(CallError::widen).and_then(|payload| {
-            let payload: Box<dyn Any> = payload;
-            match payload.downcast::<CallValues<M>>() {
-                Ok(mut values) => values.answer(Ok(())),
-                Err(_) => Err(CallError::Disconnected(AttemptLog::default())),
-            }
-        });
-        let counts = counts::<M>(success, &result);
-        (TargetResult { index, result, elapsed, headers }, counts)
-    })
+fn split_headers(reply: AttemptReply) -> (Result<Box<dyn CallPayload>, CallError>, Headers) {
+    match reply {
+        Ok((payload, headers)) => (Ok(payload), headers),
+        Err(error) => (Err(error), Headers::new()),
+    }
 }
 
-/// Whether the reply counts as a success. If the predicate panics, it does not.
-fn counts<M: Method>(
-    success: Option<&SuccessPredicate<'_, M>>,
-    answer: &Result<Value<M>, CallError<Error<M>>>,
-) -> bool {
-    match (success, answer) {
-        (_, Err(_)) => false,
-        (None, Ok(_)) => true,
-        (Some(success), Ok(value)) => catch_unwind(AssertUnwindSafe(|| success(value)))
-            .unwrap_or_else(|panic| {
-                let message = panic_message(panic);
-                tracing::warn!(
-                    target: "nebula::client::fanout",
-                    %message,
-                    "success predicate panicked; the reply does not count as a success"
-                );
-                false
-            }),
+fn decode_typed<M: Method>(payload: Box<dyn CallPayload>) -> Result<Value<M>, CallError<Error<M>>> {
+    let payload: Box<dyn Any> = payload;
+    match payload.downcast::<CallValues<M>>() {
+        Ok(mut values) => values.answer(Ok(())),
+        Err(_) => Err(CallError::Disconnected(AttemptLog::default())),
+    }
+}
+
+/// Converts results into typed replies, and decides which of them count as successes.
+struct Judge<'a, T, E> {
+    decode: ReplyDecoder<T, E>,
+    success: Option<SuccessPredicate<'a, T>>,
+}
+
+impl<T, E> Judge<'_, T, E> {
+    fn votes(
+        &self,
+        arrived: Vec<TargetResult<Box<dyn CallPayload>>>,
+    ) -> impl Iterator<Item = (TargetResult<T, E>, bool)> {
+        arrived.into_iter().map(|TargetResult { index, result, elapsed, headers }| {
+            let (result, counts) = self.vote(result);
+            (TargetResult { index, result, elapsed, headers }, counts)
+        })
+    }
+
+    fn vote(
+        &self,
+        result: Result<Box<dyn CallPayload>, CallError>,
+    ) -> (Result<T, CallError<E>>, bool) {
+        let result = result.map_err(CallError::widen).and_then(self.decode);
+        let counts = result.as_ref().is_ok_and(|value| self.accepts(value));
+        (result, counts)
+    }
+
+    /// Whether the value counts as a success. If the predicate panics, it does not.
+    fn accepts(&self, value: &T) -> bool {
+        let Some(success) = &self.success else { return true };
+        catch_unwind(AssertUnwindSafe(|| success(value))).unwrap_or_else(|panic| {
+            let message = panic_message(panic);
+            tracing::warn!(
+                target: "nebula::client::fanout",
+                %message,
+                "success predicate panicked; the reply does not count as a success"
+            );
+            false
+        })
     }
 }
 

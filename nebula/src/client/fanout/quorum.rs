@@ -4,13 +4,11 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 
-use super::{FanoutCall, SuccessPredicate, TopologyMismatch, fan_out};
+use super::{FanoutCall, SuccessPredicate};
 use crate::client::call_spec::UnsentCall;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::not_a_future::not_a_future;
-use crate::client::observe::success;
 use crate::client::reply::{Reply, Votes};
-use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::payload::method::{Error, Method, Value};
 
@@ -19,7 +17,7 @@ use crate::payload::method::{Error, Method, Value};
 pub struct Quorum<'a, M: Method> {
     call: UnsentCall<'a, M>,
     threshold: Box<dyn Required + Send>,
-    success: Option<SuccessPredicate<'a, M>>,
+    success: Option<SuccessPredicate<'a, Value<M>>>,
 }
 
 impl<'a, M: Method> Quorum<'a, M> {
@@ -42,24 +40,20 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(fan_out(self.call, "quorum", success, move |mut call| async move {
-            if call.why.is_final() {
-                return Err(QuorumError::NoTarget(call.why));
-            }
-            let required = call.required(&*self.threshold)?;
-            let machine = FanoutMachine::quorum(call.targets.clone(), required)?;
-            call.run::<M, _>(machine, self.success, |all, elapsed, log| {
-                all.into_votes(elapsed, log)
-            })
-            .await
-        }))
+        self.call.multicast().with_success(self.success).quorum_of(self.threshold)
     }
 }
 
 impl FanoutCall {
     /// Returns the number of successes that are needed. Removes all targets if that number cannot
     /// be determined.
-    fn required(&mut self, threshold: &dyn Required) -> Result<usize, TopologyMismatch> {
+    pub(super) fn required<T, E>(
+        &mut self,
+        threshold: &dyn Required,
+    ) -> Result<usize, QuorumError<T, E>> {
+        if self.why.is_final() {
+            return Err(QuorumError::NoTarget(self.why.clone()));
+        }
         let (service, method) = (self.why.service(), self.why.method());
         if threshold.counts_configured()
             && let Some(disagreement) = self.disagreement.take()
@@ -70,7 +64,7 @@ impl FanoutCall {
                 method,
                 "{disagreement}"
             );
-            return Err(disagreement);
+            return Err(disagreement.into());
         }
         let required = threshold.required(self.configured, self.targets.len());
         if threshold.counts_configured() && !self.is_certain {
@@ -110,7 +104,7 @@ impl<M: Method> fmt::Debug for Quorum<'_, M> {
 #[must_use = "a call does nothing until it is awaited"]
 pub struct First<'a, M: Method> {
     call: UnsentCall<'a, M>,
-    success: Option<SuccessPredicate<'a, M>>,
+    success: Option<SuccessPredicate<'a, Value<M>>>,
 }
 
 impl<'a, M: Method> First<'a, M> {
@@ -133,13 +127,7 @@ impl<'a, M: Method> IntoFuture for First<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(fan_out(self.call, "first", success, move |call| async move {
-            let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
-            call.run::<M, _>(machine, self.success, |first, elapsed, log| {
-                first.into_first(elapsed, log)
-            })
-            .await
-        }))
+        self.call.multicast().with_success(self.success).first()
     }
 }
 

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
-use macula::rpc::{CallControl, DeadlineExtension};
+use macula::rpc::{DeadlineBudget, DeadlineExtension};
 use tokio::time::Instant;
 
+use super::deadlines::{AttemptDeadline, OpenDeadlines};
 use super::{FanoutAttemptResult, FanoutCall};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::encoded_args::EncodedArgs;
@@ -18,27 +19,156 @@ use crate::client::calling_node::CallingNode;
 use crate::client::candidates::{Candidates, NoCandidates, WaitUntil};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::topology_mismatch::TopologyMismatch;
+use crate::client::observe::{CallObservers, span_of, within};
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
 use crate::cluster::Selector;
 use crate::contract::Stragglers;
-use crate::payload::values::{CallPayload, TypedPayload};
+use crate::payload::types::TypesKey;
+use crate::payload::values::CallPayload;
+
+/// A multicast call whose targets are known, and that has sent nothing yet.
+pub(crate) struct PreparedCall {
+    pub(super) call: FanoutCall,
+    /// One request for all targets, or one for each. An error is the result of its targets.
+    requests: Vec<Result<Request, CallError>>,
+    pub(super) spans: Vec<CallObservers>,
+}
+
+/// What is sent to a target.
+struct Request {
+    own_node: Option<Arc<CallingNode>>,
+    plan: Arc<CallPlan>,
+    payload: Box<dyn CallPayload>,
+    args: EncodedArgs,
+    /// Creates the payload for a reply.
+    empty: fn() -> Box<dyn CallPayload>,
+}
+
+impl PreparedCall {
+    /// Runs the interceptors, and finds the targets of a call of this `kind`. For a `quorum`, those
+    /// are only the nodes that count in the vote.
+    pub(crate) async fn new(
+        mut spec: CallSpec<'_>,
+        mut payload: Box<dyn CallPayload>,
+        empty: fn() -> Box<dyn CallPayload>,
+        kind: &'static str,
+    ) -> Self {
+        let mut span = span_of(&mut spec, &mut *payload, kind);
+        let types = spec.types(&*payload);
+        let (call, plan) =
+            within(span.as_mut(), FanoutCall::find(spec, types, kind == "quorum")).await;
+        let (own_node, args) = (call.own_node.clone(), EncodedArgs::default());
+        let request =
+            plan.map(|plan| Request { own_node, plan: Arc::new(plan), payload, args, empty });
+        Self { call, requests: vec![request], spans: Vec::from_iter(span) }
+    }
+
+    /// Makes this error, if any, the result of every target.
+    #[cfg(feature = "json")]
+    pub(crate) fn unless(mut self, error: Option<CallError>) -> Self {
+        self.requests = error.map_or(self.requests, |error| vec![Err(error)]);
+        self
+    }
+
+    /// Combines calls that each target the one node beside it.
+    pub(super) fn merge(parts: Vec<(NodeRef, Self)>, why: CandidateReport) -> Self {
+        let stragglers = parts.first().map_or(Stragglers::Finish, |(_, it)| it.call.stragglers);
+        let why =
+            if parts.is_empty() { why.fault("the list of nodes to call is empty") } else { why };
+        let (now, configured) = (Instant::now(), parts.len());
+        let call = FanoutCall { configured, ..FanoutCall::new(why, (now, now), stragglers) };
+        let mut all = Self { call, requests: Vec::new(), spans: Vec::new() };
+        for (target, Self { call, requests, spans }) in parts {
+            // A client without a node has only its own service, whatever the target.
+            let is_eligible = call.targets.iter().any(|found| found.id == target.id);
+            let missing = || Err(CallError::NoProvider(call.why.clone()));
+            all.requests
+                .extend(requests.into_iter().map(|it| if is_eligible { it } else { missing() }));
+            all.spans.extend(spans);
+            all.call.targets.push(target);
+            all.call.latest = all.call.latest.max(call.latest);
+            all.call.own_node = all.call.own_node.or(call.own_node);
+        }
+        all
+    }
+
+    /// Starts one attempt on each target. Nothing is sent until the results are polled.
+    pub(super) fn start_all(mut self) -> FanoutCall {
+        let attempts = (0..self.call.targets.len()).map(|index| self.start(index, false));
+        let (results, deadlines): (FuturesUnordered<_>, Vec<_>) = attempts.unzip();
+        FanoutCall { deadlines: OpenDeadlines(deadlines), results: results.boxed(), ..self.call }
+    }
+
+    /// Starts the attempt on one target, with the whole timeout of the call from now on.
+    pub(super) fn start_with_full_timeout(&mut self, index: usize) -> AttemptFuture {
+        self.start(index, true).0
+    }
+
+    fn start(
+        &mut self,
+        index: usize,
+        restarts_clock: bool,
+    ) -> (AttemptFuture, Option<AttemptDeadline>) {
+        let failed = |error| (ready((index, Err(error))).boxed(), None);
+        let at = index.min(self.requests.len() - 1);
+        let Request { own_node, plan, payload, args, empty } = match &mut self.requests[at] {
+            Ok(request) => request,
+            Err(error) => return failed(error.clone()),
+        };
+        let (began, mut plan) = (Instant::now(), Arc::clone(plan));
+        if restarts_clock {
+            let CallPlan { term, started, .. } = Arc::make_mut(&mut plan);
+            let deadline = began + term.deadline().saturating_duration_since(*started);
+            (*term, *started) =
+                (DeadlineBudget::new(deadline, term.room(), term.extensions()), began);
+        }
+        let moved = DeadlineExtension::default();
+        // An unresponsive node remains a target, so the call does not fail over.
+        let options = AttemptOptions {
+            began,
+            keeps_args: true,
+            can_fail_over: false,
+            moved: Some(moved.clone()),
+            task: None,
+        };
+        let (node, values) = (&self.call.targets[index], (args, &mut **payload));
+        match RunningAttempt::start(own_node.as_ref(), &plan, node, values, options) {
+            Ok(attempt) => {
+                let deadline = match &attempt {
+                    RunningAttempt::Local(attempt) => {
+                        AttemptDeadline::Local(attempt.control.clone())
+                    }
+                    RunningAttempt::Remote(_) => {
+                        AttemptDeadline::Remote(plan.term.deadline(), moved)
+                    }
+                };
+                (run_attempt(index, attempt, empty(), plan).boxed(), Some(deadline))
+            }
+            Err(reason) => failed(CallError::Protocol(plan.unsent(own_node.as_deref(), reason))),
+        }
+    }
+}
+
+type AttemptFuture = BoxFuture<'static, FanoutAttemptResult>;
 
 impl FanoutCall {
-    /// Finds the call's targets; for a `vote`, only the nodes that count towards the quorum.
-    /// Nothing is sent until the results are polled.
-    pub(crate) async fn begin(
+    /// Finds the call's targets; for a `vote`, only the nodes that count in the vote. Also returns
+    /// the plan, or the error if the call must not begin.
+    async fn find(
         mut spec: CallSpec<'_>,
-        payload: Box<dyn TypedPayload>,
+        types: TypesKey,
         vote: bool,
-    ) -> Self {
+    ) -> (Self, Result<CallPlan, CallError>) {
         let (start, mut may_begin) = CallStart::now(&spec);
-        let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
+        let mut plan = CallPlan::new(&spec, start, types);
         // A bridge is not a replica, and two bridges may lead to the same node.
         plan.is_near_only = true;
-        let mut call = Self::new(&plan, spec.stragglers(vote));
+        let times = (plan.started, plan.term.deadline() + plan.term.room());
+        let mut call = Self::new(plan.why(), times, spec.stragglers(vote));
         match &spec.shared.place {
             ClientHome::Alone(served) => {
                 plan.local = Some(Arc::clone(served));
@@ -50,7 +180,7 @@ impl FanoutCall {
                 plan.topology = plan.topology.or_else(|| own_node.declared());
                 let found = match &may_begin {
                     Ok(()) => Candidates::find(own_node, &mut plan, WaitUntil::AllCandidates).await,
-                    // A call that is already rejected does not wait for candidates.
+                    // A call that must not begin does not wait.
                     Err(_) => Candidates::now(own_node, &plan),
                 };
                 let found = Candidates::pick_targets(found, own_node, &mut plan, spec.take_pick());
@@ -61,23 +191,24 @@ impl FanoutCall {
         if may_begin.is_ok() && Instant::now() >= plan.term.deadline() {
             may_begin = Err(CallError::Deadline(AttemptLog::default()));
         }
-        match may_begin {
-            Ok(()) => call.start(&Arc::new(plan), payload),
-            Err(error) => call.reject(&error),
-        }
+        (call, may_begin.map(|()| plan))
     }
 
     /// Creates a call without targets.
-    fn new(plan: &CallPlan, stragglers: Stragglers) -> Self {
+    fn new(
+        why: CandidateReport,
+        (started, latest): (Instant, Instant),
+        stragglers: Stragglers,
+    ) -> Self {
         Self {
             targets: Vec::new(),
             configured: 0,
             is_certain: true,
             disagreement: None,
-            why: plan.why(),
-            started: plan.started,
+            why,
+            started,
             deadlines: OpenDeadlines::default(),
-            latest: plan.term.deadline() + plan.term.room(),
+            latest,
             stragglers,
             own_node: None,
             results: stream::empty().boxed(),
@@ -131,56 +262,13 @@ impl FanoutCall {
         self.is_certain = selector.is_none() || topology.is_some() || candidates.complete;
         self.targets = candidates.nodes.to_vec();
     }
-
-    /// Returns this error for every target, and sends nothing.
-    fn reject(self, error: &CallError) -> Self {
-        let targets = 0..self.targets.len();
-        let all: Vec<FanoutAttemptResult> =
-            targets.map(|index| (index, Err(error.clone()))).collect();
-        Self { results: stream::iter(all).boxed(), ..self }
-    }
-
-    /// Starts one attempt on each target.
-    fn start(self, plan: &Arc<CallPlan>, mut payload: Box<dyn TypedPayload>) -> Self {
-        let (mut args, mut deadlines) = (EncodedArgs::default(), Vec::new());
-        let results: FuturesUnordered<BoxFuture<'static, FanoutAttemptResult>> =
-            FuturesUnordered::new();
-        for (index, node) in self.targets.iter().enumerate() {
-            let moved = DeadlineExtension::default();
-            // An unresponsive node remains a target, so the call does not fail over.
-            let options = AttemptOptions {
-                began: Instant::now(),
-                keeps_args: true,
-                can_fail_over: false,
-                moved: Some(moved.clone()),
-                task: None,
-            };
-            let (own_node, values): (_, (_, &mut dyn CallPayload)) =
-                (self.own_node.as_ref(), (&mut args, &mut *payload));
-            let mut deadline = AttemptDeadline::Remote(plan.term.deadline(), moved);
-            results.push(match RunningAttempt::start(own_node, plan, node, values, options) {
-                Ok(attempt) => {
-                    if let RunningAttempt::Local(attempt) = &attempt {
-                        deadline = AttemptDeadline::Local(attempt.control.clone());
-                    }
-                    run_attempt(index, attempt, payload.empty(), Arc::clone(plan)).boxed()
-                }
-                Err(reason) => {
-                    let unsent = plan.unsent(self.own_node.as_deref(), reason);
-                    ready((index, Err(CallError::Protocol(unsent)))).boxed()
-                }
-            });
-            deadlines.push(deadline);
-        }
-        Self { deadlines: deadlines.into_iter().collect(), results: results.boxed(), ..self }
-    }
 }
 
 /// Runs the attempt on the target with this index. Its reply is stored in `values`.
 async fn run_attempt(
     index: usize,
     mut attempt: RunningAttempt,
-    mut values: Box<dyn TypedPayload>,
+    mut values: Box<dyn CallPayload>,
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptResult {
     let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {
@@ -188,97 +276,4 @@ async fn run_attempt(
         Err(failed) => Err(failed.into_call_error(&plan.method, AttemptLog::default())),
     };
     (index, result)
-}
-
-/// The deadline of one attempt.
-#[derive(Debug)]
-pub(crate) enum AttemptDeadline {
-    /// The deadline of a handler in this process.
-    Local(CallControl),
-    /// The deadline of a request to another node.
-    Remote(Instant, DeadlineExtension),
-}
-
-impl AttemptDeadline {
-    fn at(&self) -> Instant {
-        match self {
-            Self::Local(control) => control.deadline(),
-            Self::Remote(first, moved) => *first + moved.by(),
-        }
-    }
-
-    /// Whether the deadline has passed. After that, no handler can extend it.
-    fn is_expired(&self, now: Instant) -> bool {
-        match self {
-            Self::Local(control) => control.expire(),
-            Self::Remote(..) => self.at() <= now,
-        }
-    }
-}
-
-/// The deadlines of the attempts that are still open, by the index of their target.
-#[derive(Debug, Default)]
-pub(crate) struct OpenDeadlines(Vec<Option<AttemptDeadline>>);
-
-impl OpenDeadlines {
-    /// The earliest of the open deadlines; `None` when no attempt is open.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.0.iter().flatten().map(AttemptDeadline::at).min()
-    }
-
-    /// Removes the deadline of a finished attempt.
-    pub(crate) fn close(&mut self, index: usize) {
-        if let Some(deadline) = self.0.get_mut(index) {
-            *deadline = None;
-        }
-    }
-
-    /// Removes and returns the attempts whose deadlines have passed.
-    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<usize> {
-        let over = |deadline: &mut Option<AttemptDeadline>| {
-            deadline.take_if(|deadline| deadline.is_expired(now)).is_some()
-        };
-        let attempts = self.0.iter_mut().enumerate();
-        attempts.filter_map(|(index, deadline)| over(deadline).then_some(index)).collect()
-    }
-}
-
-impl FromIterator<AttemptDeadline> for OpenDeadlines {
-    fn from_iter<I: IntoIterator<Item = AttemptDeadline>>(deadlines: I) -> Self {
-        Self(deadlines.into_iter().map(Some).collect())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use macula::rpc::DeadlineBudget;
-
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    #[tokio::test(start_paused = true)]
-    async fn next_deadline_is_the_earliest_of_the_open_attempts() {
-        let start = Instant::now();
-        let control = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
-        let there = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
-        let mut deadlines: OpenDeadlines =
-            [AttemptDeadline::Local(control.clone()), there(100), there(100), there(300)]
-                .into_iter()
-                .collect();
-        assert_eq!(deadlines.next(), Some(start + 100 * MS));
-        control.extend(100 * MS).unwrap();
-        deadlines.close(2);
-        deadlines.close(9);
-        tokio::time::sleep(100 * MS).await;
-        assert_eq!(deadlines.take_expired(Instant::now()), [1]);
-        assert!(deadlines.take_expired(Instant::now()).is_empty());
-        assert_eq!(deadlines.next(), Some(start + 200 * MS));
-        tokio::time::sleep(200 * MS).await;
-        assert_eq!(deadlines.take_expired(Instant::now()), [0, 3]);
-        assert_eq!(deadlines.next(), None);
-        assert!(control.extend(MS).is_err(), "an expired deadline must not be extended");
-    }
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream};
 use macula::rpc::DeadlineExtension;
 
-use super::targets::AttemptDeadline;
+use super::deadlines::AttemptDeadline;
 use super::*;
 use crate::client::reply::tests::node;
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::payload::codec::CallCodec;
 use crate::payload::method::Service;
 use crate::payload::shape::Shape;
-use crate::payload::values::CallPayload as _;
 
 pub(crate) struct Api;
 pub(crate) struct Next;
@@ -76,7 +75,9 @@ async fn straggler_finishes(stragglers: Stragglers, slow: Duration) -> bool {
     let results = stream::select(quick, stream::once(straggler)).boxed();
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
-    let arrived: Vec<_> = votes::<Next>(call.next().await.unwrap(), None).collect();
+    let arrived: Vec<_> = Judge { decode: decode_typed::<Next>, success: None }
+        .votes(call.next().await.unwrap())
+        .collect();
     assert!(matches!(arrived[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
     call.decided();
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -92,7 +93,7 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 }
 
 /// Returns the indices of the attempts that timed out.
-fn late(came: &[TargetResult<Box<dyn TypedPayload>>]) -> Vec<usize> {
+fn late(came: &[TargetResult<Box<dyn CallPayload>>]) -> Vec<usize> {
     let late = came.iter().filter(|came| matches!(came.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
 }

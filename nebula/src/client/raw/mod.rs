@@ -3,6 +3,7 @@
 //! These calls work like those of a generated client. The target node decodes the arguments into
 //! its own types for the method, whatever its signature is there.
 
+mod multicast;
 mod nearest;
 
 use std::any::Any;
@@ -24,7 +25,7 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use self::nearest::nearest;
-use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
@@ -239,10 +240,10 @@ impl<'a, V: Wire> RawCall<'a, V> {
         }
         let metadata = options.request_metadata();
         let shared = ClientState::by_name(own_node, &method);
-        let target = to.map_or(CallTarget::Unsaid, CallTarget::Node);
+        let target = multicast::target(to);
         let spec =
             CallSpec { options, target, wants_stream, ..CallSpec::new(&shared, method.clone()) };
-        let (mut call, mut payload) = (UnicastState::New(spec), JsonPayload::new(args));
+        let (mut call, mut payload) = (UnicastState::New(spec), JsonPayload::new(Some(args)));
         match poll_fn(|task| call.poll(&mut payload, task)).await {
             Ok(()) => Ok((payload, metadata)),
             Err(CallError::NoProvider(why)) => {
@@ -310,14 +311,8 @@ impl<V: Wire> Drop for JsonPayload<V> {
 }
 
 impl<V: Wire> JsonPayload<V> {
-    fn new(args: V) -> Self {
-        Self {
-            args: Some(args),
-            reply: None,
-            stream: None,
-            description: None,
-            is_deep: Cell::new(false),
-        }
+    fn new(args: Option<V>) -> Self {
+        Self { args, reply: None, stream: None, description: None, is_deep: Cell::new(false) }
     }
 
     /// Returns the value that the method returned, or its own error.

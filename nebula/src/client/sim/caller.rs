@@ -70,12 +70,11 @@ impl Caller {
             let foreign = foreign.map_or(0, |(load, _)| load);
             let here = itself.filter(|(place, _)| *place == server).map(|(_, load)| load);
             Candidate {
-                node: id(server),
                 itself: here.is_some(),
                 load: here.map_or(foreign + known.in_flight as u32, |load| load as u32),
                 trip: known.trip.filter(|_| here.is_none()).map(Duration::from_micros),
                 suspect: known.silent,
-                deferred: false,
+                ..Candidate::new(id(server))
             }
         };
         let before: Vec<_> = self.known.iter().enumerate().map(one).collect();

@@ -3,6 +3,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub(crate) mod agreement;
 pub(crate) mod batching;
 pub(crate) mod fanout;
 pub(crate) mod latency;

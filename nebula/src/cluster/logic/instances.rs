@@ -193,15 +193,15 @@ impl InstanceTable {
                 congested.push(at);
             }
         }
-        match call.policy {
-            Policy::StickyBounded(_) => return bound_load(candidates),
-            Policy::RoundRobin | Policy::Random => return,
-            _ => {}
+        if let Policy::StickyBounded(_) = call.policy {
+            return bound_load(candidates);
         }
-        if congested.is_empty() {
+        if congested.is_empty() && !matches!(call.policy, Policy::RoundRobin | Policy::Random) {
             self.slow_start(candidates, now, rng);
         }
+        let last_fallback = candidates.iter().map(|it| it.fallback).max().unwrap_or_default();
         let is_preferred = |candidate: &Candidate| match call.policy {
+            _ if candidate.fallback < last_fallback || candidate.score.is_some() => true,
             Policy::LocalFirst => candidate.itself,
             policy => policy == Policy::Closest,
         };
@@ -231,8 +231,11 @@ impl InstanceTable {
             let since = self.instances.get(&candidate.node).map_or(now, |it| it.first_seen);
             now.saturating_duration_since(since).min(SLOW_START)
         };
-        let oldest = candidates.iter().filter(|it| it.is_available()).map(age).max();
-        for candidate in candidates.iter_mut().filter(|it| !it.itself && it.is_available()) {
+        // Only the preferred candidates compete, so that no call leaves them for this reason.
+        let best = candidates.iter().filter(|it| it.is_available()).map(|it| it.fallback).min();
+        let competes = |it: &Candidate| it.is_available() && Some(it.fallback) == best;
+        let oldest = candidates.iter().filter(|it| competes(it)).map(age).max();
+        for candidate in candidates.iter_mut().filter(|it| !it.itself && competes(it)) {
             let lag = oldest.unwrap_or_default().saturating_sub(age(candidate));
             let probability = lag.div_duration_f64(SLOW_START) * (1.0 - INITIAL_SHARE);
             candidate.deferred = !lag.is_zero() && rng.random_bool(probability);

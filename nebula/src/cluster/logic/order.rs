@@ -1,7 +1,7 @@
 //! Load balancing: the order in which the candidates of a unicast call are tried.
 //!
-//! Guarantee: every candidate appears exactly once. Deferred candidates come after the others, and
-//! suspect candidates last. The same candidates, round-robin turn and random numbers give the same order.
+//! Guarantee: every candidate appears exactly once. Fallback candidates come after the preferred
+//! ones, then the deferred ones, and suspect ones last. The same candidates, round-robin turn and random numbers give the same order.
 
 use std::time::Duration;
 
@@ -9,11 +9,14 @@ use macula::identity::NodeId;
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
 
-use super::two_choices::two_choices;
+use super::two_choices::{two_choices, two_choices_by};
 use crate::contract::policy::Policy;
 
 /// One in this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
 const EXPLORE_ONE_IN: u32 = 16;
+
+/// A node with a better score wins while its load is at most 1.25 times the other's plus this.
+const SCORE_LOAD_MARGIN: u32 = 2;
 
 impl Policy {
     /// The order of attempts, as indexes of `candidates`, each exactly once. `turn` is the
@@ -24,14 +27,17 @@ impl Policy {
         turn: u64,
         rng: &mut R,
     ) -> Vec<usize> {
-        let (available, rest): (Vec<_>, Vec<_>) =
-            (0..candidates.len()).partition(|at| candidates[*at].is_available());
-        let (suspects, deferred) = rest.into_iter().partition(|at| candidates[*at].suspect);
-        let mut order = self.arrange(candidates, available, turn, rng);
-        for tier in [deferred, suspects].into_iter().filter(|tier: &Vec<_>| !tier.is_empty()) {
-            order.extend(self.arrange(candidates, tier, turn, rng));
+        let tier = |at: &usize| {
+            let Candidate { suspect, deferred, fallback, .. } = candidates[*at];
+            (suspect, deferred && !suspect, fallback)
+        };
+        let mut all = Vec::from_iter(0..candidates.len());
+        if all.iter().all(|at| tier(at) == tier(&0)) {
+            return self.arrange(candidates, all, turn, rng);
         }
-        order
+        all.sort_by_key(tier);
+        let tiers = all.chunk_by(|a, b| tier(a) == tier(b));
+        tiers.flat_map(|part| self.arrange(candidates, part.to_vec(), turn, rng)).collect()
     }
 
     /// The order of the candidates in `part`.
@@ -59,7 +65,9 @@ impl Policy {
                 part.shuffle(rng);
                 part
             }
-            Self::LeastLoaded => two_choices(part, load, rng),
+            Self::LeastLoaded => {
+                two_choices_by(part, |a, b| candidates[a].beats(&candidates[b]), rng)
+            }
             Self::Sticky(key) | Self::StickyBounded(key) | Self::Keyed(key) => {
                 // The highest weight comes first, and the lower id if two are equal.
                 part.sort_by_cached_key(|at| {
@@ -103,7 +111,7 @@ fn closest<R: Rng>(candidates: &[Candidate], part: Vec<usize>, rng: &mut R) -> V
 }
 
 /// A node that a call may go to.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Candidate {
     /// The node's id.
     pub(crate) node: NodeId,
@@ -118,12 +126,36 @@ pub(crate) struct Candidate {
     pub(crate) suspect: bool,
     /// Whether the node is healthy, but should get this call only if the others cannot take it.
     pub(crate) deferred: bool,
+    /// How far the node is from the call's preference; 0 if it is preferred.
+    pub(crate) fallback: u8,
+    /// The node's score, if the call has one for it. Higher is better.
+    pub(crate) score: Option<f64>,
 }
 
 impl Candidate {
     /// Creates an idle, healthy remote node.
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, itself: false, load: 0, trip: None, suspect: false, deferred: false }
+        Self {
+            node,
+            itself: false,
+            load: 0,
+            trip: None,
+            suspect: false,
+            deferred: false,
+            fallback: 0,
+            score: None,
+        }
+    }
+
+    /// Whether this node is the better of two choices. A score is up to seconds old, so all callers
+    /// would herd onto its best node; the live load bounds that.
+    fn beats(&self, other: &Self) -> bool {
+        let exceeds =
+            |a: &Self, b: &Self| a.load > b.load.saturating_add(b.load / 4 + SCORE_LOAD_MARGIN);
+        match self.score == other.score || exceeds(self, other) || exceeds(other, self) {
+            true => self.load < other.load,
+            false => self.score > other.score,
+        }
     }
 
     pub(crate) fn is_available(&self) -> bool {

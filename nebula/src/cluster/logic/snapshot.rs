@@ -17,6 +17,7 @@ use macula::Mesh;
 use macula::identity::NodeId;
 use macula::text::Safe;
 
+use super::gauges::GaugeValues;
 use super::runtime::Runtime;
 use crate::cluster::{Selector, short_name};
 
@@ -94,6 +95,12 @@ impl Nodes {
     pub fn matching(&self, selector: &Selector) -> impl Iterator<Item = NodeInfo> + use<> {
         let selector = selector.clone();
         self.chosen(move |node| node.matches(&selector))
+    }
+
+    /// The nodes that announce a service with this name, connected or not.
+    pub fn serving(&self, service: &str) -> impl Iterator<Item = NodeInfo> + use<> {
+        let service = service.to_owned();
+        self.chosen(move |node| node.0.services.contains(&service))
     }
 
     /// The nodes for which `chosen` returns true. Only these are cloned.
@@ -229,6 +236,8 @@ pub struct NodeFacts {
     pub needs_relay: bool,
     /// Whether the node is a relay.
     pub is_relay: bool,
+    /// The gauges that the node's application publishes.
+    pub gauges: GaugeValues,
 }
 
 impl NodeFacts {
@@ -249,6 +258,7 @@ impl NodeFacts {
             addr: None,
             needs_relay: false,
             is_relay: false,
+            gauges: GaugeValues::default(),
         }
     }
 }
@@ -341,6 +351,17 @@ impl NodeInfo {
         self.1.load.or(self.0.load)
     }
 
+    /// The value of one of the node's [gauges](crate::Node::gauge). `None` if the node has not set
+    /// it, runs 0.1.0 or older, or has sent no gauges for 15 s.
+    pub fn gauge(&self, name: &str) -> Option<f64> {
+        self.0.gauges.get(name)
+    }
+
+    /// All gauges of the node, with their age.
+    pub fn gauges(&self) -> &GaugeValues {
+        &self.0.gauges
+    }
+
     /// The path of the current connection to the node: direct or relayed. `None` without a
     /// connection.
     pub fn path(&self) -> Option<Path> {
@@ -403,6 +424,12 @@ pub struct NodeRef {
     pub id: NodeId,
     /// The node's name, such as `db@h1`. Names are not unique.
     pub name: Arc<str>,
+}
+
+impl From<NodeInfo> for NodeRef {
+    fn from(node: NodeInfo) -> Self {
+        Self { id: node.id(), name: node.name().into() }
+    }
 }
 
 impl fmt::Display for NodeRef {

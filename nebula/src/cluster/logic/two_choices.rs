@@ -9,15 +9,24 @@ use rand::{Rng, RngExt};
 
 /// Returns the indexes in `open` in the order in which they are tried, each exactly once.
 pub(crate) fn two_choices<R: Rng>(
-    mut open: Vec<usize>,
+    open: Vec<usize>,
     load: impl Fn(usize) -> u32,
+    rng: &mut R,
+) -> Vec<usize> {
+    two_choices_by(open, |a, b| load(a) < load(b), rng)
+}
+
+/// Like [`two_choices`], where `beats` says whether the first of two indexes is the better one.
+pub(crate) fn two_choices_by<R: Rng>(
+    mut open: Vec<usize>,
+    beats: impl Fn(usize, usize) -> bool,
     rng: &mut R,
 ) -> Vec<usize> {
     let mut order = Vec::with_capacity(open.len());
     while open.len() > 1 {
         let first = rng.random_range(0..open.len());
         let other = (first + rng.random_range(1..open.len())) % open.len();
-        let other_is = (load(open[other]) < load(open[first])) != cfg!(mutant = "heavier_of_two");
+        let other_is = beats(open[other], open[first]) != cfg!(mutant = "heavier_of_two");
         let lighter = if other_is { other } else { first };
         order.push(open.swap_remove(lighter));
     }

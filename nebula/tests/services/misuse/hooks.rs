@@ -404,6 +404,8 @@ async fn retried_call_has_its_original_arguments() {
     let service = here.serve(service).await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     service.remove_plugin("Busy").await.unwrap();
+    // The local instance is ranked last until its `retry_after`.
+    tokio::time::sleep(2 * SECOND).await;
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 4.0);
     service.add_plugin(Late).await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);

@@ -55,7 +55,7 @@ fn any_candidates() -> impl Strategy<Value = Vec<Candidate>> {
             load,
             trip: trip.map(Duration::from_millis),
             suspect: suspect && itself != Some(at),
-            deferred: false,
+            ..Candidate::new(id(0))
         };
         facts.into_iter().enumerate().map(one).collect()
     })

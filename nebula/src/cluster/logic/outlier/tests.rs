@@ -154,11 +154,11 @@ fn at_most_half_of_the_candidates_are_ejected() {
         assert_eq!(ejected_nodes(&outliers, &candidates(count), now).len(), most, "{count}");
     }
     assert_eq!(ejected_nodes(&outliers, &candidates(4), now), [0, 3]);
-    // This node is never marked, and a suspect candidate does not count against the limit.
+    // This node is ejected like any other. A suspect candidate does not count against the limit.
     let mut all = candidates(4);
     all[3].itself = true;
     all[0].suspect = true;
-    assert_eq!(ejected_nodes(&outliers, &all, now), [0, 1, 2]);
+    assert_eq!(ejected_nodes(&outliers, &all, now), [0, 1, 3]);
 }
 
 #[test]

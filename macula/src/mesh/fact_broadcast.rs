@@ -1,0 +1,113 @@
+//! Broadcast facts: one small blob per node, such as application gauges, that is sent directly to
+//! every member. Unlike a gossiped fact, it arrives within one network hop, and costs nothing on
+//! nodes that have none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Mesh, MeshInner};
+use crate::directory::facts::{LoadReportBatchEntry, decode_broadcast, encode_batch};
+use crate::identity::NodeId;
+use crate::limits;
+use crate::transport::link::PeerLink;
+
+/// The first byte of a datagram with broadcast facts.
+pub(crate) const BROADCAST: u8 = 3;
+/// Maximum size of a broadcast fact, in bytes.
+pub(super) const MAX_BROADCAST_BYTES: usize = 768;
+/// Maximum total size of the facts that a hidden node gets per poll. It is a burst of datagrams.
+const MAX_POLLED_BYTES: usize = 128 << 10;
+
+impl Mesh {
+    /// Sends a fact of at most 768 bytes to all other nodes now, in one datagram each, and replaces
+    /// the previous one. Datagrams can be lost, so repeat it periodically. Releases up to 0.1.0
+    /// ignore it. Must be called within a Tokio runtime.
+    ///
+    /// In a cluster with more members than [`Limits::kept_connections`](crate::Limits), only
+    /// connected nodes get it directly, and each datagram also forwards the facts of other nodes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the bytes if they exceed the limit.
+    pub fn broadcast_fact(&self, fact: Bytes) -> Result<(), Bytes> {
+        let (inner, now) = (&self.0, Instant::now().into_std());
+        let (members, mut batch) = {
+            let mut state = inner.state();
+            state.broadcasts.set_own(fact, now)?;
+            let batch = state.broadcasts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+            (Vec::from_iter(state.alive.values().copied()), batch)
+        };
+        let reaches_all = members.len() <= inner.limits.kept_connections;
+        if reaches_all {
+            batch.truncate(1);
+        }
+        let datagram = datagram(&batch);
+        for member in members {
+            match inner.channel(&member.id) {
+                Some(channel) => inner.send_broadcast(&channel.link, datagram.clone()),
+                None if reaches_all && !inner.pool().is_failing(&member.id) => {
+                    let (node, datagram) = (Arc::clone(inner), datagram.clone());
+                    // A failed dial is logged, and counts against the member, where it happens.
+                    inner.spawn(async move {
+                        if let Ok(channel) = node.channel_to(member.id, member.addr).await {
+                            node.send_broadcast(&channel.link, datagram);
+                        }
+                    });
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the latest [broadcast facts](Self::broadcast_fact) of these nodes, with their ages.
+    pub fn broadcast_facts(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> Vec<Option<(Bytes, Duration)>> {
+        let (state, now) = (self.0.state(), Instant::now().into_std());
+        let get = |node| state.broadcasts.get(&node, now).map(|fact| (fact.bytes, fact.age));
+        nodes.into_iter().map(get).collect()
+    }
+}
+
+impl MeshInner {
+    pub(crate) fn on_broadcast(&self, bytes: &[u8]) {
+        match decode_broadcast(bytes) {
+            Ok(entries) => self.state().broadcasts.merge(entries, Instant::now().into_std()),
+            Err(error) => tracing::debug!(
+                target: "macula::mesh::directory_sync",
+                %error,
+                "cannot decode broadcast facts"
+            ),
+        }
+    }
+
+    /// Sends all known broadcast facts to a hidden node. They go in datagrams, because older
+    /// releases ignore unknown datagrams but not unknown messages.
+    pub(super) fn send_broadcasts(&self, link: &PeerLink) {
+        let now = Instant::now().into_std();
+        let all = self.state().broadcasts.batch(MAX_POLLED_BYTES, now, &mut rand::rng());
+        let mut bytes = 0;
+        let fits = |entry: &LoadReportBatchEntry, next: &LoadReportBatchEntry| {
+            bytes += entry.encoded_len();
+            // One byte each for the kind and the number of entries.
+            let fits = 2 + bytes + next.encoded_len() <= limits::DATAGRAM;
+            bytes = if fits { bytes } else { 0 };
+            fits
+        };
+        all.chunk_by(fits).for_each(|batch| self.send_broadcast(link, datagram(batch)));
+    }
+
+    fn send_broadcast(&self, link: &PeerLink, datagram: Bytes) {
+        self.traffic.facts.add(datagram.len());
+        link.send_datagram(datagram);
+    }
+}
+
+fn datagram(batch: &[LoadReportBatchEntry]) -> Bytes {
+    [vec![BROADCAST], encode_batch(batch).unwrap_or_default()].concat().into()
+}

@@ -1,0 +1,55 @@
+//! The options of `call` that send it to many nodes.
+
+use std::num::NonZeroUsize;
+
+use clap::Args;
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Many nodes")]
+pub(crate) struct MulticastOptions {
+    /// Call every eligible node
+    #[arg(long, conflicts_with_all = ["key", "first", "quorum"])]
+    all: bool,
+    /// Call every eligible node, and print the first success
+    #[arg(long, conflicts_with_all = ["key", "quorum", "batch"])]
+    pub(crate) first: bool,
+    /// Call every eligible node, and wait for N successes, a `majority` or an `available-majority`
+    #[arg(long, value_name = "N", value_parser = quorum, conflicts_with_all = ["key", "batch"])]
+    pub(crate) quorum: Option<QuorumSize>,
+    /// Call every eligible node, at most N at a time, and stop at the first failure; `--timeout`
+    /// applies to each node
+    #[arg(long, value_name = "N", value_parser = batch, conflicts_with = "key")]
+    pub(crate) batch: Option<NonZeroUsize>,
+    /// Number of failed nodes that `--batch` tolerates
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "batch")]
+    pub(crate) max_failures: usize,
+    /// List the eligible nodes, and call none
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+impl MulticastOptions {
+    pub(crate) fn is_multicast(&self) -> bool {
+        self.all || self.first || self.quorum.is_some() || self.batch.is_some()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum QuorumSize {
+    Majority,
+    AvailableMajority,
+    AtLeast(NonZeroUsize),
+}
+
+fn quorum(text: &str) -> Result<QuorumSize, &'static str> {
+    match text {
+        "majority" => Ok(QuorumSize::Majority),
+        "available-majority" => Ok(QuorumSize::AvailableMajority),
+        _ => (text.parse().map(QuorumSize::AtLeast))
+            .map_err(|_| "expected `majority`, `available-majority` or a number of at least 1"),
+    }
+}
+
+fn batch(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "the batch size must be a number of at least 1")
+}

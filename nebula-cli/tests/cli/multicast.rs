@@ -1,0 +1,117 @@
+//! Commands on many nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+
+use nebula::prelude::*;
+use serde_json::Value;
+
+use crate::common::TestCluster;
+use crate::{assert_output, run, text};
+
+#[service(global)]
+trait Admin {
+    #[api(idempotent)]
+    async fn version(&self) -> String;
+    #[api]
+    async fn reload(&self) -> Result<(), String>;
+    #[api]
+    async fn hang(&self);
+}
+
+/// The second node runs an older version, on which a reload fails.
+struct App(usize, Arc<AtomicUsize>);
+
+impl Admin for App {
+    async fn version(&self) -> String {
+        if self.0 == 2 { "1.3.9" } else { "1.4.0" }.to_owned()
+    }
+
+    async fn reload(&self) -> Result<(), String> {
+        self.1.fetch_add(1, SeqCst);
+        if self.0 == 2 { Err("bad config".to_owned()) } else { Ok(()) }
+    }
+
+    async fn hang(&self) {
+        std::future::pending().await
+    }
+}
+
+async fn start(realm: &str) -> (TestCluster, Vec<Node>, Arc<AtomicUsize>) {
+    let cluster = TestCluster::start(&format!("{realm}-{}", std::process::id())).await;
+    let (mut nodes, reloads) = (Vec::new(), Arc::<AtomicUsize>::default());
+    for number in 1..=4 {
+        let node = cluster.join(&format!("app-{number}")).await;
+        node.serve(App(number, reloads.clone())).await.unwrap();
+        nodes.push(node);
+    }
+    let admin = AdminClient::new(&cluster.node);
+    while [&cluster.node]
+        .into_iter()
+        .chain(&nodes)
+        .any(|it| it.nodes().serving("Admin").count() < 4)
+    {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    assert_eq!(admin.version().available_nodes().len(), 4);
+    (cluster, nodes, reloads)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn call_groups_results_and_its_exit_status_tells_all_some_and_none_apart() {
+    let (cluster, _nodes, reloads) = start("cli-many").await;
+    let grouped = "3 nodes: \"1.4.0\"\n  app-1, app-3, app-4\n1 node: \"1.3.9\"\n  app-2\n";
+    for (args, status, expected, reloaded) in [
+        ("Admin.version --all --table", 0, grouped, 0),
+        ("Admin.version --first", 0, r#""ok":true"#, 0),
+        ("Admin.reload --all --table", 6, "1 node: error \"bad config\"", 4),
+        ("Admin.reload --all --on @app-2", 1, r#""error":"bad config","executed":"yes""#, 1),
+        ("Admin.reload --all --on &nothing", 4, "Admin", 0),
+        ("Admin.hang --all --timeout 100ms --table", 5, "4 nodes: ", 0),
+        ("Admin.reload 1 --all", 4, r#""executed":"no""#, 0),
+        ("Admin.reload --quorum majority", 0, r#""ok":true"#, 4),
+        ("Admin.reload --quorum 5", 4, "quorum of 5", 0),
+        ("Admin.reload --batch 1 --table", 6, "2 nodes: not called\n  app-3, app-4", 2),
+        ("Admin.reload --batch 2 --max-failures 1", 6, "3 of 4 nodes succeeded", 4),
+        ("Admin.reload --batch 2 --dry-run --table", 0, "4 nodes in this order, 2 at a time", 0),
+        ("Admin.reload --dry-run --on @app-3", 0, r#""node":"app-3""#, 0),
+        ("Admin.reload --batch 0", 2, "at least 1", 0),
+        ("Admin.reload --quorum 0", 2, "at least 1", 0),
+        ("Admin.reload --first --all", 2, "cannot be used with", 0),
+        ("Users.names 3 --all", 2, "stream", 0),
+    ] {
+        let args = Vec::from_iter(["call"].into_iter().chain(args.split(' ')));
+        assert_output(&run(&cluster, &args).await, status, expected);
+        assert_eq!(reloads.swap(0, SeqCst), reloaded, "{args:?}");
+    }
+    let output = run(&cluster, &["call", "Admin.version", "--all"]).await;
+    let lines =
+        text(&output.stdout).lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    assert_eq!(
+        lines.filter(|line| line["value"].is_string() && line["node"].is_string()).count(),
+        4
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_resume_and_why_take_a_selector_and_nodes_shows_gauges() {
+    let (cluster, nodes, _) = start("cli-selected").await;
+    nodes[0].gauge("gpu_free_mb").unwrap().set(11_500.0);
+    while cluster.node.nodes().by_name("app-1").unwrap().gauge("gpu_free_mb").is_none() {
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    for (args, status, expected) in [
+        (&["nodes"][..], 0, r#""gauges":{"gpu_free_mb":11500.0}"#),
+        (&["nodes", "--table"], 0, "gpu_free_mb=11500"),
+        (&["why", "Admin.reload", "--on", "@app-3"], 0, r#""can_be_asked":["app-3"]"#),
+        (&["drain", "--on", "!&db"], 4, "add `--force`"),
+        (&["drain", "--on", "&nothing"], 4, "no live node matches"),
+        (&["drain"], 2, "NODE"),
+        (&["drain", "--on", "@app-1 | @app-2", "--table"], 0, "app-1 is drained\napp-2 is drained"),
+        (&["why", "Admin.reload"], 0, r#""can_be_asked":["app-3","app-4"]"#),
+        (&["resume", "--on", "@app-1 | @app-2", "--table"], 0, "app-1 is up\napp-2 is up"),
+    ] {
+        assert_output(&run(&cluster, args).await, status, expected);
+    }
+}

@@ -1,0 +1,144 @@
+//! Multicast calls that need a quorum of equal values.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use futures_util::future::BoxFuture;
+use nebula_util::panics::panic_message;
+
+use super::multicast::Multicast;
+use crate::client::call::Call;
+use crate::client::error::CallError;
+use crate::client::error::attempt::Outcome;
+use crate::client::error::fanout_error::QuorumError;
+use crate::client::key::ChoosesNodes;
+use crate::client::not_a_future::not_a_future;
+use crate::client::observe::success;
+use crate::client::reply::Entry;
+use crate::client::strategy::agreement::{Agreement, AgreementError, AgreementMachine};
+use crate::client::strategy::fanout::TargetResult;
+use crate::client::strategy::threshold::Threshold;
+use crate::client::strategy::threshold::sealed::Required;
+use crate::payload::method::{Error, Method, Value};
+use crate::payload::streams::SentToMany;
+
+impl<'a, M: Method, Targets: ChoosesNodes> Call<'a, M, Targets>
+where
+    M::Input: SentToMany,
+    M::Shape: SentToMany,
+{
+    /// Sends the call to every target, and returns as soon as enough nodes have returned equal
+    /// values, or that has become impossible. Either way, the result lists who answered what.
+    ///
+    /// The threshold works as for [`quorum`](Self::quorum). If it is half of the nodes or less,
+    /// the first value that reaches it wins. Errors never agree, not even equal ones.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Config { #[api] async fn version(&self) -> u64; #[api] async fn load(&self, version: u64); }
+    /// # async fn run(config: ConfigClient) -> nebula::Result<()> {
+    /// let agreement = config.version().agreed(majority()).await?;
+    /// for stale in agreement.dissenting() {
+    ///     config.load(*agreement.value()).to(stale.node.id).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn agreed(self, equal: impl Threshold<Targets>) -> Agreed<'a, Value<M>, Error<M>>
+    where
+        Value<M>: PartialEq,
+    {
+        Agreed::new(self.unsent().multicast(), equal, PartialEq::eq)
+    }
+
+    /// Like [`agreed`](Self::agreed), but compares a key of each value, such as its version. A
+    /// value on which `key` panics equals no other.
+    pub fn agreed_by<K: PartialEq>(
+        self,
+        equal: impl Threshold<Targets>,
+        key: impl Fn(&Value<M>) -> K + Send + 'a,
+    ) -> Agreed<'a, Value<M>, Error<M>> {
+        Agreed::new(self.unsent().multicast(), equal, move |a, b| key(a) == key(b))
+    }
+}
+
+/// An unsent multicast call that needs a quorum of equal values: see
+/// [`Call::agreed`](crate::Call::agreed).
+#[must_use = "a call does nothing until it is awaited"]
+pub struct Agreed<'a, T, E> {
+    call: Multicast<'a, T, E>,
+    threshold: Box<dyn Required + Send>,
+    is_equal: Equality<'a, T>,
+}
+
+type Equality<'a, T> = Box<dyn Fn(&T, &T) -> bool + Send + 'a>;
+
+impl<'a, T: Send + 'a, E: Send + 'a> Agreed<'a, T, E> {
+    pub(crate) fn new(
+        call: Multicast<'a, T, E>,
+        threshold: impl Required + Send + 'static,
+        is_equal: impl Fn(&T, &T) -> bool + Send + 'a,
+    ) -> Self {
+        Self { call, threshold: Box::new(threshold), is_equal: Box::new(is_equal) }
+    }
+
+    /// Counts only values for which `success` returns true, for example only `Some`.
+    pub fn success(self, success: impl Fn(&T) -> bool + Send + 'a) -> Self {
+        Self { call: self.call.success(success), ..self }
+    }
+}
+
+not_a_future!([T, E] Agreed<'a, T, E>);
+
+impl<'a, T: Send + 'a, E: Send + 'a> IntoFuture for Agreed<'a, T, E> {
+    type Output = Result<Agreement<T, E>, AgreementError<T, E>>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { call, threshold, is_equal } = self;
+        call.run("quorum", success, move |mut call, judge| async move {
+            let required = call.required(&*threshold).map_err(AgreementError::NotSent)?;
+            let workers = call.targets.len();
+            if !(1..=workers).contains(&required) {
+                return Err(AgreementError::NotSent(QuorumError::Unreachable {
+                    workers,
+                    required,
+                }));
+            }
+            let mut machine = AgreementMachine::new(call.targets.clone(), required);
+            while !machine.is_decided()
+                && let Some(arrived) = call.next().await
+            {
+                for (TargetResult { index, result, elapsed, .. }, counts) in judge.votes(arrived) {
+                    machine.add(index, (result, counts), elapsed, |a, b| equal(&*is_equal, a, b));
+                }
+            }
+            let result = machine.finish(|node| {
+                let result =
+                    Err(CallError::Cancelled(call.unanswered_log(&node, Outcome::Cancelled)));
+                Entry { node, result, elapsed: call.started.elapsed() }
+            });
+            call.decided();
+            result
+        })
+    }
+}
+
+fn equal<T>(is_equal: &dyn Fn(&T, &T) -> bool, a: &T, b: &T) -> bool {
+    catch_unwind(AssertUnwindSafe(|| is_equal(a, b))).unwrap_or_else(|panic| {
+        let message = panic_message(panic);
+        tracing::warn!(
+            target: "nebula::client::fanout",
+            %message,
+            "comparison of replies panicked; they count as different"
+        );
+        false
+    })
+}
+
+impl<T, E> fmt::Debug for Agreed<'_, T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Agreed").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,201 @@
+//! The endings of a multicast call, whatever the source of its targets and arguments.
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::Stream;
+
+use super::agreed::Agreed;
+use super::all::{outcome_of_all, stream_all};
+use super::rolling::Rolling;
+use super::targets::PreparedCall;
+use super::{FanoutCall, Judge, ReplyDecoder, SuccessPredicate};
+use crate::client::call_spec::UnsentCall;
+use crate::client::calling_node::{CallingNode, in_runtime};
+use crate::client::error::candidate_report::NoTarget;
+use crate::client::error::fanout_error::{FirstError, QuorumError};
+use crate::client::observe::{CallObservers, success, within};
+use crate::client::reply::{Entry, Replies, Reply, Votes};
+use crate::client::strategy::fanout::FanoutMachine;
+use crate::client::strategy::threshold::sealed::Required;
+use crate::client::strategy::threshold::{Configured, Threshold};
+use crate::payload::method::{Error, Method, Value};
+use crate::payload::values::CallValues;
+
+/// Finds the targets of a call of the given kind: `all`, `first` or `quorum`.
+type Prepare<'a> = Box<dyn FnOnce(&'static str) -> BoxFuture<'a, PreparedCall> + Send + 'a>;
+
+/// An unsent call to many nodes, from [`scatter`](crate::call::scatter) or from a call by name. `T`
+/// is the value of a reply, and `E` the method's error.
+///
+/// Its methods work like those of [`Call`](crate::Call) with the same names.
+#[must_use = "a call does nothing until it is awaited; add `.all()`, `.first()`, `.quorum(..)`, \
+ `.agreed(..)` or `.rolling(..)`"]
+pub struct Multicast<'a, T, E> {
+    own_node: Option<Arc<CallingNode>>,
+    prepare: Prepare<'a>,
+    judge: Judge<'a, T, E>,
+}
+
+impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
+    pub(crate) fn new(
+        own_node: Option<Arc<CallingNode>>,
+        decode: ReplyDecoder<T, E>,
+        prepare: impl FnOnce(&'static str) -> BoxFuture<'a, PreparedCall> + Send + 'a,
+    ) -> Self {
+        Self { own_node, prepare: Box::new(prepare), judge: Judge { decode, success: None } }
+    }
+
+    /// Counts only values for which `success` returns true. Failures never count, and neither does
+    /// a value on which `success` panics. [`all`](Self::all) ignores it.
+    pub fn success(self, success: impl Fn(&T) -> bool + Send + 'a) -> Self {
+        self.with_success(Some(Box::new(success)))
+    }
+
+    pub(super) fn with_success(mut self, success: Option<SuccessPredicate<'a, T>>) -> Self {
+        self.judge.success = success;
+        self
+    }
+
+    /// Waits for every target, and returns one entry per node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no target.
+    pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
+        self.run("all", outcome_of_all, |call, judge| async move {
+            let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone())?;
+            Ok(call.run(machine, judge, |all, elapsed, log| all.into_replies(elapsed, log)).await)
+        })
+    }
+
+    /// Like [`all`](Self::all), but returns the entries as they arrive. Without any target, the
+    /// stream ends immediately.
+    pub fn stream(self) -> impl Stream<Item = Entry<T, E>> + Send + Unpin + use<'a, T, E> {
+        stream_all(self)
+    }
+
+    /// Returns the first success.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no target, or if no node succeeds.
+    pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
+        self.run("first", success, |call, judge| async move {
+            let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
+            call.run(machine, judge, |first, elapsed, log| first.into_first(elapsed, log)).await
+        })
+    }
+
+    /// Returns as soon as enough nodes have succeeded. For a scatter, both majorities count the
+    /// listed nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails as soon as the quorum cannot be reached.
+    pub fn quorum(
+        self,
+        successes: impl Threshold<Configured>,
+    ) -> BoxFuture<'a, QuorumResult<T, E>> {
+        self.quorum_of(Box::new(successes))
+    }
+
+    pub(super) fn quorum_of(
+        self,
+        threshold: Box<dyn Required + Send>,
+    ) -> BoxFuture<'a, QuorumResult<T, E>> {
+        self.run("quorum", success, move |mut call, judge| async move {
+            let required = call.required(&*threshold)?;
+            let machine = FanoutMachine::quorum(call.targets.clone(), required)?;
+            call.run(machine, judge, |all, elapsed, log| all.into_votes(elapsed, log)).await
+        })
+    }
+
+    /// Needs a quorum of equal values: see [`Call::agreed`](crate::Call::agreed).
+    pub fn agreed(self, equal: impl Threshold<Configured>) -> Agreed<'a, T, E>
+    where
+        T: PartialEq,
+    {
+        Agreed::new(self, equal, T::eq)
+    }
+
+    /// Needs a quorum of values with equal keys: see [`Call::agreed_by`](crate::Call::agreed_by).
+    pub fn agreed_by<K: PartialEq>(
+        self,
+        equal: impl Threshold<Configured>,
+        key: impl Fn(&T) -> K + Send + 'a,
+    ) -> Agreed<'a, T, E> {
+        Agreed::new(self, equal, move |a, b| key(a) == key(b))
+    }
+
+    /// Calls at most `batch` nodes at a time: see [`All::rolling`](crate::call::All::rolling).
+    pub fn rolling(self, batch: usize) -> Rolling<'a, T, E> {
+        Rolling::new(self, batch)
+    }
+
+    /// Finds the targets, without sending anything.
+    pub(super) fn prepare(
+        self,
+        kind: &'static str,
+    ) -> BoxFuture<'a, (PreparedCall, Judge<'a, T, E>)> {
+        let Self { own_node, prepare, judge } = self;
+        in_runtime(own_node, async move { (prepare(kind).await, judge) }).boxed()
+    }
+
+    /// Makes a call of this `kind` inside its span: finds the targets, and lets `run` call them.
+    pub(super) fn run<R: 'a, F: Future<Output = R> + Send + 'a>(
+        self,
+        kind: &'static str,
+        outcome: fn(&R) -> &'static str,
+        run: impl FnOnce(FanoutCall, Judge<'a, T, E>) -> F + Send + 'a,
+    ) -> BoxFuture<'a, R> {
+        let Self { own_node, prepare, judge } = self;
+        let made = async move {
+            let mut prepared = prepare(kind).await;
+            let mut spans = Spans(std::mem::take(&mut prepared.spans));
+            let call = async move { run(prepared.start_all(), judge).await };
+            let ended = within(spans.only(), call).await;
+            spans.end(outcome(&ended));
+            ended
+        };
+        in_runtime(own_node, made).boxed()
+    }
+}
+
+type QuorumResult<T, E> = Result<Votes<T, E>, QuorumError<T, E>>;
+
+impl<'a, M: Method> UnsentCall<'a, M> {
+    /// Sends the same arguments to every target.
+    pub(crate) fn multicast(self) -> Multicast<'a, Value<M>, Error<M>> {
+        let Self { spec, args, input } = self;
+        let payload = Box::new(CallValues::<M>::new(args, input));
+        Multicast::new(spec.node(), super::decode_typed::<M>, move |kind| {
+            PreparedCall::new(spec, payload, || CallValues::<M>::boxed(), kind).boxed()
+        })
+    }
+}
+
+impl<T, E> fmt::Debug for Multicast<'_, T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Multicast").finish_non_exhaustive()
+    }
+}
+
+/// The spans and interceptors of a call: none, one, or one per target of a scatter.
+pub(super) struct Spans(pub(super) Vec<CallObservers>);
+
+impl Spans {
+    /// The span in which the attempts run, if the call has exactly one.
+    pub(super) fn only(&mut self) -> Option<&mut CallObservers> {
+        match &mut self.0[..] {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
+    pub(super) fn end(&mut self, outcome: &'static str) {
+        self.0.iter_mut().for_each(|span| span.ends(outcome));
+    }
+}

@@ -1,0 +1,74 @@
+//! Calls by name to many nodes.
+
+use std::any::Any;
+
+use futures_util::FutureExt;
+use nebula_codec::wire::Wire;
+
+use super::{JsonPayload, RawCall, RawRequest};
+use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::error::CallError;
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::fanout::multicast::Multicast;
+use crate::client::fanout::targets::PreparedCall;
+use crate::client::reply::NodeRef;
+use crate::client::state::ClientState;
+use crate::payload::codec::{HEADER, JSON};
+use crate::payload::values::CallPayload;
+
+impl<'a, V: Wire> RawCall<'a, V> {
+    /// Sends the call to every eligible node. Continue with `all`, `first`, `quorum`, `agreed` or
+    /// `rolling`. A method that takes or returns a stream fails on each node without running.
+    ///
+    /// ```
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let call = node.call_raw("Admin", "version", serde_json::json!([]));
+    /// for entry in &call.multicast().all().await? {
+    ///     println!("{}: {:?}", entry.node, entry.result);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn multicast(self) -> Multicast<'a, V, V> {
+        let rejection = self.check(RawRequest::Call).err().and_then(|error| error.split().err());
+        let Self { own_node, method, args, options, to, .. } = self;
+        Multicast::new(Some(own_node.clone()), decode::<V>, move |kind| {
+            let prepare = async move {
+                let shared = ClientState::by_name(own_node, &method);
+                let (options, target) = (options.header(HEADER, JSON), target(to));
+                let spec = CallSpec { options, target, ..CallSpec::new(&shared, method) };
+                let empty = || -> Box<dyn CallPayload> { Box::new(JsonPayload::<V>::new(None)) };
+                let payload = Box::new(JsonPayload::new(Some(args)));
+                PreparedCall::new(spec, payload, empty, kind).await.unless(rejection)
+            };
+            prepare.boxed()
+        })
+    }
+
+    /// Returns the eligible nodes, like [`Call::available_nodes`](crate::Call::available_nodes).
+    pub fn available_nodes(&self) -> Vec<NodeRef> {
+        self.inspect(|spec| spec.available_nodes())
+    }
+
+    /// Reports why nodes are eligible or not, like [`Call::why`](crate::Call::why).
+    pub fn why(&self) -> CandidateReport {
+        self.inspect(|spec| spec.why())
+    }
+
+    fn inspect<R>(&self, query: fn(&CallSpec<'_>) -> R) -> R {
+        let shared = ClientState::by_name(self.own_node, &self.method);
+        let (options, target) = (self.options.clone(), target(self.to));
+        query(&CallSpec { options, target, ..CallSpec::new(&shared, self.method.clone()) })
+    }
+}
+
+pub(super) fn target<'a>(to: Option<macula::identity::NodeId>) -> CallTarget<'a> {
+    to.map_or(CallTarget::Unsaid, CallTarget::Node)
+}
+
+fn decode<V: Wire>(payload: Box<dyn CallPayload>) -> Result<V, CallError<V>> {
+    let payload: Box<dyn Any> = payload;
+    let payload = payload.downcast::<JsonPayload<V>>();
+    payload.map_err(|_| CallError::Protocol(AttemptLog::default()))?.into_reply()
+}

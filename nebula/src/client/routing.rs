@@ -1,0 +1,128 @@
+//! Merges the routing rules of a call, and applies them to its candidates.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use arc_swap::ArcSwap;
+use macula::directory::NodeRecord;
+use rand::Rng;
+
+use crate::client::call_spec::CallSpec;
+use crate::client::calling_node::CallingNode;
+use crate::cluster::logic::order::Candidate;
+use crate::cluster::routing::{Routing, ShareGroup};
+use crate::contract::policy::Policy;
+use crate::contract::sticky_key::{StickyKey, mix};
+
+/// A node's routing rules by service. Names are compared without regard to case, because
+/// environment variables lose it.
+#[derive(Debug, Default)]
+pub(crate) struct RoutingTable {
+    rules: ArcSwap<Vec<(String, Routing)>>,
+    /// Whether there has ever been a rule. Cheaper to read than `rules`.
+    is_used: AtomicBool,
+}
+
+impl RoutingTable {
+    pub(crate) fn new(rules: impl IntoIterator<Item = (String, Routing)>) -> Self {
+        let table = Self::default();
+        rules.into_iter().for_each(|(service, routing)| table.set(&service, &routing));
+        table
+    }
+
+    pub(crate) fn set(&self, service: &str, routing: &Routing) {
+        self.is_used.store(true, Relaxed);
+        self.rules.rcu(|rules| {
+            let others = rules.iter().filter(|(known, _)| !known.eq_ignore_ascii_case(service));
+            let new = (!routing.is_empty()).then(|| (service.to_owned(), routing.clone()));
+            Vec::from_iter(others.cloned().chain(new))
+        });
+    }
+
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Relaxed)
+    }
+
+    fn get(&self, service: &str) -> Option<Routing> {
+        let rules = self.is_used().then(|| self.rules.load())?;
+        let found = rules.iter().find(|(known, _)| known.eq_ignore_ascii_case(service));
+        found.map(|(_, routing)| routing.clone())
+    }
+}
+
+/// The routing rules of one call.
+#[derive(Debug)]
+pub(crate) struct CallRouting {
+    service: Box<str>,
+    rules: Routing,
+    /// Decides whether the call belongs to the share.
+    number: u64,
+}
+
+impl CallRouting {
+    /// Whether the call, its client or its node may have a rule for the call.
+    #[inline]
+    pub(crate) fn may_apply(spec: &CallSpec<'_>, own_node: &CallingNode) -> bool {
+        spec.options.routing().is_some()
+            || spec.shared.options.routing().is_some()
+            || own_node.routing.is_used()
+    }
+
+    /// Merges the rules of the call, its client and its node. `None` if there is none.
+    #[cold]
+    pub(crate) fn rules(spec: &CallSpec<'_>, own_node: &CallingNode) -> Option<Routing> {
+        let of_node = own_node.routing.get(spec.method.names().0);
+        let levels = [spec.options.routing(), spec.shared.options.routing(), of_node.as_ref()];
+        Some(levels.into_iter().flatten().fold(Routing::new(), Routing::or))
+            .filter(|rules| !rules.is_empty())
+    }
+
+    #[inline]
+    pub(crate) fn new(spec: &CallSpec<'_>) -> Option<Arc<Self>> {
+        let own_node = spec.shared.place.node().filter(|own| Self::may_apply(spec, own))?;
+        let rules = Self::rules(spec, own_node)?;
+        let sticky = match spec.policy() {
+            Policy::Sticky(key) | Policy::StickyBounded(key) => Some(key),
+            _ => None,
+        };
+        let key = spec.options.share_key_option().or(spec.shared.options.share_key_option());
+        // Mixed again, so that a key's share does not correlate with its sticky node.
+        let number = key.or(sticky).map(StickyKey::number).map(mix);
+        let number = number.unwrap_or_else(|| own_node.choices.draw(None).rng.next_u64());
+        Some(Arc::new(Self { service: spec.method.names().0.into(), rules, number }))
+    }
+
+    /// The policy among equally preferred candidates. A score replaces the call's own.
+    pub(crate) fn policy(&self, policy: Policy) -> Policy {
+        if self.rules.score.is_some() { Policy::LeastLoaded } else { policy }
+    }
+
+    /// Sets the candidates' preference and score.
+    pub(crate) fn apply(&self, own_node: &CallingNode, candidates: &mut [Candidate]) {
+        let (view, snapshot) = (own_node.mesh.view(), own_node.live.nodes());
+        for candidate in candidates {
+            let record = view.node(&candidate.node).and_then(|node| node.record.as_deref());
+            candidate.fallback = record.map_or(u8::MAX, |record| self.fallback_level(record));
+            candidate.score =
+                self.rules.score.as_ref().and_then(|it| it.of(&snapshot.get(candidate.node)?));
+        }
+    }
+
+    /// Returns 0 for a node that meets all rules. Missing the share weighs more than missing the
+    /// preference.
+    fn fallback_level(&self, node: &NodeRecord) -> u8 {
+        let is_preferred =
+            self.rules.prefer.as_ref().is_none_or(|it| it.matches(&node.name, &node.tags));
+        let fits_share = self.rules.share.as_ref().is_none_or(|share| {
+            let is_in_group = match &share.group {
+                ShareGroup::Nodes(selector) => selector.matches(&node.name, &node.tags),
+                ShareGroup::Version(requirement) => (node.services.iter())
+                    .any(|it| *it.name == *self.service && requirement.takes(&it.version)),
+            };
+            is_in_group == share.includes(self.number)
+        });
+        2 * u8::from(!fits_share) + u8::from(!is_preferred)
+    }
+}

@@ -1,0 +1,147 @@
+//! The gauges of the local node, and the loop that publishes them.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use macula::Mesh;
+use macula::sync::Mutex;
+use macula::text::Safe;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::logic::gauges::{GaugeValues, MAX_GAUGES, MAX_NAME_BYTES, is_valid};
+use crate::error::Error;
+
+/// Changes are sent after this time per member, so that a node sends at most 100 datagrams per
+/// second up to the upper bound.
+const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_INTERVAL: Duration = Duration::from_millis(1250);
+/// Unchanged gauges are sent once per this many intervals, for new nodes and lost datagrams.
+const HEARTBEAT_INTERVALS: u32 = 3;
+
+/// A number that a node publishes to the whole cluster: see [`Node::gauge`](crate::Node::gauge).
+///
+/// Updates are single atomic operations, so they can be made on a hot path. Clones share the value,
+/// which stays published when they are dropped.
+#[derive(Clone, Debug)]
+pub struct Gauge(Arc<AtomicU64>);
+
+impl Gauge {
+    /// Sets the value. NaN or an infinity [clears](Self::clear) the gauge, so that other nodes never
+    /// see such a value; [`try_set`](Self::try_set) reports it instead.
+    #[inline]
+    pub fn set(&self, value: f64) {
+        self.0.store(value.to_bits(), Relaxed);
+    }
+
+    /// Sets the value, if it is finite.
+    ///
+    /// # Errors
+    ///
+    /// Fails for NaN or an infinity, and keeps the previous value.
+    pub fn try_set(&self, value: f64) -> Result<(), GaugeError> {
+        value.is_finite().then(|| self.set(value)).ok_or(GaugeError::NotFinite(value))
+    }
+
+    /// Adds to the value, as for a queue length. A gauge without a value starts at zero.
+    #[inline]
+    pub fn add(&self, delta: f64) {
+        let add = |bits| Some((finite(bits).unwrap_or(0.0) + delta).to_bits());
+        // The closure never declines.
+        let _ = self.0.fetch_update(Relaxed, Relaxed, add);
+    }
+
+    /// Removes the value, so that the gauge is missing in snapshots.
+    pub fn clear(&self) {
+        self.set(f64::NAN);
+    }
+
+    /// The current value, if there is one.
+    pub fn get(&self) -> Option<f64> {
+        finite(self.0.load(Relaxed))
+    }
+}
+
+fn finite(bits: u64) -> Option<f64> {
+    Some(f64::from_bits(bits)).filter(|value| value.is_finite())
+}
+
+/// A gauge cannot be created or set.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum GaugeError {
+    /// The name is invalid. Holds its first 64 characters.
+    #[error(
+        "invalid gauge name `{}`: it must be 1 to {MAX_NAME_BYTES} ASCII letters, digits, `_`, `.` \
+         or `-`",
+        Safe(.0)
+    )]
+    InvalidName(String),
+    /// The node already has 16 other gauges.
+    #[error("cannot create gauge `{0}`: a node can have at most {MAX_GAUGES} gauges")]
+    TooMany(String),
+    /// The value is NaN or an infinity.
+    #[error("invalid gauge value {0}: it must be finite; use `clear` to remove a value")]
+    NotFinite(f64),
+}
+
+impl From<GaugeError> for Error {
+    fn from(error: GaugeError) -> Self {
+        Self::from_display(&error)
+    }
+}
+
+/// The gauges of the local node.
+#[derive(Debug, Default)]
+pub(crate) struct GaugeRegistry {
+    gauges: Mutex<Vec<(Box<str>, Gauge)>>,
+    created: Notify,
+}
+
+impl GaugeRegistry {
+    pub(crate) fn get_or_create(&self, name: &str) -> Result<Gauge, GaugeError> {
+        let mut gauges = self.gauges.lock();
+        if let Some((_, gauge)) = gauges.iter().find(|(known, _)| **known == *name) {
+            return Ok(gauge.clone());
+        }
+        if !is_valid(name) {
+            return Err(GaugeError::InvalidName(name.chars().take(64).collect()));
+        }
+        if gauges.len() == MAX_GAUGES {
+            return Err(GaugeError::TooMany(name.to_owned()));
+        }
+        let gauge = Gauge(Arc::new(AtomicU64::new(f64::NAN.to_bits())));
+        gauges.push((name.into(), gauge.clone()));
+        self.created.notify_one();
+        Ok(gauge)
+    }
+
+    fn values(&self) -> GaugeValues {
+        let gauges = self.gauges.lock();
+        gauges.iter().filter_map(|(name, gauge)| Some((&**name, gauge.get()?))).collect()
+    }
+
+    /// Publishes the gauges forever, from when the first one is created.
+    pub(crate) async fn publish(&self, mesh: &Mesh) {
+        self.created.notified().await;
+        let mut last: Option<(GaugeValues, Instant)> = None;
+        loop {
+            let members = u32::try_from(mesh.view().nodes().len()).unwrap_or(u32::MAX);
+            let interval = (INTERVAL_PER_MEMBER * members).clamp(MIN_INTERVAL, MAX_INTERVAL);
+            sleep(interval).await;
+            let values = self.values();
+            let is_due = |(sent, at): &(_, Instant)| {
+                *sent != values || at.elapsed() >= interval * HEARTBEAT_INTERVALS
+            };
+            if last.as_ref().is_none_or(is_due) {
+                if mesh.broadcast_fact(values.encode().into()).is_err() {
+                    tracing::error!(target: "nebula::cluster::live", "cannot publish the gauges: they are too large");
+                }
+                last = Some((values, Instant::now()));
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! A node's gauges and routing rules.
+
+use crate::cluster::gauge::{Gauge, GaugeError};
+use crate::cluster::routing::Routing;
+use crate::node::Node;
+
+impl Node {
+    /// Returns this node's gauge with this name, and creates it without a value if it is new.
+    ///
+    /// Its value reaches the [snapshot](Self::nodes) of every node within about two seconds, for
+    /// [`balance_by`](crate::Call::balance_by), [`pick`](crate::Call::pick) and `nebula nodes`.
+    /// Keep the handle, because looking it up takes a lock. Nodes up to 0.1.0 ignore gauges.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> nebula::Result<()> {
+    /// let node = nebula::Node::builder("gpu-1").realm("doc-gauge").start().await?;
+    /// let free = node.gauge("gpu_free_mb")?;
+    /// free.set(11_500.0);
+    /// # node.shutdown().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node already has 16 other gauges, or if the name is not 1 to 32 ASCII letters,
+    /// digits, `_`, `.` or `-`.
+    pub fn gauge(&self, name: &str) -> Result<Gauge, GaugeError> {
+        self.calls().live.gauges().get_or_create(name)
+    }
+
+    /// Replaces the routing rules for this node's calls of a service, including those from
+    /// [`NodeBuilder::routing`](crate::NodeBuilder::routing) and the configuration. It takes effect
+    /// for the next call of every client. The name is compared without regard to case.
+    ///
+    /// ```
+    /// use nebula::{Node, Routing, Share, sel};
+    ///
+    /// fn shift_traffic(node: &Node, fraction: f64) -> nebula::Result<()> {
+    ///     node.set_routing("Users", Routing::new().share(Share::new(sel!(&canary), fraction)?));
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn set_routing(&self, service: &str, routing: Routing) {
+        self.calls().routing.set(service, &routing);
+    }
+}

@@ -1,0 +1,9 @@
+//! Cluster-wide operations: gauges, scores, preferences, shares, agreement, rolling calls and
+//! scatter.
+
+mod agreed;
+mod fixture;
+mod gauges;
+mod rolling;
+mod routing;
+mod scatter;

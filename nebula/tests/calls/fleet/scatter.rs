@@ -1,0 +1,60 @@
+//! Calls with other arguments for each node.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use nebula::call::{NodeRef, scatter};
+use nebula::prelude::*;
+use nebula::testing::{ms, run};
+
+use super::fixture::*;
+
+#[test]
+fn each_node_gets_its_own_arguments_with_every_ending() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[10, 20, 30]).await;
+        fleet.apps[2].delay_ms.store(300, SeqCst);
+        let (admin, label) = (AdminClient::new(&fleet.nodes[1]), String::from("n"));
+        let nodes = Vec::from_iter(fleet.web.nodes().serving("Admin"));
+        let call = || {
+            let twice = nodes.iter().chain(&nodes).cloned();
+            scatter(twice, |node| admin.add(&label, node.name()[4..].parse().unwrap()))
+        };
+        assert_eq!(Vec::from_iter(call().all().await.unwrap().ok()), ["n10", "n21", "n32"]);
+        assert_eq!(fleet.take_calls(), [1, 1, 1]);
+        assert_eq!(call().success(|sum| sum == "n32").first().await.unwrap().value, "n32");
+        assert!(call().rolling(1).await.unwrap().all_ok());
+        assert_eq!(call().quorum(majority()).await.unwrap().successes().len(), 2);
+        tokio::time::sleep(ms(100)).await;
+        assert_eq!(fleet.in_flight.now.load(SeqCst), 1, "the straggler must keep running");
+    });
+}
+
+#[test]
+fn listed_node_that_cannot_answer_has_an_entry_with_an_error() {
+    for fault in FAULTS {
+        run(1, async |mut cluster| {
+            let fleet = Fleet::start(&mut cluster, &[1, 2]).await;
+            // The last of them does not serve the method.
+            let nodes = fleet.web.nodes();
+            fleet.apply(&cluster, 0, fault).await;
+            let replies = scatter(nodes, |_| fleet.admin.value()).all().await.unwrap();
+            let results = Vec::from_iter(replies.iter().map(|entry| &entry.result));
+            assert!(
+                matches!(results[..], [Err(_), Ok(2), Err(CallError::NoProvider(_))]),
+                "{results:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn empty_scatter_is_an_error_and_cancellation_reaches_all_nodes() {
+    run(1, async |mut cluster| {
+        let fleet = Fleet::start(&mut cluster, &[1, 2]).await;
+        let error =
+            scatter(Vec::<NodeRef>::new(), |_| fleet.admin.value()).all().await.unwrap_err();
+        assert!(error.to_string().contains("the list of nodes to call is empty"), "{error}");
+        let nodes = fleet.admin.value().available_nodes();
+        fleet.assert_cancels(scatter(nodes, |_| fleet.admin.value()).all(), 2).await;
+    });
+}
