@@ -39,6 +39,14 @@ pub struct Incident {
     pub count: u64,
 }
 
+impl Incident {
+    /// Whether a node of this name was lost at least three times in a row, each time within a
+    /// minute, and last in the past minute.
+    pub fn is_crash_loop(&self) -> bool {
+        self.kind == IncidentKind::Lost && self.count >= 3 && self.last <= MAX_OCCURRENCE_GAP
+    }
+}
+
 macro_rules! incident_kinds {
     ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
         /// The kind of an [incident](Incident). Serialized as its [name](Self::name).

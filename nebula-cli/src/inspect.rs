@@ -48,10 +48,11 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
     }
     let mut headings = vec![
         "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
-        "QUEUED", "P99", "UP", "VERSION",
+        "QUEUED", "P99", "UP", "VERSION", "ERRORS/S", "RUNNING",
     ];
     let optional = [
-        "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "GAUGES", "CALLS/S", "FAILED/S",
+        "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "RUNNING", "GAUGES", "ERRORS/S",
+        "CALLS/S", "FAILED/S",
     ];
     headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
     let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();

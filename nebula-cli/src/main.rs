@@ -5,6 +5,7 @@
 
 mod bridge;
 mod call;
+mod calls;
 mod cli;
 mod complete;
 mod connect;
@@ -30,6 +31,7 @@ mod tui;
 mod types;
 mod voters;
 mod why;
+mod why_from;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -109,7 +111,8 @@ async fn dispatch(
     output: Output,
 ) -> CommandResult {
     match command {
-        CliCommand::Nodes { all, live } => {
+        CliCommand::Nodes { name: Some(name), .. } => calls::node_details(node, name, output).await,
+        CliCommand::Nodes { name: None, all, live } => {
             inspect::nodes(node, ListScope::new(*all, *live), output).await
         }
         CliCommand::Services { all, live } => {
@@ -118,7 +121,11 @@ async fn dispatch(
         CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         CliCommand::Routes { .. } => routes::routes(node, output),
         CliCommand::Describe { service } => inspect::describe(node, service, output).await,
-        CliCommand::Why { method, on, exit_zero } => {
+        CliCommand::Why { method, on, from: Some(from), .. } => {
+            why_from::why_from(node, method, on.as_ref(), from, output).await
+        }
+        CliCommand::Calls { service } => calls::calls(node, service.as_deref(), output).await,
+        CliCommand::Why { method, on, from: None, exit_zero } => {
             why::why(node, method, on.as_ref(), *exit_zero, output).await
         }
         CliCommand::Call(call) => call::call(node, call, output).await,

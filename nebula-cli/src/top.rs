@@ -28,18 +28,19 @@ const TOTALS_WIDTH: u16 = 40;
 type ReportResult = Result<NodeReport, String>;
 
 /// The columns: heading, width, and the minimum terminal width for showing the column.
-const COLUMNS: [(&str, u16, u16); 11] = [
+const COLUMNS: [(&str, u16, u16); 12] = [
     ("NODE", 24, 0),
     ("STATE", 9, 70),
     ("CPU", 6, 0),
-    ("MEMORY", 9, 80),
+    ("MEMORY", 9, 90),
     ("CALLS/S", 9, 0),
     ("FAILED/S", 9, 0),
-    ("P50", 9, 90),
+    ("ERRORS/S", 9, 80),
+    ("P50", 9, 110),
     ("P99", 9, 60),
     ("RUNNING", 8, 100),
-    ("UP", 7, 110),
-    ("MACHINE", 20, 132),
+    ("UP", 7, 120),
+    ("MACHINE", 20, 142),
 ];
 
 /// View state that persists between frames.
@@ -222,9 +223,15 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
         let name = truncate(&format!("{}.{}", row.service, row.method), 26);
         let (calls, failed, p99) = (row.per_second, row.failed_per_second, latency(row.p99_us));
         let cause = if row.refused > row.failed / 2 { " (rejected)" } else { "" };
-        Line::from(format!(
-            "{name:<26} {calls:>6.0} calls/s  p99 {p99:<6} {failed:>5.0} failed/s{cause}"
-        ))
+        let mut text =
+            format!("{name:<26} {calls:>6.0} calls/s  p99 {p99:<6} {failed:>5.0} failed/s{cause}");
+        if row.errors_per_second > 0.0 {
+            text += &format!("  {:.0} errors/s", row.errors_per_second);
+        }
+        if row.running > 0 {
+            text += &format!("  {} running, oldest {}", row.running, age(row.oldest_ms / 1000));
+        }
+        Line::from(text)
     });
     let objects = objects.into_iter().map(|row| {
         let (name, calls) =

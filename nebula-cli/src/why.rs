@@ -132,6 +132,8 @@ fn why_withdrawn(response: &ReportResponse, service: &str) -> Option<String> {
     let service = services.iter().find(|it| it.name == service && !it.takes_calls)?;
     Some(match &*service.state {
         "stands by" => "on standby for the lock of this singleton".to_owned(),
-        state => format!("the service is {state}: {}", service.reason),
+        "draining" => "drained; `nebula resume` returns it to service".to_owned(),
+        "failed" => format!("the service has failed: {}", service.reason),
+        state => format!("the service is {state}"),
     })
 }

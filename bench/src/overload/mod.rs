@@ -16,8 +16,10 @@ pub use self::servers::serve;
 use self::servers::{CANDIDATES, Candidate, Client, TIMEOUT, WORKLOADS, Workload};
 use crate::role::pin;
 
-/// Calls are measured after the warm-up, in which a queue builds and a limit settles.
+/// Calls are measured after the warm-up, in which a queue builds and a limit settles. CPU-bound
+/// handlers also have a backlog to drain.
 const WARM_UP: Duration = Duration::from_secs(12);
+const CPU_WARM_UP: Duration = Duration::from_secs(30);
 const MEASURED: Duration = Duration::from_secs(6);
 
 /// The result of one candidate at one load.
@@ -27,6 +29,8 @@ struct Point {
     goodput: f64,
     /// The median latency of the successes.
     latency: Option<Duration>,
+    /// The seconds in which goodput was below half of what was possible.
+    bad_seconds: usize,
 }
 
 /// The offered load as a multiple of the capacity, and the result of each candidate.
@@ -41,7 +45,8 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     args.end()?;
     pin(1)?;
     let runtime = tokio::runtime::Runtime::new()?;
-    println!("Goodput as a share of the capacity, and the median latency of successes.");
+    println!("Goodput as a share of the capacity, and the median latency of successes. In brackets:");
+    println!("the seconds of the warm-up in which goodput was below 50 %, if it has recovered.");
     for workload in WORKLOADS.iter().filter(|it| only.as_ref().is_none_or(|id| id == it.id)) {
         let names = CANDIDATES.map(Candidate::name).join(" | ");
         println!("\n{}\n\n| offered load | {names} |\n|---|---:|---:|---:|", workload.title);
@@ -60,7 +65,9 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
 
 fn cell(point: &Point) -> String {
     let latency = point.latency.map(|time| format!(", {} ms", time.as_millis()));
-    format!("{:.0} %{}", point.goodput * 100.0, latency.unwrap_or_default())
+    let has_recovered = point.bad_seconds > 0 && point.goodput > 0.5;
+    let outage = has_recovered.then(|| format!(" ({} s)", point.bad_seconds)).unwrap_or_default();
+    format!("{:.0} %{}{outage}", point.goodput * 100.0, latency.unwrap_or_default())
 }
 
 /// Servers that only wait can share their core, so they are measured at the same time.
@@ -81,19 +88,28 @@ async fn measure(candidate: Candidate, workload: &Workload, load: f64) -> Result
     let mut server = Process::start(&words)?;
     let client = Client::connect(candidate, server.line()?.trim()).await?;
     let interval = Duration::from_secs_f64(1.0 / (workload.capacity * load));
-    let (start, end, mut calls) = (Instant::now(), WARM_UP + MEASURED, Vec::new());
+    let warm_up = if workload.uses_cpu { CPU_WARM_UP } else { WARM_UP };
+    let (start, end, mut calls) = (Instant::now(), warm_up + MEASURED, Vec::new());
     // The load continues until the last measured call has ended.
     for due in (0..).map(|n| interval * n).take_while(|due| *due < end + TIMEOUT) {
         sleep_until(start + due).await;
         let client = client.clone();
         let call = tokio::spawn(async move {
             let succeeded = timeout(TIMEOUT, client.call()).await.unwrap_or(false);
-            succeeded.then(|| (start + due).elapsed())
+            succeeded.then(|| (due, (start + due).elapsed()))
         });
-        calls.extend((WARM_UP..end).contains(&due).then_some(call));
+        calls.extend((due < end).then_some(call));
     }
-    let mut latencies = Vec::from_iter(join_all(calls).await.into_iter().flatten().flatten());
+    let (mut latencies, mut per_second) = (Vec::new(), vec![0.0; warm_up.as_secs() as usize]);
+    for (due, latency) in join_all(calls).await.into_iter().flatten().flatten() {
+        match per_second.get_mut(due.as_secs() as usize) {
+            Some(successes) => *successes += 1.0,
+            None => latencies.push(latency),
+        }
+    }
+    let possible = workload.capacity * load.min(1.0);
+    let bad_seconds = per_second.iter().filter(|successes| **successes < possible / 2.0).count();
     latencies.sort_unstable();
     let goodput = latencies.len() as f64 / MEASURED.as_secs_f64() / workload.capacity;
-    Ok(Point { goodput, latency: latencies.get(latencies.len() / 2).copied() })
+    Ok(Point { goodput, latency: latencies.get(latencies.len() / 2).copied(), bad_seconds })
 }

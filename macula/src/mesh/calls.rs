@@ -36,6 +36,13 @@ pub struct MethodCalls {
     pub counts: CallCounts,
 }
 
+impl MethodCalls {
+    /// Creates the statistics of a method.
+    pub fn new(service: String, method: String, counts: CallCounts) -> Self {
+        Self { service, method, counts }
+    }
+}
+
 impl Mesh {
     /// Calls one node, and waits for its reply until the request's deadline. Dropping the future
     /// cancels the call on that node.

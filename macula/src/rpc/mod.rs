@@ -34,7 +34,7 @@ pub use crate::wire::headers::{
     MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
 };
 pub use call_control::{CallControl, DeadlineExtension, SentFlag, StopReason};
-pub use logic::call_counters::CallCounts;
+pub use logic::call_counters::{CallCounts, is_nearly_expired};
 pub use logic::call_terms::{DeadlineBudget, NotExtended};
 pub use response_future::ResponseFuture;
 pub use rpc_error::{Executed, Phase, RpcError};

@@ -16,6 +16,7 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         ],
         "nebula nodes" => &[
             ("List live and lost nodes", "nebula nodes"),
+            ("Show one node with its calls", "nebula nodes db-1"),
             ("Count the current members", "nebula nodes --live | jq length"),
         ],
         "nebula services" => &[
@@ -29,9 +30,14 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         "nebula describe" => {
             &[("Show the methods and types of a service", "nebula describe Users")]
         }
-        "nebula why" => {
-            &[("Show the eligible nodes, and why the others are excluded", "nebula why Users.find")]
-        }
+        "nebula why" => &[
+            ("Show the eligible nodes, and why the others are excluded", "nebula why Users.find"),
+            ("Show how one caller ranks the nodes", "nebula why Users.find --from web-1"),
+        ],
+        "nebula calls" => &[
+            ("List running and failed calls", "nebula calls"),
+            ("Get the running calls of a service", "nebula calls Users --json | jq .running"),
+        ],
         "nebula call" => &[
             ("Pass arguments by name", "nebula call Users.rename id=9 name=Eve"),
             (

@@ -64,13 +64,16 @@ pub(crate) struct ClusterOptions {
 pub(crate) enum CliCommand {
     /// List nodes, including lost nodes
     ///
-    /// CPU is the utilization of the whole machine. The call rates count calls from other nodes in
-    /// the last second. The address of a node behind a NAT is marked `(relayed)`. A lost node stays
+    /// CPU is the utilization of the whole machine. The call rates cover the last second: FAILED/S
+    /// counts calls without a result, and ERRORS/S those that returned an error. The address of a node behind a NAT is marked `(relayed)`. A lost node stays
     /// listed for a day.
     ///
     /// In a narrow terminal, columns are dropped and long names are shortened. `--json` prints
     /// every field.
     Nodes {
+        /// Show only this node, with its services and the calls that it serves and makes
+        #[arg(add = Names::new(complete::nodes))]
+        name: Option<String>,
         /// Include nodes that left gracefully
         #[arg(long, short)]
         all: bool,
@@ -111,6 +114,9 @@ pub(crate) enum CliCommand {
         /// Explain a call with this selector, such as `&db`
         #[arg(long, value_name = "SELECTOR")]
         on: Option<nebula::Selector>,
+        /// Show the view of this calling node: its order, load, outliers and reachability
+        #[arg(long, value_name = "NODE", add = Names::new(complete::nodes))]
+        from: Option<String>,
         /// Exit with 0 instead of 4 if no node serves the method
         #[arg(long, env = "NEBULA_WHY_EXIT_ZERO", value_parser = FalseyValueParser::new())]
         exit_zero: bool,
@@ -151,6 +157,15 @@ pub(crate) enum CliCommand {
     Top,
     /// Diagnose cluster problems and suggest remedies
     Doctor,
+    /// List running and recently failed calls
+    ///
+    /// Running calls are grouped by method and node. Failed calls are each caller's latest 64,
+    /// grouped by method and cause.
+    Calls {
+        /// Show only the calls of this service
+        #[arg(add = Names::new(complete::services))]
+        service: Option<String>,
+    },
     /// List incidents, such as lost nodes, failovers and overload
     History {
         /// Show only incidents that concern this node or service

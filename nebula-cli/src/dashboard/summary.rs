@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use crate::doctor::examine;
 use crate::events::event_rows;
-use crate::rows::{actor_rows, failure_rows, incident_rows, instance_rows, method_rows};
+use crate::rows::{
+    actor_rows, failure_rows, graph_rows, incident_rows, instance_rows, method_rows,
+};
 use crate::survey::{Attempts, Survey, reports};
 
 /// How long a survey is cached for all browsers.
@@ -61,6 +63,7 @@ pub(super) fn cluster_json(node: &Node, realm: &str, survey: &Survey) -> Value {
         "methods": method_rows(&reports, None),
         "failures": failure_rows(&reports, None),
         "incidents": Vec::from_iter(survey.incidents.iter().take(MAX_INCIDENTS)),
+        "graph": graph_rows(&reports),
         "voters": survey.voters,
         "events": Vec::from_iter(events),
         "locks": locks,

@@ -1,10 +1,12 @@
 //! The `doctor` command, which diagnoses cluster problems and suggests remedies.
 
 mod bridges;
+mod calls;
 mod finding;
 mod jobs;
 mod nodes;
 mod setup;
+mod symptoms;
 pub(crate) mod voters;
 mod warnings;
 
@@ -65,16 +67,21 @@ pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
     let checks = [
         nodes::check_responses(survey),
         nodes::check_departures(survey),
+        symptoms::check_crash_loops(survey),
+        symptoms::check_links(survey),
         nodes::check_load(survey),
         setup::check_names(survey),
         setup::check_addresses(survey),
         setup::check_versions(survey),
         setup::check_clocks(survey),
         setup::check_contracts(survey),
+        symptoms::check_signatures(survey),
         setup::check_topology(survey),
+        symptoms::check_stuck_calls(survey),
         warnings::check_warnings(survey),
         voters::check_voters(&survey.voters, &survey.locks),
         nodes::check_services(survey),
+        calls::check_calls(survey),
     ];
     let mut findings = Vec::new();
     for same_check in checks.concat().chunk_by(|a, b| a.check == b.check) {
@@ -88,7 +95,7 @@ fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
     if findings.len() > MAX_LINES {
         findings.sort_by_key(|finding| !finding.is_problem);
         let more = findings.split_off(MAX_LINES - 1);
-        let remedy = "see `nebula history`, `nebula nodes` and `nebula services` for the full list";
+        let remedy = "see `nebula history`, `nodes`, `services` and `calls` for the full list";
         let rest =
             notice(more[0].check, format!("{} more findings of this kind", more.len()), remedy);
         findings.push(Finding { is_problem: more[0].is_problem, ..rest });

@@ -1,5 +1,6 @@
 //! Rows for per-method call statistics and for failed calls.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use nebula::diagnostics::is_internal_service;
@@ -22,6 +23,21 @@ pub(crate) struct MethodRow {
     pub(crate) failed: u64,
     pub(crate) refused: u64,
     pub(crate) p99_us: u64,
+    /// Calls that returned `Err`.
+    pub(crate) errors_per_second: f64,
+    pub(crate) running: u32,
+    /// Age of the oldest running call.
+    pub(crate) oldest_ms: u64,
+}
+
+/// The running calls of a method on one node.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct RunningRow {
+    pub(crate) service: String,
+    pub(crate) method: String,
+    pub(crate) node: String,
+    pub(crate) running: u32,
+    pub(crate) oldest_ms: u64,
 }
 
 /// The failed calls of a method that share one cause.
@@ -58,10 +74,31 @@ pub(crate) fn method_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Ve
             row.failed = row.failed.saturating_add(method.failed);
             row.refused = row.refused.saturating_add(method.refused);
             row.p99_us = row.p99_us.max(micros(method.p99));
+            row.errors_per_second += method.errors as f64 / seconds;
+            row.running = row.running.saturating_add(method.running);
+            row.oldest_ms = row.oldest_ms.max(millis(method.oldest));
         }
     }
     let mut rows: Vec<_> = rows.into_values().collect();
     rows.sort_by(|a, b| b.per_second.total_cmp(&a.per_second));
+    rows.truncate(MAX_ROWS);
+    rows
+}
+
+/// The methods with running calls, oldest first, optionally for one service only.
+pub(crate) fn running_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<RunningRow> {
+    let mut rows = Vec::new();
+    for (node, report) in reports {
+        let methods = report.methods.iter().filter(|it| only.is_none_or(|only| only == it.service));
+        rows.extend(methods.filter(|method| method.running > 0).map(|method| RunningRow {
+            service: method.service.clone(),
+            method: method.method.clone(),
+            node: (*node).to_owned(),
+            running: method.running,
+            oldest_ms: millis(method.oldest),
+        }));
+    }
+    rows.sort_by_key(|row| Reverse((row.oldest_ms, row.running)));
     rows.truncate(MAX_ROWS);
     rows
 }

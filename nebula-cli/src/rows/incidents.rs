@@ -32,6 +32,8 @@ pub(crate) struct IncidentRow {
     pub(crate) is_warning: bool,
     #[serde(skip)]
     pub(crate) detail: String,
+    #[serde(skip)]
+    pub(crate) is_crash_loop: bool,
 }
 
 /// The incidents in `reports` and the membership incidents, newest first.
@@ -141,13 +143,15 @@ impl IncidentRow {
             count: 1,
             is_warning: kind.is_warning(),
             detail,
+            is_crash_loop: false,
         }
     }
 
     fn from_incident(incident: &Incident) -> Self {
         let Incident { kind, subject, detail, first, last, count, .. } = incident;
         let once = Self::once(*kind, subject, detail.clone(), millis(*last));
-        Self { first_ms: millis(*first), count: if is_ongoing(*kind) { 1 } else { *count }, ..once }
+        let count = if is_ongoing(*kind) { 1 } else { *count };
+        Self { first_ms: millis(*first), count, is_crash_loop: incident.is_crash_loop(), ..once }
     }
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.

@@ -2,6 +2,7 @@
 //! cause, incident and voter.
 
 mod calls;
+mod edges;
 mod incidents;
 mod nodes;
 mod objects;
@@ -11,7 +12,8 @@ use nebula::Node;
 use nebula_voter::{VoterState, Voters};
 use serde::{Serialize, Serializer};
 
-pub(crate) use self::calls::{failure_rows, method_rows};
+pub(crate) use self::calls::{failure_rows, method_rows, running_rows};
+pub(crate) use self::edges::{Edge, edges, graph_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
 pub(crate) use self::nodes::NodeMetrics;

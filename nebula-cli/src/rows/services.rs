@@ -7,7 +7,7 @@ use nebula::Node;
 use nebula::diagnostics::{Departure, IncidentKind, ServiceReport, is_internal_service};
 use serde::Serialize;
 
-use super::NamedReport;
+use super::{NamedReport, edges};
 use crate::output::{age, join_limited, natural_order};
 
 /// How long a failed call, or an overload, affects the health of a service.
@@ -37,6 +37,9 @@ pub(crate) struct ServiceRow {
     /// Whether all providers left gracefully and the service has no callers.
     #[serde(skip)]
     pub(crate) is_retired: bool,
+    /// Each served method, with its signature key and its node.
+    #[serde(skip)]
+    pub(crate) signatures: Vec<(String, String, String)>,
 }
 
 /// The health of a service, ordered worst first.
@@ -103,6 +106,10 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
                 methods: instance.methods.iter().map(|method| method.name.clone()).collect(),
                 ..ServiceRow::default()
             });
+            let methods = instance.methods.into_iter();
+            row.signatures.extend(
+                methods.map(|it| (it.name, it.key.to_string(), instance.node_name.clone())),
+            );
             row.nodes.push(instance.node_name);
         }
     }
@@ -114,6 +121,8 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
 struct ServiceFacts<'r> {
     calls: f64,
     failed: f64,
+    /// The calls and the failed calls that the callers have counted.
+    outgoing: (f64, f64),
     overloaded: Vec<String>,
     /// The nodes whose calls found no provider.
     callers: Vec<String>,
@@ -180,6 +189,15 @@ fn gather<'r>(
                 add_once(&mut all.entry(&failed.service).or_default().callers, node);
             }
         }
+    }
+    for edge in edges(reports) {
+        let (calls, failed) = &mut all.entry(&edge.calls.service).or_default().outgoing;
+        *calls += edge.rate(edge.calls.calls);
+        *failed += edge.rate(edge.calls.failed);
+    }
+    for known in all.values_mut().filter(|known| known.outgoing.1 > known.failed) {
+        // Some calls have failed without reaching a server.
+        (known.calls, known.failed) = (known.calls.max(known.outgoing.0), known.outgoing.1);
     }
     for (node, service) in instances(reports) {
         all.entry(&service.name).or_default().instances.push((node, service));

@@ -18,6 +18,8 @@ pub(crate) struct PeriodicNodeMetrics {
     members: Gauge,
     connections: Gauge,
     lost_nodes: Gauge,
+    crash_loops: Gauge,
+    unreachable: Gauge,
     warnings: Vec<(IncidentKind, Gauge)>,
     /// Sent bytes and messages, by kind.
     sent: [(Counter, Counter); 3],
@@ -47,6 +49,8 @@ impl PeriodicNodeMetrics {
         Self {
             warnings: warnings.collect(),
             lost_nodes: gauge!("nebula_nodes_lost", "node" => node.clone()),
+            crash_loops: gauge!("nebula_nodes_crash_looping", "node" => node.clone()),
+            unreachable: gauge!("nebula_peers_unreachable", "node" => node.clone()),
             members: gauge!("nebula_members", "node" => node.clone()),
             connections: gauge!("nebula_connections", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
@@ -64,7 +68,11 @@ impl PeriodicNodeMetrics {
         for (kind, gauge) in &self.warnings {
             gauge.set(recent.clone().filter(|incident| incident.kind == *kind).count() as f64);
         }
-        self.members.set(mesh.view().nodes().len() as f64);
+        self.crash_loops.set(incidents.iter().filter(|it| it.is_crash_loop()).count() as f64);
+        let view = mesh.view();
+        let unreachable = view.nodes().iter().filter(|node| mesh.peer(&node.id).suspect);
+        self.unreachable.set(unreachable.count() as f64);
+        self.members.set(view.nodes().len() as f64);
         self.connections.set(mesh.connections() as f64);
         let traffic = mesh.traffic();
         let kinds = [traffic.membership, traffic.directory, traffic.facts];
@@ -112,6 +120,8 @@ impl Drop for PeriodicNodeMetrics {
         self.members.set(0.0);
         self.connections.set(0.0);
         self.lost_nodes.set(0.0);
+        self.crash_loops.set(0.0);
+        self.unreachable.set(0.0);
         self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
         self.set_services(&BTreeMap::new());
     }
@@ -120,6 +130,8 @@ impl Drop for PeriodicNodeMetrics {
 fn describe() {
     describe_gauge!("nebula_members", "live cluster members known to this node");
     describe_gauge!("nebula_nodes_lost", "nodes lost in the last day that are still expected back");
+    describe_gauge!("nebula_nodes_crash_looping", "nodes that keep getting lost and returning");
+    describe_gauge!("nebula_peers_unreachable", "live members that this node cannot reach");
     describe_gauge!("nebula_warnings", "incidents on this node in the last minute");
     describe_gauge!("nebula_connections", "connections to other nodes");
     describe_gauge!("nebula_calls_here", "running and queued calls of a service");

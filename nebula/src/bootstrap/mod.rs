@@ -4,6 +4,8 @@ pub(crate) mod builder;
 mod deprecated;
 #[cfg(feature = "metrics")]
 mod gauges;
+#[cfg(feature = "metrics")]
+mod method_metrics;
 mod monitor;
 pub(crate) mod roles;
 pub(crate) mod serve;

@@ -1,27 +1,39 @@
 //! Feeds node and cluster state into the node's history and metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula::Mesh;
+use macula::rpc::CallCounts;
+use tokio::time::Instant;
 
 #[cfg(feature = "metrics")]
 use crate::bootstrap::gauges::PeriodicNodeMetrics;
+#[cfg(feature = "metrics")]
+use crate::bootstrap::method_metrics::MethodMetrics;
 use crate::client::service_history::ServiceHistories;
+use crate::client::statistics::CallStatistics;
+use crate::cluster::call_history::ServedCallHistory;
 use crate::cluster::live::ClusterObserver;
 use crate::cluster::{Nodes, Runtime};
+use crate::contract::is_internal_service;
 use crate::diagnostics::HistoryRecorder;
+use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
     slots: Arc<ServiceSlots>,
     histories: Arc<ServiceHistories>,
+    statistics: Arc<CallStatistics>,
     /// The services and methods that had an adaptive limit at the last sample.
     limited: BTreeSet<(&'static str, &'static str)>,
     recorder: HistoryRecorder,
     #[cfg(feature = "metrics")]
     gauges: PeriodicNodeMetrics,
+    #[cfg(feature = "metrics")]
+    methods: MethodMetrics,
 }
 
 impl NodeMonitor {
@@ -29,17 +41,26 @@ impl NodeMonitor {
         node: &str,
         slots: Arc<ServiceSlots>,
         histories: Arc<ServiceHistories>,
+        statistics: Arc<CallStatistics>,
         recorder: HistoryRecorder,
     ) -> Self {
         let _ = node;
         Self {
             slots,
             histories,
+            statistics,
             limited: BTreeSet::new(),
             recorder,
             #[cfg(feature = "metrics")]
             gauges: PeriodicNodeMetrics::new(node),
+            #[cfg(feature = "metrics")]
+            methods: MethodMetrics::new(node),
         }
+    }
+
+    fn application_services(&self) -> impl Iterator<Item = Arc<ServedService>> + use<> {
+        let services = self.slots.all().into_iter();
+        services.filter(|served| !is_internal_service(served.info().service_name()))
     }
 
     /// Logs the adaptive limits that were set or removed since the last sample.
@@ -67,14 +88,52 @@ impl NodeMonitor {
 }
 
 impl ClusterObserver for NodeMonitor {
-    fn sampled(&mut self, mesh: &Mesh, sample: &mut Runtime) {
+    fn flush_calls(&mut self, history: &ServedCallHistory) {
+        let (now, mut running) = (Instant::now(), BTreeMap::new());
+        for served in self.application_services() {
+            let (service, activity) = (served.info().service_name(), served.activity());
+            let by_position = activity.running(now);
+            for info in served.info().methods() {
+                let mut counts = CallCounts::default();
+                counts.errors = activity.take_errors(info.position());
+                if counts.errors > 0 {
+                    history.add(service, info.method_name(), &counts);
+                }
+                let mut summary = by_position[usize::from(info.position())];
+                if info.has_streams() {
+                    summary.oldest = Duration::ZERO;
+                }
+                running.insert((service, info.method_name()), summary);
+            }
+        }
+        #[cfg(feature = "metrics")]
+        self.methods.set_running(&running);
+        self.statistics.flush(now, |method, calls| {
+            let name = (&*method.service, &*method.method);
+            if calls.local.ended > 0 {
+                history.add(name.0, name.1, &calls.local);
+            }
+            #[cfg(feature = "metrics")]
+            self.methods.add_outgoing(name.0, name.1, calls.outcomes);
+        });
+        history.retain(|service| self.slots.served(service).is_some());
+    }
+
+    fn sampled(&mut self, mesh: &Mesh, history: &ServedCallHistory, sample: &mut Runtime) {
+        // Only the mesh counts calls of internal services, and only the services count local calls.
+        let load: usize = self.application_services().map(|served| served.load()).sum();
+        sample.in_flight = sample.in_flight.max(u32::try_from(load).unwrap_or(u32::MAX));
         let queued: usize = self.slots.all().iter().map(|served| served.queued()).sum();
         sample.queued = u32::try_from(queued).unwrap_or(u32::MAX);
         self.recorder.add_sample(mesh, sample);
         self.log_limits();
         self.histories.prune(&mesh.view());
         #[cfg(feature = "metrics")]
-        self.gauges.refresh(mesh, &self.slots, self.recorder.missed_nodes());
+        {
+            self.gauges.refresh(mesh, &self.slots, self.recorder.missed_nodes());
+            self.methods.set_served(history.totals(mesh));
+        }
+        let _ = history;
     }
 
     fn refreshed(&mut self, mesh: &Mesh, nodes: Nodes) {

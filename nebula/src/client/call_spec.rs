@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use macula::identity::NodeId;
+use tokio::time::Instant;
 
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::pick::NodePicker;
@@ -11,7 +12,9 @@ use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::state::{ClientState, MethodDefaults};
+use crate::client::statistics::CallRecorder;
 use crate::cluster::Selector;
+use crate::context::current_service;
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ServiceInfo, Stragglers};
 use crate::payload::method::Method;
@@ -50,6 +53,18 @@ impl<'a> CallSpec<'a> {
         if let Some(own_node) = self.shared.place.node() {
             own_node.failed_calls.note(self.method.names(), error);
         }
+        // A call that is cancelled or expired before it begins says nothing about its method.
+        let is_stale = matches!(error, CallError::Cancelled(_) | CallError::Deadline(_));
+        let now = Instant::now();
+        if let Some(recorder) = self.recorder(now, now).filter(|_| !is_stale) {
+            recorder.failed(error);
+        }
+    }
+
+    /// Returns the recorder for a call that ends in its first poll, if the call is counted.
+    pub(crate) fn recorder(&self, started: Instant, deadline: Instant) -> Option<CallRecorder<'a>> {
+        let statistics = self.defaults().history.as_ref()?.statistics.as_deref()?;
+        Some(CallRecorder { statistics, origin: current_service(), started, deadline })
     }
 
     pub(crate) fn new(shared: &'a ClientState, method: CalledMethod) -> Self {

@@ -137,7 +137,7 @@ impl CallDriver {
         let node = self.own_node.clone();
         let search = async move {
             let Some(own_node) = self.own_node.clone() else {
-                return Err(CallError::Disconnected(self.log));
+                return Err(CallError::Disconnected(std::mem::take(&mut self.log)));
             };
             if let Some(after) = after {
                 let token = self.plan.cancellation.clone();
@@ -203,6 +203,8 @@ impl CallDriver {
                     if self.failover.charged() > 0 {
                         self.refund_retries(payload);
                     }
+                    // The slower of two hedged attempts is not a cancelled call.
+                    (self.running, self.hedged) = (None, None);
                     Some(NextStep::End(Ok(())))
                 }
                 Some(Err(error)) => {
@@ -421,6 +423,7 @@ impl CallDriver {
             }
             Some(RetryDecision::StartOver { after }) => Some(NextStep::StartOver(after)),
         };
+        self.plan.recorder().inspect(|recorder| recorder.unanswered(&error.attempt));
         self.log.push(error.attempt);
         next
     }
@@ -444,12 +447,25 @@ impl CallDriver {
     pub(crate) fn note_failure(&self, ended: &Result<(), CallError>) {
         if let (Err(error), Some(own_node)) = (ended, &self.own_node) {
             own_node.failed_calls.note(self.plan.method.names(), error);
+            self.plan.recorder().inspect(|recorder| recorder.failed(error));
         }
     }
 
     /// Fails the call with this attempt's error.
     fn end(&mut self, error: FailedAttempt) -> NextStep {
         let log = self.log.take(&self.plan.method);
+        (self.running, self.hedged) = (None, None);
         NextStep::End(Err(error.into_call_error(&self.plan.method, log)))
+    }
+}
+
+impl Drop for CallDriver {
+    fn drop(&mut self) {
+        if let Some(attempt) = self.running.as_ref().or(self.hedged.as_deref())
+            && let Some(recorder) = self.plan.recorder()
+        {
+            let node = attempt.node();
+            recorder.cancelled(Some((node.id, &node.name)));
+        }
     }
 }

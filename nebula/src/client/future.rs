@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::poll_proceed;
+use tokio::time::Instant;
 
 use crate::client::attempt::local::{LocalStart, run_inline};
 use crate::client::attempt::local_health::report_failure;
@@ -226,8 +227,8 @@ fn begin<'a>(
                     Ok(headers) => {
                         if let Some(history) = &spec.defaults().history {
                             match payload.is_error() {
-                                false => history.service.count_local_success(),
-                                true => report_error(spec, &start),
+                                false => history.count_inline_success(start.started),
+                                true => report_error(spec, &start, payload),
                             }
                         }
                         if let Some(metadata) = spec.options.metadata() {
@@ -262,7 +263,10 @@ fn begin<'a>(
 /// Reports a local call that has returned a method error inline.
 #[cold]
 #[inline(never)]
-fn report_error(spec: &CallSpec<'_>, start: &CallStart) {
+fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPayload) {
+    if let Some(recorder) = spec.recorder(start.started, start.term.deadline()) {
+        recorder.replied(None, (start.started, Instant::now()), payload);
+    }
     let (Some(own_node), Some(history)) = (spec.shared.place.node(), &spec.defaults().history)
     else {
         return;

@@ -10,10 +10,12 @@ use macula::Mesh;
 use macula::directory::{Provider, View};
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::reply::NodeRef;
 use crate::client::service_history::{ServiceHistories, ServiceHistory};
+use crate::client::statistics::{CallStatistics, MethodStatistics};
 use crate::client::strategy::batching::CallBatcher;
 use crate::client::strategy::latency::LatencyEstimate;
 use crate::contract::MethodInfo;
@@ -24,25 +26,31 @@ use crate::payload::types::{NO_KEY, TypesKey};
 #[derive(Debug)]
 pub(crate) struct MethodHistories {
     methods: Mutex<BTreeMap<u64, Arc<MethodHistory>>>,
-    services: Arc<ServiceHistories>,
+    pub(crate) services: Arc<ServiceHistories>,
+    pub(crate) statistics: Arc<CallStatistics>,
 }
 
 impl MethodHistories {
-    pub(crate) fn new(services: Arc<ServiceHistories>) -> Self {
-        Self { methods: Mutex::default(), services }
+    pub(crate) fn new(services: Arc<ServiceHistories>, statistics: Arc<CallStatistics>) -> Self {
+        Self { methods: Mutex::default(), services, statistics }
     }
 
     /// Returns the history of this method.
     pub(crate) fn get(&self, method: &MethodInfo) -> Arc<MethodHistory> {
-        let new = || self.unregistered(method.service_name());
+        let new = || self.create((method.service_name(), method.method_name()), true);
         Arc::clone(self.methods.lock().entry(method.wire_id()).or_insert_with(new))
     }
 
     /// Returns a new history for one call of a method without a known contract. Such a call may use
-    /// any name, so only the history of its service is shared.
-    pub(crate) fn unregistered(&self, service: &str) -> Arc<MethodHistory> {
+    /// any name, so only its statistics and the history of its service are shared.
+    pub(crate) fn unregistered(&self, names: (&str, &str)) -> Arc<MethodHistory> {
+        self.create(names, false)
+    }
+
+    fn create(&self, names: (&str, &str), is_typed: bool) -> Arc<MethodHistory> {
         Arc::new(MethodHistory {
-            service: self.services.get(service),
+            service: self.services.get(names.0),
+            statistics: self.statistics.get(names, is_typed),
             latency: LatencyEstimate::default(),
             batcher: CallBatcher::default(),
             encodings: Mutex::default(),
@@ -58,6 +66,8 @@ type EncodingKey = (NodeId, [u8; 8]);
 #[derive(Debug)]
 pub(crate) struct MethodHistory {
     pub(crate) service: Arc<ServiceHistory>,
+    /// `None` for nebula's own methods.
+    pub(crate) statistics: Option<Arc<MethodStatistics>>,
     pub(crate) latency: LatencyEstimate,
     pub(crate) batcher: CallBatcher,
     /// The encodings of nodes that rejected the default encoding, each with the node's incarnation.
@@ -67,6 +77,15 @@ pub(crate) struct MethodHistory {
 }
 
 impl MethodHistory {
+    /// Counts a local call that has succeeded in its first poll.
+    #[inline(always)]
+    pub(crate) fn count_inline_success(&self, began: Instant) {
+        self.service.count_local_success();
+        if let Some(statistics) = &self.statistics {
+            statistics.count_inline(began);
+        }
+    }
+
     /// Returns the encoding that `node` accepts, if it has rejected another. After the node
     /// restarts, the default encoding is tried again.
     #[inline]

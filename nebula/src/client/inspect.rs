@@ -94,7 +94,7 @@ impl CallSpec<'_> {
 
     /// Calls `answer` with the call's provider query and the topology. Returns `None` for a client
     /// without a node.
-    fn inspect<R>(
+    pub(super) fn inspect<R>(
         &self,
         answer: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {

@@ -35,11 +35,13 @@ pub(crate) mod plan;
 #[cfg(feature = "json")]
 pub(crate) mod raw;
 pub(crate) mod reply;
+pub(crate) mod route_view;
 pub(crate) mod routing;
 pub(crate) mod service_history;
 #[cfg(test)]
 mod sim;
 pub(crate) mod state;
+pub(crate) mod statistics;
 pub(crate) mod stored;
 pub(crate) mod strategy;
 pub(crate) mod streams;

@@ -21,9 +21,10 @@ use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
 use crate::client::routing::CallRouting;
 use crate::client::service_history::ServiceHistory;
+use crate::client::statistics::CallRecorder;
 use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, VersionRequirement};
-use crate::context::{Context, OuterCall};
+use crate::context::{Context, OuterCall, current_service};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit};
 use crate::payload::types::TypesKey;
@@ -74,6 +75,8 @@ pub(crate) struct CallPlan {
     pub(crate) is_near_only: bool,
     /// The wire id of the method on bridges, while the candidates are bridges.
     pub(crate) bridged_id: Option<u64>,
+    /// The service whose handler makes the call.
+    origin: Option<&'static str>,
 }
 
 /// The options of a call with streams.
@@ -146,6 +149,7 @@ impl CallPlan {
                 || options.is_near_only()
                 || shared.options.is_near_only(),
             bridged_id: None,
+            origin: current_service(),
             streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
                 let idle = options.idle_timeout().or(shared.options.idle_timeout());
                 let idle = idle.or(info.and_then(MethodInfo::idle_timeout));
@@ -167,6 +171,14 @@ impl CallPlan {
     #[inline]
     pub(crate) fn service(&self) -> Option<&ServiceHistory> {
         self.history.as_ref().map(|method| &*method.service)
+    }
+
+    /// Returns the recorder for the statistics, if the call is counted.
+    #[inline]
+    pub(crate) fn recorder(&self) -> Option<CallRecorder<'_>> {
+        let statistics = self.history.as_ref()?.statistics.as_deref()?;
+        let Self { origin, started, term, .. } = *self;
+        Some(CallRecorder { statistics, origin, started, deadline: term.deadline() })
     }
 
     /// Whether any node could have got this call, so that its result can be compared across nodes.

@@ -196,6 +196,16 @@ impl ServiceHistory {
         self.outliers.has_failed(node)
     }
 
+    /// Whether the node was ejected, and no probe has succeeded since.
+    pub(crate) fn is_ejected(&self, node: &NodeId) -> bool {
+        self.outliers.is_ejected(node)
+    }
+
+    /// Whether the instance has rejected a call, and its `retry_after` has not passed.
+    pub(crate) fn is_shedding(&self, node: &NodeId) -> bool {
+        self.instances.lock().is_busy(node, Instant::now())
+    }
+
     /// This node's calls in flight to the instance, including those that wait for a connection.
     pub(crate) fn in_flight(&self, node: &NodeId) -> u32 {
         self.instances.lock().in_flight(node)

@@ -78,7 +78,7 @@ impl ClientState {
         let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
         let options = Options::default();
         let mut defaults = MethodDefaults::new(&place, &options, method.contract());
-        defaults.history.get_or_insert_with(|| own_node.histories.unregistered(method.names().0));
+        defaults.history.get_or_insert_with(|| own_node.histories.unregistered(method.names()));
         Self { place, options, renamed: None, within: None, methods: [defaults].into() }
     }
 

@@ -1,6 +1,6 @@
 //! Samples the counts of the calls that this node serves.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use macula::rpc::CallCounts;
@@ -14,16 +14,54 @@ use crate::contract::is_internal_service;
 /// The interval between snapshots of the per-method call counts.
 const STORE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Snapshots of the per-method call counts, oldest first. At most two are kept, so the oldest is 30
-/// to 60 s old.
+/// The calls that this node has served, for local and remote callers.
 #[derive(Debug, Default)]
-pub(crate) struct ServedCallHistory(Mutex<VecDeque<(time::Instant, Vec<MethodCalls>)>>);
+pub(crate) struct ServedCallHistory {
+    /// Snapshots of the totals, oldest first. At most two are kept, so the oldest is 30 to 60 s
+    /// old.
+    snapshots: Mutex<VecDeque<(time::Instant, Vec<MethodCalls>)>>,
+    unseen: Mutex<UnseenCalls>,
+}
+
+/// What the mesh does not count: local calls, and which replies were method errors.
+#[derive(Debug, Default)]
+struct UnseenCalls {
+    by_service: BTreeMap<String, BTreeMap<String, CallCounts>>,
+    since_last_sample: CallCounts,
+}
 
 impl ServedCallHistory {
+    /// Adds local calls or method errors of a service of this node.
+    pub(crate) fn add(&self, service: &str, method: &str, counts: &CallCounts) {
+        let mut unseen = self.unseen.lock();
+        unseen.since_last_sample.add(counts);
+        let methods = unseen.by_service.entry(service.to_owned()).or_default();
+        methods.entry(method.to_owned()).or_default().add(counts);
+    }
+
+    /// Removes the counts of services that the node no longer has.
+    pub(crate) fn retain(&self, is_served: impl Fn(&str) -> bool) {
+        self.unseen.lock().by_service.retain(|service, _| is_served(service));
+    }
+
+    /// Returns the calls of each method since its service started.
+    pub(crate) fn totals(&self, mesh: &Mesh) -> Vec<MethodCalls> {
+        let (mut calls, mut unseen) = (mesh.served_calls(), self.unseen.lock().by_service.clone());
+        for method in &mut calls {
+            let local = unseen.get_mut(&method.service).and_then(|it| it.remove(&method.method));
+            method.counts.add(&local.unwrap_or_default());
+        }
+        for (service, methods) in unseen {
+            let new = |(method, counts)| MethodCalls::new(service.clone(), method, counts);
+            calls.extend(methods.into_iter().map(new));
+        }
+        calls
+    }
+
     /// Returns the calls of the last 30 to 60 s by method, and the length of that window.
     pub(crate) fn recent(&self, mesh: &Mesh) -> (Duration, Vec<MethodCalls>) {
-        let mut calls = mesh.served_calls();
-        let stored = self.0.lock();
+        let mut calls = self.totals(mesh);
+        let stored = self.snapshots.lock();
         let Some((since, before)) = stored.front() else { return (Duration::ZERO, calls) };
         // Both lists are in registration order, and mostly contain the same methods.
         let mut before = before.iter().peekable();
@@ -39,10 +77,10 @@ impl ServedCallHistory {
     }
 
     fn store(&self, mesh: &Mesh, now: time::Instant) {
-        let mut stored = self.0.lock();
+        let mut stored = self.snapshots.lock();
         let is_due = |(last, _): &(time::Instant, _)| now.duration_since(*last) >= STORE_INTERVAL;
         if stored.back().is_none_or(is_due) {
-            stored.push_back((now, mesh.served_calls()));
+            stored.push_back((now, self.totals(mesh)));
             if stored.len() > 2 {
                 stored.pop_front();
             }
@@ -71,16 +109,18 @@ impl CallMetricsSampler {
     ) {
         let (counts, now) =
             (mesh.all_served_calls(|service| !is_internal_service(service)), time::Instant::now());
-        let calls = match counts.ended < self.before.ended {
+        let mut calls = match counts.ended < self.before.ended {
             // A service was removed, and its calls are no longer counted.
             true => CallCounts::default(),
             false => counts.since(&self.before),
         };
+        calls.add(&std::mem::take(&mut history.unseen.lock().since_last_sample));
         let seconds = now.duration_since(self.at).as_secs_f64().max(0.1);
         // The cast saturates.
         let per_second = |count: u64| (count as f64 / seconds).ceil() as u32;
         sample.calls_per_second = per_second(calls.ended);
         sample.failed_per_second = per_second(calls.failed);
+        sample.errors_per_second = per_second(calls.errors);
         (sample.latency_p50, sample.latency_p99) = (calls.percentile(50), calls.percentile(99));
         (self.before, self.at) = (counts, now);
         history.store(mesh, now);

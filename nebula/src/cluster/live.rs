@@ -269,8 +269,11 @@ fn forget_departed(
 
 /// The parts of a node that [`follow`] keeps up to date.
 pub(crate) trait ClusterObserver {
+    /// Called each second before the sample is taken, to add the calls that the mesh does not see.
+    fn flush_calls(&mut self, served: &ServedCallHistory);
+
     /// Called each second with the sample of this node, to complete it before it is shared.
-    fn sampled(&mut self, mesh: &Mesh, sample: &mut Runtime);
+    fn sampled(&mut self, mesh: &Mesh, served: &ServedCallHistory, sample: &mut Runtime);
 
     /// Called with each new snapshot.
     fn refreshed(&mut self, mesh: &Mesh, nodes: Nodes);
@@ -301,8 +304,9 @@ pub(crate) async fn follow(
             _ = period.tick() => {
                 let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
                 let mut sample = sampler.sample(serving, 0);
+                observer.flush_calls(&live.served_calls);
                 calls.add_to(&mut sample, &mesh, &live.served_calls);
-                observer.sampled(&mesh, &mut sample);
+                observer.sampled(&mesh, &live.served_calls, &mut sample);
                 if mesh.share_fact(sample.encode().into()).is_err() {
                     tracing::error!(
                         target: "nebula::cluster::live",

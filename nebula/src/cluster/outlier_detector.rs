@@ -160,6 +160,11 @@ impl OutlierDetector {
         self.any() && self.outliers.lock().contains(node)
     }
 
+    /// Whether the node was ejected, and no probe has succeeded since.
+    pub(crate) fn is_ejected(&self, node: &NodeId) -> bool {
+        self.any() && self.outliers.lock().is_ejected(node)
+    }
+
     fn any(&self) -> bool {
         self.count.load(Relaxed) > 0
     }

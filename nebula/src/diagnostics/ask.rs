@@ -1,6 +1,7 @@
 //! Client side of the diagnostics service.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -12,7 +13,8 @@ use super::contract::{NodeDiagnosticsClient, NodeReport};
 use super::drain;
 use super::service;
 use crate::client::error::CallError;
-use crate::cluster::NodeInfo;
+use crate::client::route_view::RouteView;
+use crate::cluster::{NodeInfo, Selector};
 use crate::keyed::ObjectsReport;
 use crate::node::Node;
 use crate::node::history::figures::PastFigures;
@@ -20,6 +22,8 @@ use crate::node::history::{ClusterHistory, merge};
 
 /// How many nodes are queried for membership history.
 const HISTORY_FAN_OUT: usize = 3;
+/// How many nodes are asked to forward the report of an unreachable node.
+const FORWARD_FAN_OUT: usize = 3;
 /// How long to wait for further replies after the first.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Call timeout, in addition to the drain timeout.
@@ -38,13 +42,36 @@ pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallEr
         answer => return answer,
     };
     // The node may be behind a firewall, yet connected to the nodes that it has dialled.
-    let Some(other) = witnesses(node).into_iter().find(|other| other.id() != of) else {
-        return Err(error);
+    // Nodes on one machine usually fail alike, so ask one per machine.
+    let mut machines = BTreeSet::new();
+    let others = witnesses(node).into_iter().filter(|other| other.id() != of);
+    let others = others.filter(|other| machines.insert(other.machine().map(str::to_owned)));
+    let forward = |other: NodeInfo| {
+        let report = client.report_of(of).to(other.id()).no_wait().into_future();
+        report.map(move |report| {
+            Some(NodeReport { through: Some(other.name().to_owned()), ..report.ok()?? })
+        })
     };
-    match client.report_of(of).to(other.id()).no_wait().await {
-        Ok(Some(report)) => Ok(NodeReport { through: Some(other.name().to_owned()), ..report }),
-        _ => Err(error),
+    let mut reports: FuturesUnordered<_> = others.take(FORWARD_FAN_OUT).map(forward).collect();
+    while let Some(report) = reports.next().await {
+        if let Some(report) = report {
+            return Ok(report);
+        }
     }
+    Err(error)
+}
+
+pub(crate) async fn route_view(
+    node: &Node,
+    from: NodeId,
+    (service, method): (&str, &str),
+    on: Option<&Selector>,
+) -> Result<RouteView, CallError> {
+    if from == node.id() {
+        return Ok(super::calls::route_view(node, service, method, on.cloned()));
+    }
+    let (client, on) = (NodeDiagnosticsClient::new(node), on.map(Selector::to_string));
+    client.route_view(service.to_owned(), method.to_owned(), on).to(from).no_wait().await
 }
 
 /// The other nodes, ordered for querying: the most informative and cheapest to reach come first.

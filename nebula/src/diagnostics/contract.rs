@@ -11,6 +11,8 @@ use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
 use crate::client::calling_node::FailedCall;
+use crate::client::route_view::RouteView;
+use crate::client::statistics::OutgoingCalls;
 use crate::cluster::logic::contract_conflict::ContractConflict;
 use crate::keyed::ObjectsReport;
 use crate::node::history::ClusterHistory;
@@ -55,7 +57,7 @@ pub(crate) trait NodeDiagnostics {
     #[api(idempotent, max_concurrent = 4)]
     async fn drain(&self, within: Duration) -> Vec<String>;
 
-    /// Puts the node back into rotation. Returns the errors.
+    /// Puts the node back into rotation. Returns one message per service that failed to resume.
     #[api(idempotent, timeout = "60s", max_concurrent = 4)]
     async fn resume(&self) -> Vec<String>;
 
@@ -73,6 +75,10 @@ pub(crate) trait NodeDiagnostics {
         key: Option<String>,
         most: u32,
     ) -> Option<ObjectsReport>;
+
+    /// Returns how the node would route a call of this method now. Not supported up to 0.1.0.
+    #[api(idempotent, timeout = "5s", max_concurrent = 4)]
+    async fn route_view(&self, service: String, method: String, on: Option<String>) -> RouteView;
 }
 
 /// A node's recent activity.
@@ -83,7 +89,7 @@ pub struct NodeReport {
     pub time: SystemTime,
     /// The window that the statistics in `methods` cover: up to a minute.
     pub window: Duration,
-    /// The methods that other nodes called within the window.
+    /// The methods that were called within the window, or that have running calls.
     pub methods: Vec<MethodReport>,
     /// Calls rejected since the node started, by reason.
     pub refused_calls: BTreeMap<String, u64>,
@@ -113,6 +119,16 @@ pub struct NodeReport {
     /// node.
     #[serde(default)]
     pub through: Option<String>,
+    /// The node's own calls: up to 512 entries, failing ones first, then the busiest. This and the
+    /// following fields are not reported by nodes up to 0.1.0.
+    #[serde(default)]
+    pub outgoing: Vec<OutgoingCalls>,
+    /// The window that the counts in `outgoing` cover: up to a minute.
+    #[serde(default)]
+    pub outgoing_window: Duration,
+    /// The live members that are unresponsive to this node, or that it fails to dial.
+    #[serde(default)]
+    pub unreachable: Vec<NodeId>,
 }
 
 /// A service of a node.
@@ -143,7 +159,7 @@ pub struct ServiceReport {
     pub objects: Option<ObjectsReport>,
 }
 
-/// Statistics of the remote calls that a method has served.
+/// Statistics of the calls that a method has served. Nodes up to 0.1.0 count only remote calls.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MethodReport {
@@ -163,6 +179,19 @@ pub struct MethodReport {
     pub p50: Duration,
     /// 99th percentile latency.
     pub p99: Duration,
+    /// The subset of `calls` in which the method returned `Err`. This and the following fields are
+    /// not reported by nodes up to 0.1.0.
+    #[serde(default)]
+    pub errors: u64,
+    /// The calls that are running now.
+    #[serde(default)]
+    pub running: u32,
+    /// The subset of `running` that has run for at least 10 s. 0 for a method with streams.
+    #[serde(default)]
+    pub long_running: u32,
+    /// The age of the oldest running call, up to a second too low.
+    #[serde(default)]
+    pub oldest: Duration,
 }
 
 /// A peer that the node rejected.

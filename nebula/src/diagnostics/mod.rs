@@ -20,6 +20,7 @@
 //! dashboard use.
 
 pub(crate) mod ask;
+mod calls;
 mod contract;
 mod departures_file;
 mod drain;
@@ -34,6 +35,8 @@ mod service;
 pub use macula::{Incident, IncidentKind};
 
 pub use crate::client::calling_node::FailedCall;
+pub use crate::client::route_view::{RouteCandidate, RouteView};
+pub use crate::client::statistics::{FailureCause, OutgoingCalls, Symptom};
 pub use crate::cluster::logic::contract_conflict::ContractConflict;
 pub use crate::contract::is_internal_service;
 pub use crate::node::history::ClusterHistory;

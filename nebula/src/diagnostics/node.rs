@@ -6,9 +6,10 @@ use futures_util::FutureExt as _;
 use macula::identity::NodeId;
 
 use crate::client::error::CallError;
+use crate::cluster::Selector;
 #[cfg(feature = "json")]
 use crate::diagnostics::{EventWatch, describe_event};
-use crate::diagnostics::{NodeReport, ask};
+use crate::diagnostics::{NodeReport, RouteView, ask};
 use crate::keyed::ObjectsReport;
 use crate::node::cluster::ClusterHandle;
 use crate::node::history::ClusterHistory;
@@ -26,6 +27,32 @@ impl ClusterHandle<'_> {
     /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
         ask::report(self.0, node).await
+    }
+
+    /// Asks the node `from` how it would route a call of a method now, with the selector `on` or
+    /// else the method's own. The policy is that of the method's attributes or of the node; the
+    /// options of individual clients are unknown.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node, web: nebula::NodeId) -> nebula::Result<()> {
+    /// for candidate in node.cluster().route_view(web, "Users", "find", None).await?.candidates {
+    ///     println!("{}: ejected: {}", candidate.name, candidate.is_ejected);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the usual call errors. Nodes up to 0.1.0 do not support this call.
+    pub async fn route_view(
+        self,
+        from: NodeId,
+        service: &str,
+        method: &str,
+        on: Option<&Selector>,
+    ) -> Result<RouteView, CallError> {
+        ask::route_view(self.0, from, (service, method), on).await
     }
 
     /// Returns which nodes joined, left or were lost in the last day, as seen by this node and up

@@ -10,11 +10,13 @@ use macula::identity::NodeId;
 use nebula_supervisor::lifecycle::ServiceState;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::calls::{outgoing_calls, route_view, served_calls, unreachable_peers};
 use super::contract::{
-    MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
+    NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
 use super::drain::{drain, offered_services, resume};
+use crate::client::route_view::RouteView;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ActorList;
 use crate::node::Node;
@@ -101,6 +103,11 @@ impl NodeDiagnostics for DiagnosticsService {
     ) -> Option<ObjectsReport> {
         report_objects(&self.node()?.service(&service)?, key.as_deref(), most as usize)
     }
+
+    async fn route_view(&self, service: String, method: String, on: Option<String>) -> RouteView {
+        let on = on.and_then(|selector| selector.parse().ok());
+        self.node().map(|node| route_view(&node, &service, &method, on)).unwrap_or_default()
+    }
 }
 
 /// Streams the matching events that a node publishes, until the node stops.
@@ -141,24 +148,17 @@ impl NodeReport {
             incidents: Some(Vec::new()),
             services: Vec::new(),
             through: None,
+            outgoing: Vec::new(),
+            outgoing_window: Duration::ZERO,
+            unreachable: Vec::new(),
         }
     }
 }
 
 /// This node's recent activity.
 pub(super) fn report(node: &Node) -> NodeReport {
-    let (window, methods) = node.live().served_calls().recent(node.mesh());
-    let methods =
-        methods.into_iter().filter(|method| method.counts.ended + method.counts.refused > 0);
-    let methods = methods.map(|method| MethodReport {
-        service: method.service,
-        method: method.method,
-        calls: method.counts.ended + method.counts.refused,
-        failed: method.counts.failed + method.counts.refused,
-        refused: method.counts.refused,
-        p50: method.counts.percentile(50),
-        p99: method.counts.percentile(99),
-    });
+    let ((window, methods), (outgoing_window, outgoing)) =
+        (served_calls(node), outgoing_calls(node));
     let refused_calls = node.mesh().refused_calls().into_iter().filter(|(_, count)| *count > 0);
     let refused_peers = node.mesh().refusals().into_iter().rev();
     let events = published_events(node).into_iter();
@@ -166,7 +166,10 @@ pub(super) fn report(node: &Node) -> NodeReport {
     incidents.retain(|incident| !incident.kind.is_about_members());
     NodeReport {
         window,
-        methods: methods.collect(),
+        methods,
+        outgoing,
+        outgoing_window,
+        unreachable: unreachable_peers(node),
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
         failed_calls: node.calls().failed_calls.read(),
         refused_peers: refused_peers

@@ -262,7 +262,12 @@ fn start_call(
     }
     let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
     match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
-        Ok(headers) => Ok(Handled::Done(encode(encoding, &*values, headers))),
+        Ok(headers) => {
+            if values.is_error() {
+                served.activity().count_error(position);
+            }
+            Ok(Handled::Done(encode(encoding, &*values, headers)))
+        }
         Err(Unfinished::Failed(failure)) => Err(failure.into_handler_error()),
         Err(Unfinished::Pending(call)) => Ok(Handled::Running(answer(call, encoding, values))),
     }
@@ -285,7 +290,10 @@ fn start_streaming(
         StreamingCall { control, call, values, items, idle: method.idle_timeout(), stop };
     let mut running: rpc::HandlerFuture = Box::pin(async move {
         match call.run().await? {
-            Some(headers) => encode(encoding, &*call.values, headers),
+            Some(headers) => {
+                call.call.count_reply(&mut *call.values);
+                encode(encoding, &*call.values, headers)
+            }
             None => Ok(Bytes::new().into()),
         }
     });
@@ -305,6 +313,7 @@ fn answer(
     Box::pin(poll_fn(move |task| {
         let headers = ready!(call.poll(&mut *values, task))
             .map_err(|failure| failure.into_handler_error())?;
+        call.count_reply(&mut *values);
         Poll::Ready(encode(encoding, &*values, headers))
     }))
 }

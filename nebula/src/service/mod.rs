@@ -4,6 +4,7 @@
 //! of a call come from a caller in this process, or are decoded for a caller on another node
 //! ([`exported`]). In both cases [`running`] executes the call.
 
+pub(crate) mod activity;
 pub(crate) mod describe;
 pub(crate) mod events;
 pub(crate) mod exported;

@@ -11,6 +11,7 @@ use std::thread;
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers, RpcError};
 
+use super::activity::RunningGuard;
 use super::failure::Failure;
 use super::input::ErasedHandlerFuture;
 use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
@@ -78,7 +79,12 @@ pub(crate) fn poll_in_place(
         forget(polled);
         return Ok(scope.end());
     }
-    Err(unfinished(polled, handler.map(HandlerExecution::Handler), scope, local))
+    Err(unfinished(
+        polled,
+        handler.map(HandlerExecution::Handler),
+        scope,
+        (served, position, local),
+    ))
 }
 
 /// Like `poll_in_place`, but with plugins.
@@ -100,7 +106,7 @@ fn poll_with_plugins(
         forget(polled);
         return Ok(scope.end());
     }
-    Err(unfinished(polled, execution, scope, local))
+    Err(unfinished(polled, execution, scope, (served, position, local)))
 }
 
 /// Converts the result of a first poll that produced no reply.
@@ -109,10 +115,12 @@ fn unfinished(
     polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
-    local: bool,
+    (served, position, local): (&ServedService, u16, bool),
 ) -> Unfinished {
+    let running = served.activity().begin(position);
     // Only a local call was polled with the caller's real waker, which is now registered.
-    let call = RunningCall { start: None, execution, scope, span: None, is_registered: local };
+    let call =
+        RunningCall { start: None, execution, scope, span: None, is_registered: local, running };
     match polled {
         Ok(Poll::Ready(Err(error))) => Unfinished::Failed(error),
         Ok(_) => Unfinished::Pending(Box::new(call)),
@@ -142,6 +150,7 @@ pub(crate) struct RunningCall {
     /// Whether the first poll has just registered the current task's waker, so that the next poll
     /// can be skipped.
     is_registered: bool,
+    running: RunningGuard,
 }
 
 struct UnstartedCall {
@@ -180,8 +189,16 @@ impl RunningCall {
         let span = ServerSpan::new(&served, position, &mut cx);
         let mut scope = cx.scope();
         scope.set_service(served.info());
+        let running = served.activity().begin(position);
         let start = Some(UnstartedCall { served, position, cx, local });
-        Self { start, execution: None, scope, span, is_registered: false }
+        Self { start, execution: None, scope, span, is_registered: false, running }
+    }
+
+    /// Counts the reply to a remote caller if it is a method error.
+    pub(super) fn count_reply(&self, values: &mut dyn TypedPayload) {
+        if values.is_error() {
+            self.running.count_error();
+        }
     }
 
     /// The deadline and the cancellation of the call.

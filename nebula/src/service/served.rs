@@ -12,6 +12,7 @@ use macula::sync::Mutex;
 use nebula_supervisor::lifecycle::managed::log_panic;
 use tokio::sync::Notify;
 
+use super::activity::ServiceActivity;
 #[cfg(feature = "json")]
 use super::describe::SharedDescription;
 use super::plugin::chain::PluginChain;
@@ -51,6 +52,7 @@ pub(crate) struct ServiceCore {
     own: Box<[Option<Arc<Gate>>]>,
     /// The dedicated gates, without duplicates.
     others: Vec<Arc<Gate>>,
+    activity: Arc<ServiceActivity>,
     /// The flags [`CLOSED`] and [`HELD`].
     closed: AtomicU8,
     /// Notified when the service is closed.
@@ -127,6 +129,12 @@ impl ServedService {
     pub(crate) fn gate(&self, method: u16) -> &Arc<Gate> {
         let ServiceCore { shared, own, .. } = &*self.core;
         own.get(usize::from(method)).and_then(Option::as_ref).unwrap_or(shared)
+    }
+
+    /// The running calls and the method errors.
+    #[inline]
+    pub(crate) fn activity(&self) -> &Arc<ServiceActivity> {
+        &self.core.activity
     }
 
     /// The grace period of its calls when it closes.
@@ -271,6 +279,7 @@ impl ServiceCore {
         let (closing, version, grace) = (Notify::new(), OnceLock::new(), OnceLock::new());
         Self {
             shared,
+            activity: ServiceActivity::new(own.len()),
             own: own.into(),
             others,
             closed,

@@ -9,4 +9,5 @@ mod large_cluster;
 mod open_loop;
 mod overload;
 mod policies;
+mod statistics;
 mod targets;

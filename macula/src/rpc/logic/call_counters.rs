@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 /// Histogram resolution: the number of buckets per doubling of the latency.
 const BUCKETS_PER_DOUBLING: usize = 4;
 /// The number of histogram buckets. The last bucket starts at 117 s.
@@ -90,10 +92,34 @@ pub struct CallCounts {
     pub failed: u64,
     /// Calls rejected before their handler ran, for example because of overload.
     pub refused: u64,
+    /// The subset of `ended` whose result was an application error. The mesh cannot tell, and leaves
+    /// this at 0.
+    pub errors: u64,
     times: Vec<u64>,
 }
 
 impl CallCounts {
+    /// Adds `count` calls that each took this long to `ended`.
+    #[inline]
+    pub fn record(&mut self, took: Duration, count: u64) {
+        let bucket = bucket_index(took);
+        if self.times.len() <= bucket {
+            self.times.resize(bucket + 1, 0);
+        }
+        self.times[bucket] += count;
+        self.ended += count;
+    }
+
+    /// Adds all counts of `other`.
+    pub fn add(&mut self, other: &Self) {
+        self.ended += other.ended;
+        self.failed += other.failed;
+        self.refused += other.refused;
+        self.errors += other.errors;
+        self.times.resize(self.times.len().max(other.times.len()), 0);
+        self.times.iter_mut().zip(&other.times).for_each(|(count, more)| *count += more);
+    }
+
     /// Returns the counts accumulated since `before`, an earlier snapshot of the same method.
     pub fn since(&self, before: &Self) -> Self {
         if self.ended < before.ended || self.refused < before.refused {
@@ -109,6 +135,7 @@ impl CallCounts {
             ended: self.ended - before.ended,
             failed: self.failed.saturating_sub(before.failed),
             refused: self.refused - before.refused,
+            errors: self.errors.saturating_sub(before.errors),
             times: self.times.iter().enumerate().map(since).collect(),
         }
     }
@@ -124,6 +151,12 @@ impl CallCounts {
         };
         self.times.iter().position(reaches).map_or(Duration::ZERO, bucket_midpoint)
     }
+}
+
+/// Whether a call that is cancelled at `now` counts as timed out, because less than a tenth of its
+/// time is left. A caller cancels at its own deadline, which can arrive before the server's timer.
+pub fn is_nearly_expired(began: Instant, deadline: Instant, now: Instant) -> bool {
+    deadline.saturating_duration_since(now) <= deadline.saturating_duration_since(began) / 10
 }
 
 /// Returns the index of a latency's bucket in the log-linear histogram. The first eight buckets are

@@ -16,7 +16,7 @@ use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
 use crate::limits::UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
-use crate::rpc::logic::call_counters::CallCounters;
+use crate::rpc::logic::call_counters::{CallCounters, is_nearly_expired};
 use crate::rpc::service::panicked;
 use crate::rpc::{
     Answer, CallControl, Handled, HandlerError, HandlerFuture, HeaderError, Incoming, Method,
@@ -174,8 +174,8 @@ impl IncomingCall {
         }
     }
 
-    /// Runs until the handler returns or the caller stops waiting. A call cancelled by its caller
-    /// is not counted. If `needs_timer` is false, the handler enforces the deadline itself.
+    /// Runs until the handler returns or the caller stops waiting. A call cancelled well before its
+    /// deadline is not counted. If `needs_timer` is false, the handler enforces the deadline itself.
     async fn run_on(
         self,
         run: HandlerFuture,
@@ -195,7 +195,13 @@ impl IncomingCall {
             }
             // Cancellation must work even if the handler exhausts the task's coop budget on every
             // poll.
-            () = unconstrained(control.cancelled().cancelled()) => self.dismiss(),
+            () = unconstrained(control.cancelled().cancelled()) => {
+                self.dismiss();
+                let is_late = is_nearly_expired(began, control.deadline(), Instant::now());
+                if is_late && !control.has_no_deadline() {
+                    end(ReplyStatus::Overran);
+                }
+            }
             () = unconstrained(control.expired()), if needs_timer => {
                 control.cancel();
                 self.channel.leave_unanswered(control.deadline());

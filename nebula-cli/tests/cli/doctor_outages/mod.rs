@@ -9,6 +9,8 @@
 
 #![cfg(target_os = "linux")]
 
+mod application;
+mod failing_calls;
 mod machines;
 mod node;
 

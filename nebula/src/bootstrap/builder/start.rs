@@ -20,6 +20,7 @@ use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
 use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::routing::RoutingTable;
 use crate::client::service_history::ServiceHistories;
+use crate::client::statistics::CallStatistics;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{LiveCluster, follow};
@@ -141,10 +142,12 @@ impl NodeBuilder {
             let (node, key_file) = (Arc::clone(&diagnostics), settings.identity.as_deref());
             let recorder = HistoryRecorder::start(Arc::clone(&history), node, &mesh, key_file);
             let histories = ServiceHistories::new(settings.overload_protection);
+            let statistics = CallStatistics::new(mesh.id(), &settings.name);
             let monitor = NodeMonitor::new(
                 &settings.name,
                 Arc::clone(&slots),
                 Arc::clone(&histories),
+                Arc::clone(&statistics),
                 recorder,
             );
             let following = follow(
@@ -180,7 +183,7 @@ impl NodeBuilder {
                 routing: RoutingTable::new(settings.routing),
                 routes: ProviderCache::default(),
                 far_routes: ProviderCache::default(),
-                histories: MethodHistories::new(histories),
+                histories: MethodHistories::new(histories, statistics),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
                 background: BackgroundCalls::new(Handle::current()),

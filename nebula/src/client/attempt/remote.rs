@@ -386,12 +386,15 @@ impl RemoteAttempt {
     /// if it was slow; otherwise only the fast attempts would be counted.
     fn measure(&self, has_replied: bool) {
         let Some(history) = &self.history else { return };
-        // The clock was read when the reply arrived.
-        let now = self.calling.replied().unwrap_or_else(Instant::now);
-        let took = now.saturating_duration_since(self.began);
+        let took = self.replied().saturating_duration_since(self.began);
         if has_replied || took > history.latency.get() {
             history.latency.observe(took);
         }
+    }
+
+    /// The arrival time of the reply, which saves a clock read, or else the current time.
+    pub(super) fn replied(&self) -> Instant {
+        self.calling.replied().unwrap_or_else(Instant::now)
     }
 }
 

@@ -273,7 +273,10 @@ async fn run_attempt(
 ) -> FanoutAttemptResult {
     let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {
         Ok(headers) => Ok((values, headers)),
-        Err(failed) => Err(failed.into_call_error(&plan.method, AttemptLog::default())),
+        Err(failed) => {
+            plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));
+            Err(failed.into_call_error(&plan.method, AttemptLog::default()))
+        }
     };
     (index, result)
 }

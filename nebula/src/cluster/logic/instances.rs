@@ -139,6 +139,10 @@ impl InstanceTable {
         self.entry(node, now).busy_until = Some(now + retry_after.min(MAX_BACKOFF));
     }
 
+    pub(crate) fn is_busy(&self, node: &NodeId, now: Instant) -> bool {
+        self.instances.get(node).and_then(|it| it.busy_until).is_some_and(|until| now < until)
+    }
+
     pub(crate) fn in_flight(&self, node: &NodeId) -> u32 {
         self.instances.get(node).map_or(0, |instance| instance.in_flight)
     }

@@ -77,6 +77,10 @@ impl OutlierTable {
         self.nodes.contains_key(node)
     }
 
+    pub(crate) fn is_ejected(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|entry| entry.ejected.is_some())
+    }
+
     /// Records the start of a call to the node. Returns true if the call probes an ejected node:
     /// then [`probe_ended`](Self::probe_ended) must be called when it ends, whatever the result.
     pub(crate) fn begins(&mut self, node: &NodeId, now: Instant) -> bool {

@@ -15,6 +15,8 @@ pub(crate) const MAX_BYTES: usize = 128;
 const MAX_VERSION: usize = 32;
 /// The longest name of a machine, in bytes.
 const MAX_MACHINE: usize = 63;
+/// The highest error rate that a sample carries.
+const MAX_ERRORS: u32 = (1 << 21) - 1;
 
 /// A sample of the resource usage of a node: of its machine, its process and its tokio runtime.
 ///
@@ -38,7 +40,8 @@ pub struct Runtime {
     pub workers: u16,
     /// The time that these workers were busy since the previous sample, in thousandths (0 to 1000).
     pub busy_permille: u16,
-    /// The number of running or queued calls from other nodes.
+    /// The number of running or queued calls. Nodes up to 0.1.0 count only calls from other nodes,
+    /// here and in the rates below.
     pub in_flight: u32,
     /// The number of queued calls, from any node.
     pub queued: u32,
@@ -49,8 +52,8 @@ pub struct Runtime {
     /// The release of nebula that the node runs, such as `0.1.0`; empty if it is unknown. At most 32
     /// bytes.
     pub version: Box<str>,
-    /// The calls from other nodes that the node finished or rejected in the last second. Nodes of
-    /// older releases report 0 for this and the following fields.
+    /// The calls that the node finished or rejected in the last second. Nodes of older
+    /// releases report 0 for this and the following fields.
     pub calls_per_second: u32,
     /// How many of those calls had no result: they were rejected, panicked, or timed out. An
     /// application error counts as a result.
@@ -65,6 +68,8 @@ pub struct Runtime {
     pub machine: Box<str>,
     /// Whether an operator has [drained the node](crate::ClusterHandle::drain).
     pub is_drained: bool,
+    /// How many calls of the last second returned an application error. 0 from nodes up to 0.1.0.
+    pub errors_per_second: u32,
     /// A digest of the known departures: equal on nodes that know the same departures, 0 if none.
     pub(crate) departures_digest: u16,
 }
@@ -114,10 +119,11 @@ impl Runtime {
         let fields = (wire, tail, calls, operator);
         // Writing integers and strings into a vector cannot fail.
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
-        // Reserve one byte for the length prefix.
-        let room = (MAX_BYTES - 1).saturating_sub(bytes.len()).min(MAX_MACHINE);
+        // 0.1.0 omits the errors, which take at most 3 bytes. One more is for the length prefix.
+        let errors = self.errors_per_second.min(MAX_ERRORS);
+        let room = (MAX_BYTES - 4).saturating_sub(bytes.len()).min(MAX_MACHINE);
         let machine = self.machine.get(..self.machine.floor_char_boundary(room));
-        postcard::to_extend(machine.unwrap_or_default(), bytes).unwrap_or_default()
+        postcard::to_extend(&(machine.unwrap_or_default(), errors), bytes).unwrap_or_default()
     }
 
     /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
@@ -133,7 +139,8 @@ impl Runtime {
         let calls = postcard::take_from_bytes::<CallMetricsWire>(rest);
         let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
         let last = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
-        let (((is_drained, departures), machine), _) = last.unwrap_or_default();
+        let (((is_drained, departures), machine), rest) = last.unwrap_or_default();
+        let (errors_per_second, _) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
         let is_sane = machine.len() <= MAX_MACHINE && !machine.chars().any(is_hidden);
         let micros = |micros: u32| Duration::from_micros(micros.into());
         let sane = version.len() <= MAX_VERSION && version.bytes().all(|b| b.is_ascii_graphic());
@@ -159,6 +166,7 @@ impl Runtime {
             latency_p99: micros(p99),
             machine: if is_sane { machine } else { "" }.into(),
             is_drained,
+            errors_per_second,
             departures_digest: departures,
         })
     }
@@ -189,13 +197,14 @@ pub(crate) mod tests {
             queued: s.6,
             uptime: Duration::from_millis(s.7),
             parallelism: s.8,
-            version: version.into(),
+            version: version.as_str().into(),
             calls_per_second: calls.0,
             failed_per_second: calls.1,
             latency_p50: micros(calls.2),
             latency_p99: micros(calls.3),
-            machine: "m1".into(),
+            machine: if version.len() < 30 { "m1" } else { "" }.into(),
             is_drained: s.4 % 2 == 0,
+            errors_per_second: calls.1 % MAX_ERRORS,
             departures_digest: s.8,
         })
     }
@@ -207,8 +216,13 @@ pub(crate) mod tests {
             prop_assert!(bytes.len() <= MAX_BYTES);
             prop_assert_eq!(Runtime::decode(&bytes), Some(runtime.clone()));
             let newer = [&bytes[..], &[7]].concat();
+            prop_assume!(newer.len() <= MAX_BYTES);
             prop_assert_eq!(Runtime::decode(&newer), Some(runtime.clone()));
-            // The samples of older versions end with the latencies, with the version, or with the uptime.
+            // The samples of older versions end with the machine, the latencies, the version, or the uptime.
+            let errors = postcard::to_allocvec(&runtime.errors_per_second).unwrap();
+            let bytes = &bytes[..bytes.len() - errors.len()];
+            let runtime = Runtime { errors_per_second: 0, ..runtime };
+            prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
             let last = (runtime.is_drained, runtime.departures_digest, &runtime.machine);
             let bytes = &bytes[..bytes.len() - postcard::to_allocvec(&last).unwrap().len()];
             let runtime = Runtime { machine: "".into(), is_drained: false, departures_digest: 0, ..runtime };
@@ -265,13 +279,16 @@ pub(crate) mod tests {
             latency_p99: Duration::MAX,
             machine: "é".repeat(100).into(),
             is_drained: true,
+            errors_per_second: u32::MAX,
             departures_digest: u16::MAX,
         };
-        assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 3);
+        assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 1 + 3);
         assert!(largest.encode().len() <= MAX_BYTES);
         let read = Runtime::decode(&largest.encode()).unwrap();
         assert_eq!((read.cpu_permille, read.busy_permille, read.tasks), (1000, 1000, u32::MAX));
-        assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), "é"));
+        assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), ""));
+        let shorter = Runtime { version: "v".repeat(MAX_VERSION - 3).into(), ..largest.clone() };
+        assert_eq!(&*Runtime::decode(&shorter.encode()).unwrap().machine, "é");
         assert_eq!((read.parallelism, read.version), (u16::MAX, largest.version.clone()));
         let longer = Runtime { version: "v".repeat(MAX_VERSION + 1).into(), ..largest };
         assert_eq!(&*Runtime::decode(&longer.encode()).unwrap().version, "");

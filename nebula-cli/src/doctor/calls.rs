@@ -1,0 +1,293 @@
+//! Checks for failing calls. The callers' view is preferred, because a server never sees the calls
+//! that do not reach it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use nebula::diagnostics::{FailureCause, IncidentKind, MethodReport, Symptom, is_internal_service};
+
+use super::finding::{Finding, notice, passed};
+use crate::output::{age, join_limited, truncate};
+use crate::rows::{Edge, ServiceHealth, edges};
+use crate::survey::{Survey, reports};
+
+/// A server's own count is evidence from this many calls.
+const MIN_SERVED_CALLS: u64 = 10;
+/// A node's errors stand out if they are this many percent of its calls, and this many times the
+/// rate of its peers.
+const MIN_ERROR_PERCENT: u64 = 25;
+const ERROR_RATIO: u64 = 5;
+const MAX_MESSAGE_CHARS: usize = 300;
+
+/// The failing edges of one method that share a cause.
+struct FailingMethod<'r> {
+    service: &'r str,
+    name: String,
+    cause: FailureCause,
+    edges: Vec<Edge<'r>>,
+    last: &'r Symptom,
+}
+
+pub(super) fn check_calls(survey: &Survey) -> Vec<Finding> {
+    let all = live_edges(survey);
+    let failing = failing_methods(&all);
+    let reported = failing.iter().filter(|it| !is_reported_elsewhere(it, survey));
+    // Only the deepest failure of a chain is a finding, unless the chain is a cycle.
+    let is_root = |method: &&FailingMethod<'_>| {
+        let causes = |other: &FailingMethod<'_>| callers_of(other, &failing).contains(&method.name);
+        let is_cycle = callers_of(method, &failing).contains(&method.name);
+        is_cycle || !failing.iter().any(causes)
+    };
+    let mut findings: Vec<_> =
+        reported.filter(is_root).map(|method| describe(method, &failing, &all)).collect();
+    findings.extend(error_prone_nodes(survey, &all));
+    findings.extend(failing_for_unknown_callers(survey, &all));
+    if findings.is_empty() {
+        let text = "no method keeps failing, and no node returns more errors than its peers";
+        findings.push(passed("calls", text));
+    }
+    findings
+}
+
+/// The edges, without those to nodes that are gone, which other checks report.
+pub(super) fn live_edges(survey: &Survey) -> Vec<Edge<'_>> {
+    let live: BTreeSet<_> = survey.responses.iter().map(|response| response.id).collect();
+    let mut all = edges(&reports(&survey.responses));
+    all.retain(|edge| edge.calls.node_id.is_none_or(|id| live.contains(&id)));
+    all
+}
+
+fn failing_methods<'r>(edges: &[Edge<'r>]) -> Vec<FailingMethod<'r>> {
+    let mut methods = BTreeMap::<_, FailingMethod<'r>>::new();
+    for (edge, last) in edges.iter().filter_map(|edge| Some((edge, edge.failure()?))) {
+        let (service, name, cause) = (&*edge.calls.service, edge.method(), last.cause);
+        let new = || FailingMethod { service, name: edge.method(), cause, edges: Vec::new(), last };
+        let method = methods.entry((name, cause)).or_insert_with(new);
+        method.edges.push(*edge);
+        if last.age < method.last.age {
+            method.last = last;
+        }
+    }
+    methods.into_values().collect()
+}
+
+fn is_reported_elsewhere(method: &FailingMethod<'_>, survey: &Survey) -> bool {
+    match method.cause {
+        FailureCause::NoProvider => {
+            let mut services = survey.services.iter();
+            services.any(|row| row.service == method.service && row.state == ServiceHealth::NoNode)
+        }
+        FailureCause::Overloaded => {
+            let mut incidents = survey.incidents.iter();
+            incidents.any(|it| it.kind == IncidentKind::Overloaded && it.subject == method.name)
+        }
+        _ => false,
+    }
+}
+
+/// The methods that time out because they wait for `method`, directly or through others.
+fn callers_of(method: &FailingMethod<'_>, all: &[FailingMethod<'_>]) -> BTreeSet<String> {
+    let (mut found, mut next) = (BTreeSet::new(), vec![method]);
+    while let Some(callee) = next.pop() {
+        let is_slow = matches!(callee.cause, FailureCause::Timeout | FailureCause::Unreachable);
+        let calls_it = |caller: &&FailingMethod<'_>| {
+            let is_caller = |edge: &Edge<'_>| edge.calls.caller.as_deref() == Some(caller.service);
+            is_slow && caller.cause == FailureCause::Timeout && callee.edges.iter().any(is_caller)
+        };
+        next.extend(all.iter().filter(calls_it).filter(|it| found.insert(it.name.clone())));
+    }
+    found
+}
+
+fn describe(
+    method: &FailingMethod<'_>,
+    failing: &[FailingMethod<'_>],
+    all: &[Edge<'_>],
+) -> Finding {
+    let FailingMethod { name, cause, edges, last, .. } = method;
+    let nodes = names(edges.iter().filter_map(|edge| edge.calls.node.as_deref()));
+    let callers = names(edges.iter().map(|edge| edge.from));
+    let is_healthy = |edge: &&Edge<'_>| {
+        let is_other_node = edges.iter().all(|it| it.calls.node_id != edge.calls.node_id);
+        edge.method() == *name && is_other_node && edge.calls.calls > edge.calls.failed
+    };
+    let healthy = names(all.iter().filter(is_healthy).filter_map(|it| it.calls.node.as_deref()));
+    let total = |count: fn(&Edge<'_>) -> u64| edges.iter().map(count).fold(0, u64::saturating_add);
+    let (failed, calls) = (total(|edge| edge.calls.failed), total(|edge| edge.calls.calls));
+
+    let mut text = format!("`{name}` {}", verb(*cause));
+    if !nodes.is_empty() {
+        text += &format!(" on {}", join_limited(&nodes, 4));
+    }
+    if !nodes.is_empty() && !healthy.is_empty() {
+        text += &format!(", but not on {}", join_limited(&healthy, 4));
+    }
+    let callers_text = join_limited(&callers, 4);
+    text += &match (failed, cause) {
+        (0, FailureCause::Cancelled) => format!("; no call from {callers_text} finishes"),
+        (0, _) => format!("; calls from {callers_text} are retried or use other nodes"),
+        _ => format!("; {failed} of {calls} recent calls from {callers_text} failed"),
+    };
+    let mut upstream = callers_of(method, failing);
+    upstream.remove(name);
+    if !upstream.is_empty() {
+        let upstream = Vec::from_iter(upstream.iter().map(|name| format!("`{name}`")));
+        text += &format!(", which makes {} time out", join_limited(&upstream, 4));
+    }
+    text += &last_error(name, last);
+    let only = nodes.first().filter(|_| !healthy.is_empty());
+    let finding = notice("calls", text, remedy(method, callers[0], only.copied()));
+    // A denied call is the fault of its client, such as a user without permission.
+    Finding { is_problem: failed > 0 && *cause != FailureCause::Denied, ..finding }
+}
+
+fn names<'r>(names: impl Iterator<Item = &'r str>) -> Vec<&'r str> {
+    Vec::from_iter(BTreeSet::from_iter(names))
+}
+
+fn last_error(method: &str, last: &Symptom) -> String {
+    let message = last.message.strip_prefix(&format!("`{method}`: ")).unwrap_or(&last.message);
+    if message.is_empty() {
+        return String::new();
+    }
+    format!(
+        ". Last error, {} ago: {}",
+        age(last.age.as_secs()),
+        truncate(message, MAX_MESSAGE_CHARS)
+    )
+}
+
+fn verb(cause: FailureCause) -> &'static str {
+    match cause {
+        FailureCause::NoProvider => "finds no eligible node",
+        FailureCause::Unreachable => "is unreachable",
+        FailureCause::Overloaded => "is overloaded",
+        FailureCause::Timeout => "times out",
+        FailureCause::Panicked => "panics",
+        FailureCause::Incompatible => "has an incompatible signature",
+        FailureCause::TooLarge => "exceeds the message size limit",
+        FailureCause::Denied => "denies calls",
+        FailureCause::Cancelled => "is slower than its callers wait",
+        _ => "fails",
+    }
+}
+
+/// `only` is a failing node, if the method works on other nodes.
+fn remedy(method: &FailingMethod<'_>, caller: &str, only: Option<&str>) -> String {
+    let FailingMethod { name, service, .. } = method;
+    let advice = match method.cause {
+        FailureCause::NoProvider => {
+            return format!(
+                "run `nebula why {name} --from {caller}`; deploy the method, or correct the \
+                 caller's selector or version requirement"
+            );
+        }
+        FailureCause::Incompatible => {
+            return format!(
+                "build the callers and the servers from the same version of the trait, or roll \
+                 back; `nebula describe {service}` shows the served types"
+            );
+        }
+        FailureCause::Unreachable => {
+            return "check the network and the firewalls between these nodes, in both directions"
+                .to_owned();
+        }
+        FailureCause::Timeout | FailureCause::Cancelled => {
+            "check what the handler waits for, such as a database, a lock or an HTTP API; \
+             `nebula calls` lists the running calls"
+        }
+        FailureCause::Panicked => "find the panic in that node's log, and fix it or roll back",
+        FailureCause::Overloaded => "serve it on more nodes, or reduce the call rate",
+        FailureCause::TooLarge => "send less data per call, use a stream, or raise `max_body`",
+        FailureCause::Denied => "check the callers' credentials and arguments",
+        _ => "see the logs of the caller and of the node",
+    };
+    match only {
+        Some(node) => format!("{advice}. Meanwhile, run `nebula drain {node}`"),
+        None => advice.to_owned(),
+    }
+}
+
+/// The application's methods, each with the nodes that serve it.
+pub(super) fn served_methods(survey: &Survey) -> BTreeMap<String, Vec<(&str, &MethodReport)>> {
+    let mut methods = BTreeMap::<_, Vec<_>>::new();
+    for (node, report) in reports(&survey.responses) {
+        for method in report.methods.iter().filter(|it| !is_internal_service(&it.service)) {
+            let name = format!("{}.{}", method.service, method.method);
+            methods.entry(name).or_default().push((node, method));
+        }
+    }
+    methods
+}
+
+/// Reports the nodes on which a method returns `Err` far more often than on other nodes.
+fn error_prone_nodes(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut by_target = BTreeMap::<_, Vec<&Edge<'_>>>::new();
+    for edge in all {
+        by_target.entry((edge.method(), edge.calls.node.as_deref())).or_default().push(edge);
+    }
+    for (name, nodes) in served_methods(survey) {
+        let add = |(calls, errors): (u64, u64), (_, it): &(_, &MethodReport)| {
+            (calls.saturating_add(it.calls), errors.saturating_add(it.errors))
+        };
+        let (all_calls, all_errors) = nodes.iter().fold((0, 0), add);
+        for (node, MethodReport { calls, errors, .. }) in &nodes {
+            let percent = |errors: u64, calls: u64| errors.saturating_mul(100) / calls.max(1);
+            let peer_calls = all_calls - calls;
+            let (own, peers) = (percent(*errors, *calls), percent(all_errors - errors, peer_calls));
+            let edges = by_target.get(&(name.clone(), Some(*node))).map_or(&[][..], Vec::as_slice);
+            // Callers send few calls to an ejected node, so its earlier successes hide its errors.
+            let ejecting = edges.iter().filter_map(|edge| edge.ejecting_error());
+            let is_ejected = ejecting.count() > 0;
+            let last = edges.iter().filter_map(|edge| edge.calls.last_error.as_ref());
+            let last = last.min_by_key(|error| error.age);
+            let stands_out = *errors >= MIN_SERVED_CALLS
+                && peer_calls >= MIN_SERVED_CALLS
+                && own >= MIN_ERROR_PERCENT.max(ERROR_RATIO * peers)
+                && last.is_none_or(|last| last.consecutive > 0 || last.age.as_secs() <= 10);
+            if !is_ejected && !stands_out {
+                continue;
+            }
+            let mut text = format!(
+                "`{name}` returns far more errors on {node} than on other nodes: {errors} of \
+                 {calls} recent calls, against {peers} %"
+            );
+            text += if is_ejected { "; callers have ejected it" } else { "" };
+            text += &last.map(|last| last_error(&name, last)).unwrap_or_default();
+            let remedy = format!(
+                "check the configuration and the dependencies of {node}, such as its database \
+                 connection. Meanwhile, run `nebula drain {node}`"
+            );
+            // Without an ejection, the errors may belong to the keys that this node gets.
+            findings.push(Finding { is_problem: is_ejected, ..notice("calls", text, remedy) });
+        }
+    }
+    findings
+}
+
+/// Reports failing methods whose callers have no statistics: hidden nodes and older releases.
+fn failing_for_unknown_callers(survey: &Survey, all: &[Edge<'_>]) -> Vec<Finding> {
+    let failing = all.iter().filter(|edge| edge.calls.last_failure.is_some());
+    let known: BTreeSet<_> = failing.map(Edge::method).collect();
+    let is_failing_now = |name: &str| {
+        let mut nodes = survey.nodes.iter().filter(|node| node.name == name);
+        nodes.any(|node| node.metric("FAILED/S").is_some_and(|rate| rate > 0))
+    };
+    let mut findings = Vec::new();
+    for (name, nodes) in served_methods(survey).into_iter().filter(|(it, _)| !known.contains(it)) {
+        for (node, method) in nodes {
+            // Rejections are reported as overload.
+            let failed = method.failed.saturating_sub(method.refused);
+            if failed >= MIN_SERVED_CALLS && failed >= method.calls / 5 && is_failing_now(node) {
+                let text = format!(
+                    "`{name}` fails on {node}: {failed} of {} recent calls timed out, panicked or \
+                     were denied",
+                    method.calls
+                );
+                let remedy = "see that node's log, and `nebula calls` for the running calls";
+                findings.push(notice("calls", text, remedy));
+            }
+        }
+    }
+    findings
+}

@@ -1,0 +1,147 @@
+//! Checks for conditions that make calls fail sooner or later: crash loops, partial partitions,
+//! mixed signatures and leaked calls. Each is a problem only while calls really fail.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use nebula::diagnostics::{FailureCause, MethodReport};
+
+use super::calls::{live_edges, served_methods};
+use super::finding::{Finding, notice};
+use crate::output::{age, join_limited, latency};
+use crate::rows::{Edge, edges};
+use crate::survey::{Survey, reports};
+
+/// Calls are stuck if at least this many run long, and the oldest is this old and this many times
+/// the method's p99 latency.
+const MIN_STUCK_CALLS: u32 = 3;
+const MIN_STUCK_AGE: Duration = Duration::from_secs(15);
+const STUCK_LATENCY_FACTOR: u32 = 20;
+
+pub(super) fn check_crash_loops(survey: &Survey) -> Vec<Finding> {
+    let all = edges(&reports(&survey.responses));
+    let findings = survey.incidents.iter().filter(|it| it.is_crash_loop).map(|incident| {
+        let name = &incident.subject;
+        let served = survey.nodes.iter().filter(|node| node.name == *name);
+        let served: BTreeSet<_> = served.flat_map(|node| &node.services).collect();
+        let is_affected = |edge: &&Edge<'_>| match &edge.calls.node {
+            Some(node) => node == name,
+            None => served.contains(&edge.calls.service),
+        };
+        let has_failed = |edge: &&Edge<'_>| {
+            let last = edge.calls.last_failure.as_ref();
+            edge.calls.failed > 0 && last.is_some_and(|last| last.age.as_secs() <= 15)
+        };
+        let failing = all.iter().filter(is_affected).filter(has_failed);
+        let failing = BTreeSet::from_iter(failing.map(|edge| format!("`{}`", edge.method())));
+        let mut text = format!(
+            "{name} keeps restarting or losing contact: it was lost {} times in {}, last {} ago",
+            incident.count,
+            age(incident.first_ms / 1000),
+            age(incident.last_ms / 1000),
+        );
+        if !failing.is_empty() {
+            text += &format!("; calls of {} fail", join_limited(&Vec::from_iter(&failing), 4));
+        }
+        let remedy = format!(
+            "look for a panic, an OOM kill or a failing liveness probe in the logs of {name} and \
+             of its supervisor"
+        );
+        Finding { is_problem: !failing.is_empty(), ..notice("restarts", text, remedy) }
+    });
+    findings.collect()
+}
+
+/// Reports live nodes that some nodes cannot reach.
+pub(super) fn check_links(survey: &Survey) -> Vec<Finding> {
+    let (reports, all) = (reports(&survey.responses), live_edges(survey));
+    let mut findings = Vec::new();
+    for target in survey.responses.iter().filter(|response| response.report.is_ok()) {
+        let (cut_off, others): (Vec<_>, Vec<_>) = reports
+            .iter()
+            .filter(|(name, _)| *name != target.name)
+            .partition(|(_, report)| report.unreachable.contains(&target.id));
+        let cut_off = Vec::from_iter(cut_off.into_iter().map(|&(name, _)| name));
+        if cut_off.is_empty() {
+            continue;
+        }
+        let mut text = format!("{} cannot reach {}", join_limited(&cut_off, 4), target.name);
+        if !others.is_empty() {
+            let others = Vec::from_iter(others.into_iter().map(|&(name, _)| name));
+            text += &format!(", but {} can", join_limited(&others, 4));
+        }
+        let is_lost_call = |edge: &Edge<'_>| {
+            let is_on_link = cut_off.contains(&edge.from) && edge.calls.node_id == Some(target.id);
+            let is_network =
+                |cause| matches!(cause, FailureCause::Unreachable | FailureCause::Timeout);
+            is_on_link
+                && edge.calls.failed > 0
+                && edge.failure().is_some_and(|it| is_network(it.cause))
+        };
+        let remedy = "check the firewalls and routes between these machines: UDP must pass in both \
+            directions. A node that has just started or stalled can also cause this briefly";
+        findings.push(Finding {
+            is_problem: all.iter().any(is_lost_call),
+            ..notice("links", text, remedy)
+        });
+    }
+    findings
+}
+
+/// Reports methods that are served with several signatures.
+pub(super) fn check_signatures(survey: &Survey) -> Vec<Finding> {
+    let mut methods = BTreeMap::<_, BTreeMap<_, Vec<&str>>>::new();
+    for row in &survey.services {
+        for (method, key, node) in &row.signatures {
+            methods.entry((&row.service, method)).or_default().entry(key).or_default().push(node);
+        }
+    }
+    let mixed = methods.into_iter().filter(|(_, signatures)| signatures.len() > 1);
+    let findings = mixed.map(|((service, method), signatures)| {
+        let groups = Vec::from_iter(signatures.values().take(4).map(|it| join_limited(it, 4)));
+        let text = format!(
+            "`{service}.{method}` is served with {} signatures: one on {}",
+            signatures.len(),
+            groups.join(", another on ")
+        );
+        let remedy = "callers use only the nodes with a compatible signature: finish or roll back \
+            the deployment, and update the callers before the last old node stops";
+        notice("signatures", text, remedy)
+    });
+    findings.collect()
+}
+
+/// Reports methods whose calls run far longer than those that finish.
+pub(super) fn check_stuck_calls(survey: &Survey) -> Vec<Finding> {
+    let is_stuck = |(_, method): &(&str, &MethodReport)| {
+        let usual = method.p99.saturating_mul(STUCK_LATENCY_FACTOR);
+        method.long_running >= MIN_STUCK_CALLS && method.oldest >= MIN_STUCK_AGE.max(usual)
+    };
+    let findings = served_methods(survey).into_iter().filter_map(|(name, mut nodes)| {
+        nodes.retain(is_stuck);
+        let (node, worst) = *nodes.iter().max_by_key(|(_, method)| method.running)?;
+        let count = nodes.iter().map(|(_, it)| it.long_running).fold(0, u32::saturating_add);
+        let names = Vec::from_iter(nodes.iter().map(|(node, _)| node));
+        let mut text = format!(
+            "{count} calls of `{name}` on {} do not finish; the oldest has run for {}",
+            join_limited(&names, 4),
+            age(nodes.iter().map(|(_, method)| method.oldest.as_secs()).max()?),
+        );
+        if worst.calls > 0 {
+            let p99 = u64::try_from(worst.p99.as_micros()).unwrap_or(u64::MAX);
+            text += &format!(", while others take {}", latency(p99));
+        }
+        let report = reports(&survey.responses).into_iter().find(|(name, _)| *name == node)?.1;
+        let service = report.services.iter().find(|service| service.name == worst.service);
+        let limit = service.map_or(u32::MAX, |service| service.max_concurrent);
+        if worst.running >= limit / 2 {
+            text += &format!("; they hold {} of the {limit} slots on {node}", worst.running);
+        }
+        let remedy = "unless these are long polls, find what the handler waits for, and give the \
+            method a shorter `timeout`. A `max_concurrent` of its own protects the other methods";
+        let starves_others = worst.running >= limit - limit / 10
+            && service.is_some_and(|service| service.queued > 0);
+        Some(Finding { is_problem: starves_others, ..notice("stuck calls", text, remedy) })
+    });
+    findings.collect()
+}

@@ -1,0 +1,116 @@
+//! Interprets the callers' statistics: which calls are failing, and which service calls which.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use nebula::diagnostics::{FailureCause, OutgoingCalls, Symptom};
+use serde::Serialize;
+
+use super::{NamedReport, micros};
+
+/// Fewer failures than this are noise.
+const MIN_FAILURES: u64 = 3;
+/// The share of failures from which calls count as failing, unless all of the latest have failed.
+const MIN_FAILURE_PERCENT: u64 = 5;
+/// Failures of calls that all started within this time are a burst.
+const MIN_SPAN: Duration = Duration::from_secs(3);
+/// How long after the last failure calls still count as failing, and how long if none has
+/// succeeded since.
+const RECENT: Duration = Duration::from_secs(10);
+const UNRESOLVED: Duration = Duration::from_secs(30);
+/// Maximum number of edges in the graph.
+const MAX_GRAPH_EDGES: usize = 200;
+
+/// The calls of one node from one service to one method on one node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Edge<'r> {
+    /// The name of the calling node.
+    pub(crate) from: &'r str,
+    pub(crate) calls: &'r OutgoingCalls,
+    seconds: f64,
+}
+
+pub(crate) fn edges<'r>(reports: &[NamedReport<'r>]) -> Vec<Edge<'r>> {
+    let of_node = |&(from, report): &NamedReport<'r>| {
+        let seconds = report.outgoing_window.as_secs_f64().max(1.0);
+        report.outgoing.iter().map(move |calls| Edge { from, calls, seconds })
+    };
+    reports.iter().flat_map(of_node).collect()
+}
+
+impl<'r> Edge<'r> {
+    /// `Users.find`
+    pub(crate) fn method(&self) -> String {
+        format!("{}.{}", self.calls.service, self.calls.method)
+    }
+
+    pub(crate) fn rate(&self, count: u64) -> f64 {
+        count as f64 / self.seconds
+    }
+
+    /// The latest failure, if calls or attempts keep failing.
+    pub(crate) fn failure(&self) -> Option<&'r Symptom> {
+        let OutgoingCalls { calls, failed, unanswered, is_ejected, .. } = *self.calls;
+        let last = self.calls.last_failure.as_ref()?;
+        // Long polls are cancelled all the time, so cancellations count only if no call finishes.
+        if last.cause == FailureCause::Cancelled && calls > failed {
+            return None;
+        }
+        let (bad, all) = (failed.saturating_add(unanswered), calls.saturating_add(unanswered));
+        let is_frequent =
+            bad >= MIN_FAILURES && bad.saturating_mul(100 / MIN_FAILURE_PERCENT) >= all;
+        // Calls that find no node have no successes that would end their series.
+        let is_unresolved = last.consecutive >= MIN_FAILURES && self.calls.node.is_some();
+        let is_ongoing = (is_frequent && last.age <= RECENT)
+            || (is_unresolved && (is_ejected || last.age <= UNRESOLVED));
+        (is_ongoing && last.span >= MIN_SPAN).then_some(last)
+    }
+
+    /// The latest method error, if the caller has ejected the node for its rate of errors.
+    pub(crate) fn ejecting_error(&self) -> Option<&'r Symptom> {
+        let error = self.calls.last_error.as_ref().filter(|_| self.calls.is_ejected)?;
+        let failure = self.calls.last_failure.as_ref();
+        (error.span >= MIN_SPAN && failure.is_none_or(|it| it.age > error.age)).then_some(error)
+    }
+}
+
+/// The calls from one service, or from one node outside any handler, to another service.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct GraphRow {
+    from: String,
+    from_is_service: bool,
+    to: String,
+    per_second: f64,
+    failed_per_second: f64,
+    errors_per_second: f64,
+    p99_us: u64,
+    is_failing: bool,
+    methods: BTreeSet<String>,
+}
+
+/// The call graph: failing edges first, then the busiest.
+pub(crate) fn graph_rows(reports: &[NamedReport<'_>]) -> Vec<GraphRow> {
+    let mut rows = BTreeMap::<_, GraphRow>::new();
+    for edge in edges(reports) {
+        let OutgoingCalls { caller, service, method, calls, failed, errors, p99, .. } = edge.calls;
+        let (from, from_is_service) = (caller.as_deref().unwrap_or(edge.from), caller.is_some());
+        let row = rows.entry((from, from_is_service, service)).or_insert_with(|| GraphRow {
+            from: from.to_owned(),
+            from_is_service,
+            to: service.clone(),
+            ..GraphRow::default()
+        });
+        row.per_second += edge.rate(*calls);
+        row.failed_per_second += edge.rate(*failed);
+        row.errors_per_second += edge.rate(*errors);
+        row.p99_us = row.p99_us.max(micros(*p99));
+        row.is_failing |= edge.failure().or(edge.ejecting_error()).is_some();
+        row.methods.insert(method.clone());
+    }
+    let mut rows: Vec<_> = rows.into_values().collect();
+    rows.sort_by(|a, b| {
+        b.is_failing.cmp(&a.is_failing).then(b.per_second.total_cmp(&a.per_second))
+    });
+    rows.truncate(MAX_GRAPH_EDGES);
+    rows
+}

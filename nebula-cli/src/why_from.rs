@@ -1,0 +1,86 @@
+//! `why --from`, which shows how one calling node routes a method.
+
+use nebula::diagnostics::RouteCandidate;
+use nebula::{Node, Selector};
+use serde_json::json;
+
+use crate::cli::MethodName;
+use crate::error::{CommandError, CommandResult};
+use crate::output::{self, Output, join_limited, latency};
+use crate::rows::others;
+
+pub(crate) async fn why_from(
+    node: &Node,
+    method: &MethodName,
+    on: Option<&Selector>,
+    from: &str,
+    output: Output,
+) -> CommandResult {
+    let (name, nodes) = (format!("{}.{}", method.service, method.method), others(node));
+    let Some(caller) = nodes.iter().find(|other| other.name() == from) else {
+        let known = join_limited(&Vec::from_iter(nodes.iter().map(|other| other.name())), 12);
+        return Err(CommandError::NotRun(format!("no live node is named {from}; nodes: {known}")));
+    };
+    let (view, report) = tokio::join!(
+        node.cluster().route_view(caller.id(), &method.service, &method.method, on),
+        node.cluster().report(caller.id())
+    );
+    let view = view.map_err(|error| {
+        let hint = "`--from` needs a reachable node of a release after 0.1.0";
+        CommandError::NotRun(format!("cannot get the view of {from}: {error}; {hint}"))
+    })?;
+    let mut recent = report.map(|report| report.outgoing).unwrap_or_default();
+    recent.retain(|calls| calls.service == method.service && calls.method == method.method);
+    // The recent calls to a node, and how many of them returned an error or got no reply.
+    let counts = |candidate: &RouteCandidate| {
+        let edges = recent.iter().filter(|calls| calls.node_id == Some(candidate.id));
+        edges.fold([0_u64; 3], |[calls, errors, failed], it| {
+            let calls = calls.saturating_add(it.calls).saturating_add(it.unanswered);
+            let failed = failed.saturating_add(it.failed).saturating_add(it.unanswered);
+            [calls, errors.saturating_add(it.errors), failed]
+        })
+    };
+    let round_trip_us = |it: &RouteCandidate| u64::try_from(it.round_trip?.as_micros()).ok();
+    if output == Output::Json {
+        let order = view.candidates.iter().map(|it| {
+            let [calls, errors, failed] = counts(it);
+            json!({
+                "node": it.name, "load": it.load, "in_flight": it.in_flight,
+                "round_trip_us": round_trip_us(it), "is_unreachable": it.is_unreachable,
+                "is_ejected": it.is_ejected, "is_shedding": it.is_shedding,
+                "calls": calls, "errors": errors, "failed": failed,
+            })
+        });
+        let others = view.excluded.iter().map(|(node, why)| json!({ "node": node, "reason": why }));
+        let (order, others) = (Vec::from_iter(order), Vec::from_iter(others));
+        let value = json!({ "method": name, "from": from, "order": order, "others": others });
+        return output::json(&value, output);
+    }
+    let eligible = view.candidates.len();
+    output::text(&format!("{from} has {eligible} eligible nodes for {name}, tried in this order"))?;
+    let unknown = || "-".to_owned();
+    let candidates = view.candidates.iter().map(|it| {
+        let load = it.load.map_or_else(unknown, |load| load.to_string());
+        let mut row = vec![it.name.clone(), load, it.in_flight.to_string()];
+        row.push(round_trip_us(it).map_or_else(unknown, latency));
+        row.extend(counts(it).map(|count| count.to_string()));
+        row.push(state(it));
+        row
+    });
+    let excluded = view
+        .excluded
+        .iter()
+        .map(|(node, why)| [vec![node.clone()], vec![unknown(); 6], vec![why.clone()]].concat());
+    let headings = ["NODE", "LOAD", "IN FLIGHT", "RTT", "CALLS", "ERRORS", "FAILED", "STATE"];
+    output::table(&headings, &["RTT", "IN FLIGHT", "LOAD"], candidates.chain(excluded))
+}
+
+fn state(candidate: &RouteCandidate) -> String {
+    let states = [
+        (candidate.is_unreachable, "unreachable"),
+        (candidate.is_ejected, "ejected as an outlier"),
+        (candidate.is_shedding, "shedding load"),
+    ];
+    let states = Vec::from_iter(states.iter().filter(|(is, _)| *is).map(|(_, text)| *text));
+    if states.is_empty() { "healthy".to_owned() } else { states.join(", ") }
+}

@@ -1,0 +1,102 @@
+//! Reports the calls of each method through the crate `metrics`.
+
+use std::collections::BTreeMap;
+
+use macula::MethodCalls;
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+
+use crate::contract::is_internal_service;
+use crate::service::activity::RunningSummary;
+
+/// Maximum number of methods per metric. Calls by name may use any name.
+const MAX_METHODS: usize = 2048;
+
+type MethodName = (String, String);
+
+pub(super) struct MethodMetrics {
+    node: String,
+    served: BTreeMap<MethodName, [Counter; 3]>,
+    outgoing: BTreeMap<MethodName, [Counter; 3]>,
+    /// The number of running calls, and the age of the oldest.
+    running: BTreeMap<(&'static str, &'static str), (Gauge, Gauge)>,
+}
+
+impl MethodMetrics {
+    pub(super) fn new(node: &str) -> Self {
+        describe_counter!("nebula_method_calls_total", "calls that a method has served");
+        describe_counter!("nebula_outgoing_calls_total", "calls that this node has made");
+        describe_gauge!("nebula_method_running", "running calls of a method");
+        let oldest = "age of the oldest running call of a method without streams";
+        describe_gauge!("nebula_method_oldest_seconds", Unit::Seconds, oldest);
+        let (served, outgoing, running) = Default::default();
+        Self { node: node.to_owned(), served, outgoing, running }
+    }
+
+    /// Sets the counters of served calls to these totals.
+    pub(super) fn set_served(&mut self, methods: Vec<MethodCalls>) {
+        let methods = methods.into_iter().filter(|it| !is_internal_service(&it.service));
+        for MethodCalls { service, method, counts, .. } in methods {
+            let succeeded = counts.ended.saturating_sub(counts.failed + counts.errors);
+            let totals = [succeeded, counts.errors, counts.failed + counts.refused];
+            let (name, method) = ("nebula_method_calls_total", (service, method));
+            let counters = counters(&mut self.served, name, &self.node, method);
+            counters.iter().zip(totals).for_each(|(counter, total)| counter.absolute(total));
+        }
+    }
+
+    /// Adds outgoing calls: the successes, the method errors and the failures.
+    pub(super) fn add_outgoing(&mut self, service: &str, method: &str, outcomes: [u64; 3]) {
+        let (name, method) = ("nebula_outgoing_calls_total", (service.into(), method.into()));
+        let counters = counters(&mut self.outgoing, name, &self.node, method);
+        counters.iter().zip(outcomes).for_each(|(counter, count)| counter.increment(count));
+    }
+
+    /// Sets the running calls. Methods that are not listed have none.
+    pub(super) fn set_running(
+        &mut self,
+        methods: &BTreeMap<(&'static str, &'static str), RunningSummary>,
+    ) {
+        for &(service, method) in methods.keys() {
+            let node = &self.node;
+            self.running.entry((service, method)).or_insert_with(|| {
+                let labels = [
+                    ("node", node.clone()),
+                    ("service", service.into()),
+                    ("method", method.into()),
+                ];
+                let count = gauge!("nebula_method_running", &labels);
+                (count, gauge!("nebula_method_oldest_seconds", &labels))
+            });
+        }
+        for (method, (count, oldest)) in &self.running {
+            let running = methods.get(method).copied().unwrap_or_default();
+            count.set(running.count);
+            oldest.set(running.oldest);
+        }
+    }
+}
+
+impl Drop for MethodMetrics {
+    fn drop(&mut self) {
+        self.set_running(&BTreeMap::new());
+    }
+}
+
+/// Returns the counters of a method by outcome, or none if the table is full.
+fn counters<'t>(
+    table: &'t mut BTreeMap<MethodName, [Counter; 3]>,
+    name: &'static str,
+    node: &str,
+    method: MethodName,
+) -> &'t [Counter] {
+    if table.len() >= MAX_METHODS && !table.contains_key(&method) {
+        return &[];
+    }
+    table.entry(method).or_insert_with_key(|(service, method)| {
+        ["ok", "error", "failed"].map(|outcome| {
+            let labels =
+                [("node", node), ("service", service), ("method", method), ("outcome", outcome)];
+            counter!(name, &labels.map(|(key, value)| (key, value.to_owned())))
+        })
+    })
+}

@@ -1,0 +1,77 @@
+//! Reports how this node would route a call, for operators.
+
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::client::call_spec::CallSpec;
+use crate::client::candidates::Candidates;
+use crate::client::reply::NodeRef;
+
+/// Maximum number of eligible nodes in a view.
+const MAX_CANDIDATES: usize = 256;
+
+/// How one node routes the calls of a method: see
+/// [`ClusterHandle::route_view`](crate::ClusterHandle::route_view).
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RouteView {
+    /// Up to 256 eligible nodes, in the order in which one call would try them now. Most policies
+    /// are randomized, so the order of similar nodes varies.
+    pub candidates: Vec<RouteCandidate>,
+    /// The names of the other nodes, each with the reason why it is not eligible.
+    pub excluded: Vec<(String, String)>,
+}
+
+/// An eligible node, as a caller sees it.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RouteCandidate {
+    /// The node's name.
+    pub name: String,
+    /// The node's id.
+    pub id: NodeId,
+    /// The node's running and queued calls, if the caller is connected to it.
+    pub load: Option<u16>,
+    /// The caller's own calls in flight to the service on that node.
+    pub in_flight: u32,
+    /// The smoothed round-trip time, if the caller is connected to the node.
+    pub round_trip: Option<Duration>,
+    /// Whether the node is unresponsive, or the caller's last dials failed.
+    pub is_unreachable: bool,
+    /// Whether outlier detection has ejected the node, and no probe has succeeded.
+    pub is_ejected: bool,
+    /// Whether the node has rejected a call as overloaded, and its `retry_after` has not passed.
+    pub is_shedding: bool,
+}
+
+impl CallSpec<'_> {
+    pub(crate) fn route_view(&self) -> RouteView {
+        let candidates = self.inspect(|query, _| {
+            let (own_node, plan) = (query.own_node, query.plan);
+            let (found, nodes) = (Candidates::now(own_node, plan).ok()?, own_node.live.nodes());
+            let describe = |NodeRef { id, name }: &NodeRef| {
+                let peer = own_node.mesh.peer(id);
+                RouteCandidate {
+                    name: name.to_string(),
+                    id: *id,
+                    load: nodes.get(*id).and_then(|node| node.load()),
+                    in_flight: plan.service().map_or(0, |service| service.in_flight(id)),
+                    round_trip: peer.round_trip,
+                    is_unreachable: peer.suspect,
+                    is_ejected: plan.service().is_some_and(|service| service.is_ejected(id)),
+                    is_shedding: plan.service().is_some_and(|service| service.is_shedding(id)),
+                }
+            };
+            let order = found.order(self.shared.place.node()?, plan, &mut None);
+            let order = order.take(MAX_CANDIDATES).filter_map(|at| found.nodes.get(at));
+            Some(order.map(describe).collect())
+        });
+        let candidates: Vec<RouteCandidate> = candidates.flatten().unwrap_or_default();
+        let why = self.why();
+        let excluded = why.nodes().filter(|(name, _)| candidates.iter().all(|it| it.name != *name));
+        let excluded = excluded.map(|(name, why)| (name.to_owned(), why.to_owned())).collect();
+        RouteView { candidates, excluded }
+    }
+}

@@ -1,0 +1,259 @@
+//! Statistics of a node's outgoing calls, by calling service, method and target node.
+//!
+//! Guarantee: every call of an application's service is counted once, on the node where it ended.
+//! Local calls that complete in their first poll cost one atomic increment. The first 32 in each
+//! second are sampled for their caller and latency, and the rest are spread over those samples.
+//!
+//! Limits: at most 4,096 edges, and 1,024 more for calls that fail. Further calls are counted
+//! without their caller and node. Calls by name add at most 2,048 methods.
+
+mod edge;
+mod record;
+mod report;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::rpc::CallCounts;
+use macula::sync::Mutex;
+use nebula_util::fnv::method_id;
+use tokio::time::Instant;
+
+use self::edge::{CallEdge, CallEnding, EndedCalls};
+pub(crate) use self::record::CallRecorder;
+pub use self::report::{FailureCause, OutgoingCalls, Symptom};
+use crate::contract::is_internal_service;
+
+const MAX_EDGES: usize = 4096;
+const MAX_FAILING_EDGES: usize = MAX_EDGES + 1024;
+const MAX_METHODS: usize = 2048;
+const MAX_REPORTED_EDGES: usize = 512;
+const MAX_NAME_BYTES: usize = 128;
+/// A report covers the current and the previous window.
+const WINDOW: Duration = Duration::from_secs(30);
+/// The number of inline calls per method that are sampled between two flushes.
+const INLINE_SAMPLES: u64 = 32;
+
+/// The statistics of one node.
+#[derive(Debug)]
+pub(crate) struct CallStatistics {
+    methods: Mutex<BTreeMap<u64, Arc<MethodStatistics>>>,
+    shared: Arc<SharedState>,
+    /// The starts of the previous and the current window.
+    windows: Mutex<(Instant, Instant)>,
+}
+
+#[derive(Debug)]
+struct SharedState {
+    own_id: NodeId,
+    own_name: Arc<str>,
+    edges: AtomicUsize,
+}
+
+/// The statistics of the calls of one method.
+#[derive(Debug)]
+pub(crate) struct MethodStatistics {
+    pub(crate) service: Box<str>,
+    pub(crate) method: Box<str>,
+    shared: Arc<SharedState>,
+    /// Successful inline calls since the last flush.
+    inline: AtomicU64,
+    state: Mutex<MethodState>,
+}
+
+/// The calling service.
+type Origin = Option<&'static str>;
+
+#[derive(Debug, Default)]
+struct MethodState {
+    edges: BTreeMap<(Option<NodeId>, Origin), CallEdge>,
+    inline_samples: Vec<(Origin, Duration)>,
+    unflushed: FlushedCalls,
+}
+
+/// The calls of one method since the last flush.
+#[derive(Debug, Default)]
+pub(crate) struct FlushedCalls {
+    /// The attempts on this node itself, which the mesh does not see.
+    pub(crate) local: CallCounts,
+    /// All finished calls: the successes, the method errors and the failures.
+    pub(crate) outcomes: [u64; 3],
+}
+
+impl CallStatistics {
+    pub(crate) fn new(own_id: NodeId, own_name: &str) -> Arc<Self> {
+        let shared = SharedState { own_id, own_name: own_name.into(), edges: AtomicUsize::new(0) };
+        let (methods, now) = (Mutex::default(), Instant::now());
+        Arc::new(Self { methods, shared: Arc::new(shared), windows: Mutex::new((now, now)) })
+    }
+
+    /// Returns the statistics of a method, or `None` if its calls are not counted. The methods of
+    /// typed clients are always counted, because the program bounds their number.
+    pub(crate) fn get(
+        &self,
+        (service, method): (&str, &str),
+        is_typed: bool,
+    ) -> Option<Arc<MethodStatistics>> {
+        let (id, mut methods) = (method_id(service, method), self.methods.lock());
+        let fits = is_typed || methods.len() < MAX_METHODS || methods.contains_key(&id);
+        if is_internal_service(service) || !fits {
+            return None;
+        }
+        let name = |name: &str| name[..name.floor_char_boundary(MAX_NAME_BYTES)].into();
+        let new = || MethodStatistics {
+            service: name(service),
+            method: name(method),
+            shared: Arc::clone(&self.shared),
+            inline: AtomicU64::new(0),
+            state: Mutex::default(),
+        };
+        Some(Arc::clone(methods.entry(id).or_insert_with(|| Arc::new(new()))))
+    }
+
+    /// Call once a second. Passes each method's calls since the last flush to `take`, and starts a
+    /// new window when it is due.
+    pub(crate) fn flush(
+        &self,
+        now: Instant,
+        mut take: impl FnMut(&MethodStatistics, FlushedCalls),
+    ) {
+        let is_due = {
+            let mut windows = self.windows.lock();
+            let is_due = now >= windows.1 + WINDOW;
+            if is_due {
+                *windows = (windows.1, now);
+            }
+            is_due
+        };
+        for method in self.all() {
+            let mut state = method.state.lock();
+            method.flush_inline(&mut state, now);
+            let calls = std::mem::take(&mut state.unflushed);
+            if is_due {
+                let before = state.edges.len();
+                state.edges.retain(|_, edge| edge.rotate(now));
+                self.shared.edges.fetch_sub(before - state.edges.len(), Relaxed);
+            }
+            drop(state);
+            if calls.local.ended > 0 || calls.outcomes != [0; 3] {
+                take(&method, calls);
+            }
+        }
+        if is_due {
+            let is_idle = |method: &MethodStatistics| method.state.lock().edges.is_empty();
+            self.methods.lock().retain(|_, it| Arc::strong_count(it) > 1 || !is_idle(it));
+        }
+    }
+
+    /// Returns the length of the window, and up to 512 edges: failing ones first, then the busiest.
+    pub(crate) fn report(&self, now: Instant) -> (Duration, Vec<OutgoingCalls>) {
+        let mut edges = Vec::new();
+        for method in self.all() {
+            let mut state = method.state.lock();
+            method.flush_inline(&mut state, now);
+            edges.extend(state.edges.iter().map(|((node_id, caller), edge)| {
+                let calls = OutgoingCalls {
+                    caller: caller.map(str::to_owned),
+                    service: method.service.to_string(),
+                    method: method.method.to_string(),
+                    node_id: *node_id,
+                    ..edge.report(now)
+                };
+                (Reverse(edge.importance()), calls)
+            }));
+        }
+        edges.sort_by_key(|(rank, _)| *rank);
+        let edges = edges.into_iter().take(MAX_REPORTED_EDGES).map(|(_, calls)| calls);
+        (now.saturating_duration_since(self.windows.lock().0), edges.collect())
+    }
+
+    fn all(&self) -> Vec<Arc<MethodStatistics>> {
+        self.methods.lock().values().cloned().collect()
+    }
+}
+
+impl MethodStatistics {
+    /// Counts a local call that began at `began`, and succeeded in its first poll.
+    #[inline(always)]
+    pub(crate) fn count_inline(&self, began: Instant) {
+        if self.inline.fetch_add(1, Relaxed) < INLINE_SAMPLES {
+            self.sample_inline(began);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn sample_inline(&self, began: Instant) {
+        let sample = (crate::context::current_service(), began.elapsed());
+        self.state.lock().inline_samples.push(sample);
+    }
+
+    fn flush_inline(&self, state: &mut MethodState, at: Instant) {
+        if state.inline_samples.is_empty() {
+            return;
+        }
+        let (samples, mut left) =
+            (std::mem::take(&mut state.inline_samples), self.inline.swap(0, Relaxed));
+        let target = Some((self.shared.own_id, &self.shared.own_name));
+        for (remaining, (origin, took)) in (1..=samples.len() as u64).rev().zip(samples) {
+            let count = left / remaining;
+            left -= count;
+            let calls = EndedCalls { ending: CallEnding::Succeeded, count, took, at };
+            self.record_in(state, origin, target, calls, &mut String::new);
+        }
+    }
+
+    #[inline]
+    fn record_in(
+        &self,
+        state: &mut MethodState,
+        origin: Origin,
+        target: Option<(NodeId, &Arc<str>)>,
+        calls: EndedCalls,
+        message: &mut dyn FnMut() -> String,
+    ) {
+        let (node, name) = target.unzip();
+        if node == Some(self.shared.own_id) {
+            calls.add_to(&mut state.unflushed.local);
+        }
+        let [succeeded, errors, failed] = &mut state.unflushed.outcomes;
+        match calls.ending {
+            CallEnding::Succeeded => *succeeded += calls.count,
+            CallEnding::MethodError => *errors += calls.count,
+            CallEnding::Failed(_) => *failed += calls.count,
+            CallEnding::Unanswered(_) => {}
+        }
+        match state.edges.get_mut(&(node, origin)) {
+            Some(edge) => edge.record(calls, message),
+            None => self.add_edge(state, (node, origin), name, calls.ending).record(calls, message),
+        }
+    }
+
+    #[cold]
+    fn add_edge<'s>(
+        &self,
+        state: &'s mut MethodState,
+        key: (Option<NodeId>, Origin),
+        name: Option<&Arc<str>>,
+        ending: CallEnding,
+    ) -> &'s mut CallEdge {
+        let limit = match ending {
+            CallEnding::Succeeded | CallEnding::MethodError => MAX_EDGES,
+            CallEnding::Failed(_) | CallEnding::Unanswered(_) => MAX_FAILING_EDGES,
+        };
+        let fits = self.shared.edges.load(Relaxed) < limit;
+        let (key, name) = if fits { (key, name) } else { ((None, None), None) };
+        state.edges.entry(key).or_insert_with(|| {
+            self.shared.edges.fetch_add(1, Relaxed);
+            CallEdge::new(name.cloned())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Classifies finished calls and attempts for the statistics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::rpc::is_nearly_expired;
+use nebula_codec::Format;
+use nebula_codec::text::text_of;
+use nebula_codec::wire::split_result;
+use nebula_util::panics::catch_panic;
+use tokio::time::Instant;
+
+use super::edge::{CallEnding, EndedCalls};
+use super::report::FailureCause;
+use super::{MethodStatistics, Origin};
+use crate::client::error::CallError;
+use crate::client::error::attempt::Attempt;
+use crate::client::reply::NodeRef;
+use crate::payload::codec::CallCodec;
+use crate::payload::values::CallPayload;
+
+/// A call that is cancelled sooner says nothing about its node.
+const MIN_CANCELLED_WAIT: Duration = Duration::from_millis(100);
+
+/// Records the attempts and the result of one call.
+#[derive(Clone, Copy)]
+pub(crate) struct CallRecorder<'a> {
+    pub(crate) statistics: &'a MethodStatistics,
+    pub(crate) origin: Origin,
+    pub(crate) started: Instant,
+    pub(crate) deadline: Instant,
+}
+
+type Target<'a> = Option<(NodeId, &'a Arc<str>)>;
+
+impl CallRecorder<'_> {
+    /// Records the reply in `payload` from a node, or from the local service.
+    #[inline]
+    pub(crate) fn replied(
+        self,
+        node: Option<&NodeRef>,
+        (began, at): (Instant, Instant),
+        payload: &mut dyn CallPayload,
+    ) {
+        let shared = &self.statistics.shared;
+        let target = node.map_or((shared.own_id, &shared.own_name), |node| (node.id, &node.name));
+        let ending =
+            if payload.is_error() { CallEnding::MethodError } else { CallEnding::Succeeded };
+        let calls = EndedCalls { ending, count: 1, took: at.saturating_duration_since(began), at };
+        self.record(Some(target), calls, &mut || error_text(payload).unwrap_or_default());
+    }
+
+    /// Records a failed attempt that does not fail the call.
+    #[cold]
+    pub(crate) fn unanswered(self, attempt: &Attempt) {
+        let cause = FailureCause::from_attempt(attempt);
+        // Draining nodes and cancelled stragglers are routine.
+        if !matches!(cause, FailureCause::NoProvider | FailureCause::Cancelled) {
+            let (ending, at) = (CallEnding::Unanswered(cause), Instant::now());
+            let calls = EndedCalls { ending, count: 1, took: attempt.elapsed, at };
+            self.record(target_of(attempt), calls, &mut || attempt.to_string());
+        }
+    }
+
+    #[cold]
+    pub(crate) fn failed(self, error: &CallError) {
+        let target = error.attempts().last().and_then(target_of);
+        match FailureCause::from_error(error) {
+            FailureCause::Cancelled => self.cancelled(target),
+            FailureCause::NoProvider => {
+                let ending = CallEnding::Failed(FailureCause::NoProvider);
+                self.ended(None, ending, &mut || error.to_string());
+            }
+            cause => self.ended(target, CallEnding::Failed(cause), &mut || error.to_string()),
+        }
+    }
+
+    /// Records a call that its caller gave up. A nested call is dropped when the call of its handler
+    /// times out, which is about when it would time out itself.
+    #[cold]
+    pub(crate) fn cancelled(self, target: Target<'_>) {
+        let waited = self.started.elapsed();
+        if is_nearly_expired(self.started, self.deadline, self.started + waited) {
+            let ending = CallEnding::Failed(FailureCause::Timeout);
+            self.ended(target, ending, &mut || format!("timed out after {waited:.1?}"));
+        } else if waited >= MIN_CANCELLED_WAIT {
+            let ending = CallEnding::Unanswered(FailureCause::Cancelled);
+            self.ended(target, ending, &mut || format!("cancelled after {waited:.1?}"));
+        }
+    }
+
+    fn ended(self, target: Target<'_>, ending: CallEnding, message: &mut dyn FnMut() -> String) {
+        let at = Instant::now();
+        let took = at.saturating_duration_since(self.started);
+        self.record(target, EndedCalls { ending, count: 1, took, at }, message);
+    }
+
+    #[inline]
+    fn record(self, target: Target<'_>, calls: EndedCalls, message: &mut dyn FnMut() -> String) {
+        let state = &mut self.statistics.state.lock();
+        self.statistics.record_in(state, self.origin, target, calls, message);
+    }
+}
+
+fn target_of(attempt: &Attempt) -> Target<'_> {
+    attempt.node.map(|id| (id, &attempt.name))
+}
+
+/// Renders a method error through its serialized form, since it need not implement `Display`.
+#[cold]
+fn error_text(payload: &mut dyn CallPayload) -> Option<String> {
+    let values = payload.values()?;
+    let (_, reply) = catch_panic(|| CallCodec::Cbor.write_reply(values)).ok()?;
+    split_result(&reply, Format::Cbor).ok()?.err().map(text_of)
+}

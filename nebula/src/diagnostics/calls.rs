@@ -1,0 +1,90 @@
+//! The parts of a node's report that concern calls.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use tokio::time::Instant;
+
+use super::contract::MethodReport;
+use crate::client::call_spec::CallSpec;
+use crate::client::method::CalledMethod;
+use crate::client::options::Options;
+use crate::client::route_view::RouteView;
+use crate::client::state::ClientState;
+use crate::client::statistics::OutgoingCalls;
+use crate::cluster::Selector;
+use crate::node::Node;
+use crate::service::activity::RunningSummary;
+
+/// Returns the length of the window, and the methods with recent or running calls.
+pub(super) fn served_calls(node: &Node) -> (Duration, Vec<MethodReport>) {
+    let (window, finished) = node.live().served_calls().recent(node.mesh());
+    let mut running = running_calls(node);
+    let mut methods = Vec::from_iter(finished.into_iter().map(|it| {
+        let running = running.remove(&(it.service.clone(), it.method.clone()));
+        (it.service, it.method, it.counts, running.unwrap_or_default())
+    }));
+    let only_running = running.into_iter();
+    methods.extend(
+        only_running.map(|((service, method), it)| (service, method, Default::default(), it)),
+    );
+    let methods = methods.into_iter().map(|(service, method, counts, running)| MethodReport {
+        service,
+        method,
+        calls: counts.ended + counts.refused,
+        failed: counts.failed + counts.refused,
+        refused: counts.refused,
+        p50: counts.percentile(50),
+        p99: counts.percentile(99),
+        errors: counts.errors,
+        running: running.count,
+        long_running: running.long_running,
+        oldest: running.oldest,
+    });
+    (window, methods.filter(|method| method.calls > 0 || method.running > 0).collect())
+}
+
+fn running_calls(node: &Node) -> BTreeMap<(String, String), RunningSummary> {
+    let mut methods = BTreeMap::new();
+    let services = node.calls().slots.all().into_iter();
+    for served in services.filter(|it| !super::is_internal_service(it.info().service_name())) {
+        let by_position = served.activity().running(Instant::now());
+        for info in served.info().methods() {
+            let mut summary = by_position[usize::from(info.position())];
+            // Streams may run for days.
+            summary.long_running *= u32::from(!info.has_streams());
+            let name = (served.info().service_name().to_owned(), info.method_name().to_owned());
+            methods.extend((summary.count > 0).then_some((name, summary)));
+        }
+    }
+    methods
+}
+
+/// Returns the length of the window, and the node's own calls.
+pub(super) fn outgoing_calls(node: &Node) -> (Duration, Vec<OutgoingCalls>) {
+    let histories = &node.calls().histories;
+    let (window, mut edges) = histories.statistics.report(Instant::now());
+    for edge in &mut edges {
+        let is_ejected = |id| histories.services.get(&edge.service).is_ejected(&id);
+        edge.is_ejected = edge.node_id.is_some_and(is_ejected);
+    }
+    (window, edges)
+}
+
+pub(super) fn unreachable_peers(node: &Node) -> Vec<NodeId> {
+    let view = node.mesh().view();
+    view.nodes().iter().map(|peer| peer.id).filter(|id| node.mesh().peer(id).suspect).collect()
+}
+
+pub(super) fn route_view(
+    node: &Node,
+    service: &str,
+    method: &str,
+    on: Option<Selector>,
+) -> RouteView {
+    let method = CalledMethod::named(service, method, node.contracts().find(service, method));
+    let shared = ClientState::by_name(node.calls(), &method);
+    let options = on.into_iter().fold(Options::default(), Options::on);
+    CallSpec { options, ..CallSpec::new(&shared, method) }.route_view()
+}
