@@ -65,7 +65,7 @@ fn runtimes() -> Vec<Vec<u8>> {
     vec![runtime.encode(), Runtime::default().encode()]
 }
 
-/// The names of these arguments.
+/// The parameter names of `FuzzedArgs`.
 const NAMES: &[&str] = &["id", "name", "list", "map", "on"];
 const FORMATS: [Format; 2] = [Format::Postcard, Format::Cbor];
 
@@ -134,7 +134,7 @@ fn values() -> Vec<Vec<u8>> {
     vec![
         // A map with a list of indefinite length: -1, true, `Some(None)`, 1.5 and two bytes.
         b"\xa1\x61a\x9f\x20\xf5\xc6\xf6\xfa\x3f\xc0\x00\x00\x42\x00\xff\xff".to_vec(),
-        // The lowest number.
+        // The minimum integer (a negative bignum).
         [&b"\xc3\x50"[..], &[0xff; 16]].concat(),
         // A string that is truncated inside a character, and begins with an escape sequence.
         [&b"\x79\x04\x04\x1b[2J"[..], "é".repeat(512).as_bytes()].concat(),

@@ -69,13 +69,13 @@ impl Node {
         shared.extensions.insert(shared.registry.clone());
         let shared = Arc::new(shared);
         let node: Weak<SharedNodeState> = Arc::downgrade(&shared);
-        // It is set only here, so this cannot fail.
+        // The cell is set only here, so this cannot fail.
         let _ = shared.server.node.set(node);
         Self { shared }
     }
 
     /// Subscribes to cluster events: status changes of the services of this node, and nodes that
-    /// join or leave. Each receiver gets all of them from now on. For the events that programs
+    /// join or leave. Each receiver sees every event from now on. For the events that programs
     /// publish, see [`subscribe`](Self::subscribe).
     ///
     /// ```no_run

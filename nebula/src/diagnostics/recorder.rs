@@ -38,9 +38,9 @@ pub(crate) struct HistoryRecorder {
     seen: Option<(Arc<View>, Nodes)>,
     /// Nodes that have just disappeared without notice, and when.
     vanished: Vec<(NodeInfo, Duration)>,
-    /// Nodes with new names, and when they joined.
+    /// Nodes that joined under a previously unknown name, with their join time.
     newcomers: Vec<(macula::identity::NodeId, Duration)>,
-    /// The digest of the departures, for the task that writes their file.
+    /// Sends the departure table's digest to the task that persists the table.
     digest: watch::Sender<u64>,
     /// When other nodes' departure tables began to differ from the local table. `patience` is the
     /// delay before they are fetched.
@@ -99,7 +99,8 @@ impl HistoryRecorder {
 
     /// Call with each new snapshot of the cluster.
     pub(crate) fn refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
-        // A hidden node also drops nodes that are unreachable only from it.
+        // A hidden node's view is unreliable: it also drops live nodes that only this node cannot
+        // reach.
         if mesh.is_hidden() || mesh.is_draining() {
             return;
         }
@@ -190,8 +191,8 @@ impl HistoryRecorder {
             (self.differs_since, self.patience) = (None, MIN_SYNC_DELAY);
             return;
         };
-        // A node without departures has just started. Any other node may be about to observe the
-        // same departure.
+        // An empty table means that this node has just started. Otherwise wait longer, because this
+        // node may be about to observe the same departure itself.
         let patience = if own == 0 { self.patience } else { 5 * self.patience };
         if now.saturating_sub(*self.differs_since.get_or_insert(now)) < patience {
             return;

@@ -21,8 +21,8 @@ use crate::node::Node;
 
 /// How long a request without a timeout waits while the Raft voters are unavailable.
 const MAX_UNAVAILABLE: Duration = Duration::from_secs(10);
-/// A request that is still waiting after this time logs a warning if a local job or singleton has
-/// the same name. A job or singleton that was just stopped is gone by then.
+/// Delay before a waiting request warns that a local job or singleton has the same name. The delay
+/// gives a job or singleton that was just stopped time to exit.
 const NAME_CONFLICT_WARNING_DELAY: Duration = Duration::from_secs(1);
 /// How long a timed-out request spends looking up the lock's holder.
 const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -167,7 +167,7 @@ async fn acquire(
             () = &mut warning, if !is_warned => {
                 is_warned = true;
                 hub.warn_of_same_name(ticket);
-                // The request is idempotent.
+                // Resending is safe, because the request is idempotent.
                 continue;
             }
         };

@@ -175,8 +175,8 @@ pub struct HeldLock {
     pub name: String,
     /// The current holder.
     pub leader: Leader,
-    /// Number of waiters in the queue. A node queues for at most 8 periodic jobs, and acquires the
-    /// locks of the others when they become free.
+    /// Number of waiters in the queue. A node queues for at most 8 periodic jobs. For its other
+    /// jobs, it acquires the lock when it becomes free, without queueing.
     pub waiting: u64,
     /// The names of the first 16 waiting nodes, in queue order. Not reported by voters of older
     /// releases.
@@ -238,7 +238,7 @@ impl LeaderWatch {
 async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>) {
     let hub = LockHub::for_node(&node);
     let changes = async {
-        // No lock has this token, so the first reply is immediate.
+        // A sentinel that matches no token, so that the first long poll returns immediately.
         let mut known = Some(u64::MAX);
         loop {
             let changed = hub.voters.ask(TIMEOUT, |voters, to| {

@@ -135,11 +135,11 @@ mod tests {
             // This node's replica of the shared state is stale.
             (kept(now - HOUR, HOUR), Some(now - 3 * HOUR), Some((now - HOUR, HOUR))),
             (kept(now - HOUR, HOUR), Some(now - 5), Some((now - 5, 5))),
-            // The same while the clock of this node is behind.
+            // Shared state is stale or newer, and this node's clock is behind.
             (kept(now + 2 * HOUR, HOUR), Some(now + HOUR), Some((now + 2 * HOUR, HOUR))),
             (kept(now + 9 * HOUR, 2 * HOUR), Some(now - HOUR), Some((now + 9 * HOUR, 2 * HOUR))),
             (kept(now + HOUR, HOUR), Some(now + 2 * HOUR - 5), Some((now + 2 * HOUR - 5, 5))),
-            // The same while the clock of this node is ahead.
+            // Shared state is newer, and this node's clock is ahead.
             (kept(now - 9 * HOUR, HOUR), Some(now - 8 * HOUR - 5), Some((now - 8 * HOUR - 5, 5))),
             (kept(now - 9 * HOUR, 7), Some(now - 5), Some((now - 5, 0))),
         ] {

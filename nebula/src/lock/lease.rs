@@ -17,7 +17,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A session that was opened by a request which was first sent at this time.
+    /// Creates the lease for a new session. `sent` is when its `open` request was first sent.
     pub fn new(sent: Duration) -> Self {
         Self { until: sent + LEASE_DURATION }
     }

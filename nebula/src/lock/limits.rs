@@ -27,8 +27,8 @@ pub(super) enum LockLimit<'n> {
 }
 
 impl<'n> LockLimit<'n> {
-    /// The limit that rejected a request for this lock. `held` is read slightly later, so the
-    /// closest limit is assumed.
+    /// The limit that rejected a request for this lock. `held` is fetched after the rejection, so
+    /// this guesses the limit that is closest to being reached.
     fn reached(name: &'n str, held: &[HeldLockInfo]) -> Self {
         let Some(lock) = held.iter().find(|lock| lock.name == name) else { return Self::Locks };
         let all = held.iter().fold(0, |all, lock| lock.waiting.saturating_add(all));

@@ -62,7 +62,8 @@ pub(super) struct LocalClaim {
     pub(super) purpose: LockPurpose,
 }
 
-/// Returns the claim for `ticket`, and an earlier claim on the same name by a job or a singleton.
+/// Detects a name conflict. Returns the claim for `ticket`, and an earlier claim on the same name
+/// by a job or a singleton.
 fn same_name(
     claims: &BTreeMap<u64, LocalClaim>,
     ticket: u64,
@@ -76,7 +77,7 @@ fn same_name(
     Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(is_same)?))
 }
 
-/// An open or closed session.
+/// A session with the voters, which may already have expired or been closed.
 pub(super) struct VoterSession {
     pub(super) id: SessionId,
     lease: Mutex<Lease>,
@@ -184,12 +185,13 @@ impl LockHub {
         }
     }
 
-    /// Removes a request locally. [`release`](Self::release) must also notify the voters.
+    /// Removes a request locally. The caller must also notify the voters with
+    /// [`release`](Self::release).
     pub(super) fn remove_claim(&self, ticket: u64) {
         self.claims.send_modify(|claims| drop(claims.remove(&ticket)));
     }
 
-    /// Releases a lock, or leaves its queue. If this fails, the next renewal detects the stale
+    /// Releases a lock, or leaves its queue. If the call fails, the next renewal detects the stale
     /// claim.
     pub(super) async fn release(&self, claim: Claim, name: &str) {
         let released = self.voters.ask(LEASE_DURATION, |voters, to| {

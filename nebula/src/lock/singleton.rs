@@ -28,8 +28,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A node's candidacy in the leader election for a service. Applications use
 /// [`Service::singleton`].
 ///
-/// While another node runs the service, it is paused here without having been started. So an
-/// operator can still deactivate it, which withdraws this node from the election.
+/// While another node runs the service, the local instance is paused without having been started.
+/// An operator can therefore still deactivate the instance, which withdraws this node from the
+/// election.
 #[derive(Debug)]
 pub(crate) struct Election {
     lock: SingletonLock,

@@ -1,4 +1,4 @@
-//! Lock waiting for periodic jobs on standby nodes: [`Standby`].
+//! How periodic jobs on standby nodes wait for their locks: [`Standby`].
 //!
 //! For each job, all nodes but one wait for the lock indefinitely. To leave queue capacity for
 //! other locks, a node queues only a few requests at the voters. For its other jobs, it polls for
@@ -101,13 +101,13 @@ impl Standby {
         }
     }
 
-    /// Wakes the jobs whose locks the voters list among this node's claims, which means that an
-    /// abandoned request has acquired the lock.
+    /// Wakes each unqueued job whose lock appears in `claims`, the voters' list of this node's
+    /// claims. Such a lock was acquired by an abandoned request.
     pub(super) fn note_claims(&self, claims: &[(String, u64)]) {
         self.wake_jobs(claims.iter().map(|(name, _)| name), || Turn::Try);
     }
 
-    /// The names of the locks that jobs without a permit are still waiting for.
+    /// The lock names of the unqueued jobs that are still waiting.
     fn names(&self) -> Vec<String> {
         let mut unqueued = self.unqueued.lock();
         unqueued.retain(|_, waiting| {

@@ -55,7 +55,7 @@ impl VoterClient {
         C: IntoFuture<Output = Result<T, CallError<NotLeading>>>,
     {
         let mut failing_since = None;
-        // Voters that failed. They are retried after all others.
+        // Voters that failed. They are retried only after all other voters have been tried.
         let mut asked = BTreeSet::new();
         loop {
             let known = *self.leader.borrow();

@@ -158,8 +158,9 @@ impl ClusterHandle<'_> {
         self.0.with_call(service, method, |call| call.available_nodes())
     }
 
-    /// The full names of the nodes that the topology declares for the method with these wire names,
-    /// live or not, sorted: those that match the default selector, or all of them without one.
+    /// The sorted full names of the topology's nodes, live or not, that match the method's default
+    /// selector. If the method has no default selector, all nodes match. `service` and `method` are
+    /// wire names.
     ///
     /// Empty without a topology, and for methods whose attributes are unknown on this node.
     pub fn configured_nodes(self, service: &str, method: &str) -> Vec<String> {

@@ -76,8 +76,8 @@ impl ClusterHandle<'_> {
     /// The live nodes whose topology differs from this node's, sorted by name, as known locally.
     /// Empty if this node has no topology. Nodes without a topology are not listed.
     ///
-    /// Each is also logged once as a warning. Give all nodes the same topology, when they start or
-    /// by [`reload_topology`](Node::reload_topology).
+    /// Each conflict is also logged once as a warning. Give all nodes the same topology, when they
+    /// start or by [`reload_topology`](Node::reload_topology).
     pub fn topology_conflicts(self) -> Vec<TopologyConflict> {
         conflicts(&self.0.mesh().view(), &self.0.id())
     }

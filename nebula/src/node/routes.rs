@@ -22,10 +22,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 impl ClusterHandle<'_> {
     /// The current routing map of this node: which node serves which method. Nothing is sent.
     ///
-    /// It lists the methods that this node serves or has clients of, and those that other nodes
-    /// announce. For the first group, missing instances are shown if there is a topology and the
-    /// method has a selector (`on = "…"`). For the second, they are shown on nodes that previously
-    /// served the method.
+    /// For a method that this node serves or has a client for, the map also shows missing
+    /// instances, provided that there is a topology and the method has a selector (`on = "…"`). For
+    /// a method that is known only from other nodes' announcements, the map shows missing instances
+    /// on the nodes that previously served it.
     pub fn routes(self) -> Routes {
         let mesh = self.0.mesh();
         let view = mesh.view();
@@ -52,9 +52,9 @@ impl ClusterHandle<'_> {
         if mesh.is_hidden() { build::without_unlisted(routes, self.0.name()) } else { routes }
     }
 
-    /// The expected routing map: the nodes of the topology, and the methods that this node serves
-    /// or has clients of, each on the nodes that match its selector. It does not consider which
-    /// nodes are live. Without a topology it has no nodes.
+    /// The expected routing map: each method that this node serves or has a client for is placed on
+    /// the topology's nodes that match its selector, whether or not they are live. Without a
+    /// topology, the map has no nodes.
     pub fn configured_routes(self) -> Routes {
         let methods = methods(self.0).filter(|(service, _)| service.is_global());
         let methods = methods.map(|(service, method)| {
@@ -144,8 +144,8 @@ impl Node {
     /// Replaces the topology, or sets the first one. Calls in flight keep the previous topology.
     ///
     /// The topology is validated as in [`start`](crate::NodeBuilder::start) and takes effect
-    /// immediately, and its hash is announced to all other nodes. While their topology differs, a
-    /// [`majority`](crate::call::majority) over them is rejected on this node
+    /// immediately, and its hash is announced to all other nodes. This node rejects a
+    /// [`majority`](crate::call::majority) call over nodes whose topology differs
     /// ([`TopologyMismatch`](crate::QuorumError::TopologyMismatch)), so reload the same topology on
     /// all nodes, in any order. To change the tags of a node, restart it.
     ///
@@ -155,8 +155,9 @@ impl Node {
     /// # Errors
     ///
     /// Returns an error if the tags of this node differ from those in the topology, if an attribute
-    /// of a service on this node has a name or tag that is not in the topology, or if the record of
-    /// this node, which contains the hash, would exceed 64 KiB. Nothing has changed then.
+    /// of a local service refers to a node name or tag that is not in the topology, or if this
+    /// node's record, which contains the hash, would exceed 64 KiB. On error, the topology is
+    /// unchanged.
     pub fn reload_topology(&self, topology: Topology) -> Result<()> {
         let services = self.served_here();
         let infos = || services.iter().map(|served| served.info());

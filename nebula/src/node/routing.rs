@@ -5,7 +5,7 @@ use crate::cluster::routing::Routing;
 use crate::node::Node;
 
 impl Node {
-    /// Returns this node's gauge with this name, and creates it without a value if it is new.
+    /// Gets or creates this node's gauge `name`. A new gauge has no value.
     ///
     /// Its value reaches the [snapshot](Self::nodes) of every node within about two seconds, for
     /// [`balance_by`](crate::Call::balance_by), [`pick`](crate::Call::pick) and `nebula nodes`.
@@ -31,7 +31,7 @@ impl Node {
 
     /// Replaces the routing rules for this node's calls of a service, including those from
     /// [`NodeBuilder::routing`](crate::NodeBuilder::routing) and the configuration. It takes effect
-    /// for the next call of every client. The name is compared without regard to case.
+    /// for the next call of every client. The service name is case-insensitive.
     ///
     /// ```
     /// use nebula::{Node, Routing, Share, sel};

@@ -55,7 +55,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns the nodes that were known at the end of the timeout.
+    /// On timeout, the error lists the nodes that are known.
     #[expect(clippy::disallowed_methods, reason = "a timeout needs the clock")]
     pub async fn wait_for_nodes(&self, count: usize, timeout: Duration) -> Result<()> {
         let over = Instant::now() + timeout.min(TIMEOUT_MAX);

@@ -57,9 +57,9 @@ pub struct Departure {
     pub was_voter: bool,
     /// The node's uptime, or zero if unknown.
     pub uptime: Duration,
-    /// The node that replaced it: a node with a new name that has joined since, with the same tags
-    /// and one of its services. If the departed node had no service, the replacement has none
-    /// either and has run for a minute.
+    /// The name of the replacement: a node that has since joined under a new name, has the same
+    /// tags, and serves one of the same services. If the departed node had no services, the
+    /// replacement must have none either, and must have run for a minute.
     pub replaced_by: Option<String>,
     /// Whether an operator has marked it as [not expected back](crate::ClusterHandle::forget).
     pub is_forgotten: bool,
@@ -119,7 +119,8 @@ fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
     node.services().filter(|name| !is_internal_service(name))
 }
 
-/// The last departure of each name. `now` is relative to an origin at least a day in the past.
+/// The latest departure for each node name. `now` is relative to an origin at least a day in the
+/// past.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DepartureTable {
     /// Each departure with the time at which it happened.
@@ -148,7 +149,8 @@ impl DepartureTable {
         self.shrink();
     }
 
-    /// Evicts the oldest departures while over the limits, starting with those that are not missed.
+    /// Evicts departures, oldest first, until the table is within its limits.
+    /// [Missed](Departure::is_missed) departures are evicted last.
     fn shrink(&mut self) {
         let mut bytes: usize = self.by_name.values().map(|(known, _)| known.bytes()).sum();
         while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
