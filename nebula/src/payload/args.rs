@@ -1,8 +1,8 @@
 //! Encodes and decodes the arguments of a method.
 //!
-//! Other releases may know fewer arguments. If the trailing arguments of a method are `Option`s,
-//! the method can be called with the signature key of the full signature or of any shorter one. The
-//! arguments that a shorter signature lacks are `None`.
+//! Another release may declare the same method with fewer arguments. If the trailing arguments of a
+//! method are `Option`s, the method can be called with the signature key of the full signature or
+//! of any shorter one. The arguments that a shorter signature lacks are `None`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -224,8 +224,8 @@ pub(crate) fn wrong_count(takes: usize, given: usize) -> String {
     format!("expected {takes} {arguments}, got {given}")
 }
 
-/// Returns, for each argument of the method, the index of the given argument: the one with the same
-/// name, else the one at the same position. Returns `None` if the assignment is ambiguous.
+/// Maps each of the method's parameters to an index into `given`, matching by name and falling back
+/// to position. Returns `None` if the assignment is ambiguous.
 fn match_names(own: &[&str], given: &[String]) -> Option<Vec<usize>> {
     let by_name = |name: &str| given.iter().position(|other| !name.is_empty() && other == name);
     let is_own = |name: &String| !name.is_empty() && own.contains(&name.as_str());
@@ -297,7 +297,7 @@ pub(crate) fn complete_args(
 }
 
 /// Removes trailing arguments from the named encoding, for a node that does not know them. Returns
-/// `None` if one of them has a value.
+/// `None` if any of these arguments is `Some`.
 pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
     let (given, mut entries) = take_map_head(args).ok()?;
     let (names, values) = split_args(args).ok()?;

@@ -142,12 +142,12 @@ impl CallCodec {
         catch_panic(|| shared_body::read(bytes, |bytes| payload.read_reply(self, bytes)))
     }
 
-    /// Encodes the arguments in this encoding if it supports them, else in CBOR.
+    /// Encodes the arguments with this codec, falling back to CBOR if they need field names.
     pub(crate) fn write_args(self, values: &dyn CallPayload) -> Result<(Self, Bytes), String> {
         self.write(|codec, out| values.write_args(codec, out))
     }
 
-    /// Encodes the reply in this encoding if it supports it, else in CBOR.
+    /// Encodes the reply with this codec, falling back to CBOR if the reply needs field names.
     pub(crate) fn write_reply(self, values: &dyn TypedPayload) -> Result<(Self, Bytes), String> {
         self.write(|codec, out| values.write_reply(codec, out))
     }

@@ -15,7 +15,7 @@ use crate::status::{IntoStatus, Status};
 
 /// Interprets an error that was sent as an `E`.
 pub trait ErrorCodec<E>: 'static {
-    /// The type that the caller gets.
+    /// The error type that is returned to the caller.
     type Error: Send + 'static;
     /// Whether the error type is inhabited.
     const CAN_FAIL: bool = true;

@@ -1,17 +1,18 @@
 //! The load of a service instance, as a reply header.
 
-/// The reply header: the number of running and queued calls, followed by `!` if the instance falls
-/// behind.
+/// The reply header: the number of running and queued calls, followed by `!` if the instance is
+/// congested.
 pub(crate) const LOAD_HEADER: &str = "nebula-load";
 
-/// The value of the run time header that also requests the load. 0.1.0 ignores the value.
+/// Set as the value of the `nebula-run-time` header to request a load report as well. Release 0.1.0
+/// ignores the value.
 pub(crate) const WITH_LOAD: &str = "load";
 
 pub(crate) fn write(calls: usize, is_congested: bool) -> String {
     format!("{calls}{}", if is_congested { "!" } else { "" })
 }
 
-/// Returns the number of calls, and whether the instance falls behind.
+/// Returns the number of calls, and whether the instance is congested.
 pub(crate) fn read(value: &str) -> Option<(u32, bool)> {
     let calls = value.strip_suffix('!');
     Some((calls.unwrap_or(value).parse().ok()?, calls.is_some()))

@@ -118,7 +118,8 @@ enum OpenContainer<'j> {
     Object(Option<&'j str>),
 }
 
-/// Returns the path of the value in `json` that has this error, and the error without its position.
+/// Returns the path to the offending value in `json`, and the error message without its line and
+/// column.
 pub(crate) fn locate(json: &str, error: &serde_json::Error) -> (String, String) {
     let (line, column) = (error.line(), error.column());
     let text = error.to_string();

@@ -75,7 +75,8 @@ impl MethodSchemas {
         let errors = types.reply.errors.into_iter().flatten();
         let mut errors: Vec<_> =
             errors.map(|it| find_error(it, &name_of("error"), definitions)).collect();
-        // If a stream has two error types, clients see the one that has no status.
+        // A streaming method may have two error types. If only one maps to a status, clients see
+        // the schema of the other.
         if errors.iter().any(|(_, statuses)| statuses.is_none()) {
             errors.retain(|(_, statuses)| statuses.is_none());
         }

@@ -49,7 +49,7 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     fn shape() -> Result<u64, ShapeError>;
     /// Returns all reply samples that can be generated, in the named encoding.
     fn samples() -> Vec<Vec<u8>>;
-    /// Returns the functions used to infer the schemas of the reply, which is the reply of `M` or
+    /// Returns the functions used to infer the schemas of `R`, which is either the reply of `M` or
     /// an item of its stream.
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes;

@@ -50,8 +50,8 @@ impl TypesKey {
     }
 }
 
-/// The header that carries the types key of a positionally encoded call, for a node whose release
-/// may not support types keys.
+/// The header that carries the types key of a positionally encoded call, when the target node's
+/// release may not support types keys.
 pub(crate) const TYPES_HEADER: &str = "nebula-types";
 /// The sentinel key for types that require the named encoding.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];

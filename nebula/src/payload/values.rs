@@ -75,8 +75,7 @@ pub(crate) trait TypedPayload: CallPayload {
     fn receive_input(&mut self, call: &CallControl, codec: CallCodec);
     /// Encodes the reply, and appends it to `out`.
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
-    /// Returns the name of the service, and the function that writes the public status of an item
-    /// of the method's stream.
+    /// Returns the service name, and the function that encodes a stream item's public status.
     #[cfg(feature = "json")]
     fn item_status(&self) -> (&'static str, WriteStatus);
     /// Returns samples of the reply, encoded with field names.
@@ -98,8 +97,8 @@ pub(crate) trait TypedPayload: CallPayload {
     fn reply(&mut self) -> Option<&mut dyn Any>;
     /// Returns the content of `Ok`, or the whole reply if it is not a `Result`.
     fn value(&mut self) -> Option<&mut dyn Any>;
-    /// Sets the reply. `value` is an `Option<T>`, and is taken if `T` is the type of the reply, or
-    /// the type of its `Ok`.
+    /// Moves the reply out of `value`, an `Option<T>`. A no-op unless `T` is the reply type or its
+    /// `Ok` type.
     fn answer(&mut self, value: &mut dyn Any);
     /// Creates an empty container for the values of the same method.
     fn empty(&self) -> Box<dyn TypedPayload>;

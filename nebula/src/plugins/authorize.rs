@@ -28,9 +28,9 @@ const MAX_RULES: usize = 256;
 /// can call itself `web-1` and carry the tag `admin`. Rules by name and tag protect against
 /// mistakes of honest nodes; against malicious nodes, use ids.
 ///
-/// The first calls of a new node may arrive before its name and tags are known. If a rule by name
-/// or tag would be checked next, such a call is rejected without being executed, and the caller
-/// retries it or tries another node.
+/// The first calls of a new node may arrive before its name and tags are known. If evaluation
+/// reaches a rule that matches by name or tag, such a call is rejected without being executed, and
+/// the caller retries it or tries another node.
 ///
 /// Calls from the serving node itself are not checked, since code in its process could call the
 /// implementation directly. [`judge_this_node`](Self::judge_this_node) checks its id, name and tags
@@ -83,8 +83,8 @@ impl AuthorizeConfig {
         }
     }
 
-    /// Returns the verdict for a call and the index of its rule, if one matches. `None` if it
-    /// depends on a name or tags that are not known yet.
+    /// Returns the verdict for a call, and the index of the matching rule, if any. Returns `None`
+    /// if the verdict depends on a name or tags that are not known yet.
     fn decide(&self, caller: Option<&Caller>, method: &str) -> Option<(Verdict, Option<usize>)> {
         let is_unknown = caller.is_some_and(|node| node.name.is_empty());
         for (at, rule) in self.rules.iter().enumerate() {

@@ -36,15 +36,16 @@ const MAX_TTL_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// not cached. Arguments are equal if their encodings are.
 ///
 /// **The cache ignores the headers of a call by default. If a method reads a header, such as
-/// `tenant`, name it with [`vary`](Self::vary); otherwise one tenant receives replies that were
-/// made for another one.** The same applies if a plugin below the cache reads a header.
+/// `tenant`, name it with [`vary`](Self::vary); otherwise one tenant receives another tenant's
+/// replies.** The same applies if a plugin below the cache reads a header.
 ///
 /// [Reply headers](crate::Context::reply_header) are not cached: a reply from the cache has none,
 /// unless a plugin above sets them again.
 ///
 /// A reply may be stale for up to the [`ttl`](Self::ttl). After a change, [`clear`](Self::clear)
 /// removes all replies immediately, and replies of calls in flight are not cached. A clone is
-/// another handle to the same cache: give one to the method that writes.
+/// another handle to the same cache: give a clone to the methods that write, so that they can
+/// invalidate the cache.
 ///
 /// All callers get the same replies unless [`per_caller`](Self::per_caller) is set, and the plugins
 /// below this one do not see cache hits. [`Authorize`](super::Authorize) still applies: it rejects
@@ -206,8 +207,8 @@ impl Cache {
     /// Coalesces identical concurrent calls: one runs, and the others wait for its reply.
     ///
     /// If that reply cannot be cached, all calls that are waiting by then run concurrently instead
-    /// of one after the other. A method that calls itself with the same arguments waits for itself
-    /// until the deadline.
+    /// of one after the other. A method that calls itself with the same arguments deadlocks until
+    /// the deadline.
     #[must_use]
     pub fn single_flight(self) -> Self {
         self.with(|config| config.single_flight = true)
@@ -247,8 +248,8 @@ impl ReplyCacheInner {
         reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
     }
 
-    /// Registers this call as the in-flight call for the key. If there already is one, returns its
-    /// token.
+    /// Registers this call as the in-flight call for the key. If another call is already in flight,
+    /// returns that call's token.
     fn flight(&self, key: &ReplyCacheKey) -> Result<SingleFlightGuard<'_>, CancellationToken> {
         match self.state.lock().in_flight.entry(key.clone()) {
             Entry::Occupied(taken) => Err(taken.get().clone()),
@@ -345,7 +346,8 @@ impl Plugin for Cache {
             let bounds = inner.settings.current().bounds();
             let mut state = inner.state.lock();
             if state.epoch == epoch {
-                // Copied, since the buffer of the encoder may be twice as large.
+                // Copy to drop spare capacity: the encoder's buffer may be twice as large as the
+                // reply.
                 let reply = Bytes::copy_from_slice(&reply);
                 state.replies.insert(key, reply, now, bounds);
             }

@@ -23,9 +23,9 @@ const RETRY_AFTER_MS: u32 = 10;
 /// `max_concurrent` and `queue` for that. Unlike those attributes, this limit can be changed while
 /// the service runs.
 ///
-/// A call counts from the time it reaches this plugin until it ends, whatever the outcome. Time
-/// spent in outer plugins does not count, nor do calls that those plugins answer or reject. Tasks
-/// that a call spawns and that outlive it do not count either.
+/// A call counts towards the limit from the time it reaches this plugin until it ends, whatever the
+/// outcome. Time spent in outer plugins does not count, nor do calls that those plugins answer or
+/// reject. Tasks that a call spawns and that outlive it do not count either.
 ///
 /// Its configuration section, [`ConcurrencyLimitConfig`], is `[plugins.concurrency_limit]`.
 /// Lowering the limit cancels no running call; new calls are rejected until enough have finished.

@@ -1,10 +1,10 @@
 //! Adapts `tower` layers as plugins.
 //!
 //! A layer wraps owned `'static` requests, but a call is borrowed and cannot be moved into one. The
-//! innermost service therefore only sends a request to the plugin, which polls the layer's future
-//! and the call concurrently, runs the call, and sends the result back. The method is always polled
-//! by the plugin, whether the layer keeps, drops or spawns its futures, and is dropped when the
-//! layer stops waiting for it.
+//! innermost service therefore only asks the plugin, over a channel, to run the call. The plugin
+//! polls the call concurrently with the layer's future, and sends the result back. The method is
+//! always polled by the plugin, whether the layer keeps, drops or spawns its futures, and is
+//! dropped when the layer stops waiting for it.
 
 use std::borrow::Cow;
 use std::error::Error;
@@ -36,8 +36,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// a layer that retries receives an error the second time. A layer that drops its inner future
 /// cancels the method.
 ///
-/// A layer that fails rejects the call: with the [`Refusal`] that it received or created, otherwise
-/// with [`Refusal::Failed`], unless [`refuse_with`](Self::refuse_with) maps the error.
+/// An error from the layer rejects the call. A [`Refusal`] is passed through, and any other error
+/// becomes [`Refusal::Failed`]. [`refuse_with`](Self::refuse_with) overrides this mapping.
 ///
 /// Each call needs additional channels in both directions, so a custom plugin is cheaper if it
 /// covers your use case.

@@ -2,7 +2,7 @@
 //!
 //! The lock is only held for a read or a swap, never while application code runs. Instead, an
 //! update holds a [`ValueUpdateGuard`] for its value: other writers of that value wait for it, and
-//! readers do not. A thread holds at most one guard and waits for none while it holds one, so
+//! readers do not. A thread that holds a guard never acquires or waits for another guard, so
 //! updates cannot deadlock.
 
 use std::cell::Cell;
@@ -98,7 +98,8 @@ impl Domain {
         before?.get()
     }
 
-    /// Stores a value unless the key has one, of any type. Returns whether it was stored.
+    /// Stores a value unless the key already has a value of any type. Returns whether it was
+    /// stored.
     pub fn put_new<T: Send + Sync + 'static>(&self, key: &str, value: T) -> bool {
         self.put_value(key, ErasedValue::new(Arc::new(value)))
     }
@@ -151,7 +152,7 @@ impl Domain {
     ///
     /// # Errors
     ///
-    /// There is no value, or one of another type; `change` or the cloning panicked; the value was
+    /// The value is missing or has another type; `change` or the cloning panicked; the value was
     /// replaced or removed during the update, or this was called inside an update. The value is
     /// unchanged, or as the concurrent write left it.
     pub fn update<T, R>(&self, key: &str, change: impl FnOnce(&mut T) -> R) -> Result<R, ValueError>
@@ -194,7 +195,7 @@ impl Domain {
                 longer.extend_from_slice(list);
                 (Some(longer), true)
             });
-            // The list was removed in between.
+            // `Missing` means that a concurrent removal won the race, so retry.
             if !matches!(inserted, Err(ValueError::Missing { .. })) {
                 return inserted;
             }
@@ -211,8 +212,8 @@ impl Domain {
         is_new
     }
 
-    /// Replaces a value with one computed from it, or keeps it. Serialized with other updates of
-    /// the value.
+    /// Read-modify-write, serialized with other updates of the value. `work` returns the new value,
+    /// or `None` to keep the current value.
     fn change<T: Send + Sync + 'static, R>(
         &self,
         key: &str,

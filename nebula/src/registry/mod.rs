@@ -19,8 +19,8 @@
 //! string.
 
 // Each table is behind a lock that is only held for a read or a swap. No application code runs
-// under a lock: a value is created before and dropped after. An update of a domain's value holds an
-// update guard for that value while application code runs.
+// under a lock: values are created before locking and dropped after unlocking. An update of a
+// domain's value holds an update guard for that value while application code runs.
 
 mod domain;
 mod error;
@@ -76,7 +76,8 @@ use tables::{SharedNameTable, UniqueNameTable};
 ///
 /// Names, keys and domains are three separate tables. Names are shared by the whole node, so
 /// services should prefix theirs, as in `users/pool`. To tie a guard to a service's lifetime, store
-/// it in the service's extensions, which [stopping](crate::ServiceHandle::stop) drops.
+/// it in the service's extensions, which are dropped when the service is
+/// [stopped](crate::ServiceHandle::stop).
 ///
 /// No lock is held while a value is dropped or application code runs, so a destructor may read and
 /// write the registry; for updates see [`Domain`]. A value that holds this registry, or its node,
@@ -139,7 +140,8 @@ impl Registry {
         Domain { name: name.into(), values: Arc::clone(&self.values) }
     }
 
-    /// Removes the values of all domains. Unlike names and keys, these are owned by the node alone.
+    /// Removes the values of all domains. Unlike names and keys, domain values have no guards that
+    /// would remove them.
     pub(crate) fn clear(&self) {
         let all = self.values.now().clear();
         // Dropped without the lock, since destructors may use the registry.

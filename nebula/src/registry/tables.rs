@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::{fmt, mem};
 
-/// The domain values of a node. Release the lock before dropping a value that a method returns.
+/// The domain values of a node. Values that these methods return must be dropped outside the lock.
 #[derive(Debug, Default)]
 pub(crate) struct ValuesByDomain {
     /// By domain, then by key. No domain is empty.
@@ -71,8 +71,8 @@ impl ValuesByDomain {
         Some((value, update))
     }
 
-    /// Commits an update. Returns the previous value, or the new one as an error if a concurrent
-    /// write superseded the update.
+    /// Commits an update, and returns the previous value. If a concurrent write superseded the
+    /// update, returns `value` as the error.
     pub(crate) fn commit(
         &mut self,
         domain: &str,

@@ -296,7 +296,7 @@ fn an_update_that_is_overtaken_changes_nothing() {
     assert_eq!(rate(), Some(3));
     assert_eq!(overtaken(&|| assert!(billing.remove("rate"))), Err(error.clone()));
     assert_eq!(rate(), None);
-    // Even if the value looks unchanged.
+    // The ABA case: the update is superseded even though the value looks unchanged.
     let renew = || assert!(billing.remove("rate") && billing.put_new("rate", 1_i64));
     assert_eq!(overtaken(&renew), Err(error.clone()));
     assert_eq!(rate(), Some(1));

@@ -1,4 +1,5 @@
-//! Errors without serde: [`RemoteError`], and adapters for serde's `with` attribute.
+//! Support for errors that do not implement serde's traits: [`RemoteError`], and adapters for
+//! serde's `with` attribute.
 //!
 //! A method that returns `anyhow::Result`, `io::Result` or a boxed error needs nothing from this
 //! module. Use it for an error enum that derives serde's traits and has a variant that wraps a
@@ -45,13 +46,14 @@ const MAX_CAUSES: usize = 64;
 /// A serializable copy of an error: its message, the messages of up to 64 causes, and the kind of
 /// each [`io::Error`] among them. Types and backtraces are not kept.
 ///
-/// The error of a method is sent as this type if it does not implement serde's traits. The caller
-/// gets the declared type if that implements `From<RemoteError>` and `Send`, as `anyhow::Error`,
-/// `eyre::Report`, `io::Error`, `Box<dyn Error + Send + Sync>` and [`nebula::Error`](crate::Error)
-/// do. Otherwise it gets the `RemoteError`.
+/// A method's error is sent as a `RemoteError` if the declared error type does not implement
+/// serde's traits. The caller gets the declared type back if that type implements
+/// `From<RemoteError>` and `Send`, as `anyhow::Error`, `eyre::Report`, `io::Error`,
+/// `Box<dyn Error + Send + Sync>` and [`nebula::Error`](crate::Error) do. Otherwise it gets the
+/// `RemoteError`.
 ///
-/// `{}` prints the message, and `{:#}` appends the causes. The gateway treats all of it as
-/// internal, unless the original error had a public [`Status`].
+/// `{}` prints the message, and `{:#}` appends the causes. The gateway treats the message and the
+/// causes as internal, unless the original error had a public [`Status`].
 ///
 /// ```
 /// use std::io::ErrorKind;

@@ -22,7 +22,7 @@ fn wire_format_is_stable() {
     assert_eq!(bytes, POSTCARD);
     let read: RemoteError = decode(POSTCARD, Format::Postcard).unwrap();
     assert_eq!(format!("{read:?}"), format!("{:?}", full_disk()));
-    assert!(shape_of::<RemoteError>().is_ok(), "its methods would always send field names");
+    assert!(shape_of::<RemoteError>().is_ok(), "a known shape avoids sending field names");
 }
 
 #[test]

@@ -87,7 +87,7 @@ pub struct Incoming<T> {
     reads: u8,
     /// The final result of the stream, once it has ended.
     ended: Option<Result<(), String>>,
-    /// One of the calls has ended, and its handler was dropped.
+    /// Whether one of `calls` has ended and its handler was dropped.
     is_call_over: bool,
 }
 

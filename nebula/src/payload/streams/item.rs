@@ -21,7 +21,8 @@ use crate::payload::shape::ShapeOf;
 pub(super) const CALL_ENCODING: u8 = 0;
 const NAMED: u8 = 1;
 
-/// Minimum length of a byte string that is sent zero-copy. Shorter ones are batched with others.
+/// Minimum length of a byte string that is sent zero-copy. Shorter strings are copied and batched
+/// with other items.
 const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
 
 /// Encodes an item of type `R` and appends it to the send buffer.
@@ -57,7 +58,7 @@ pub(super) fn write_item<S: ShapeOf<R>, R>(
     }
 }
 
-/// If the item is just a long byte string, takes it and leaves an empty one.
+/// If the item is a single long `Bytes`, moves the bytes out and leaves an empty placeholder.
 fn take_long_bytes<S: ShapeOf<R>, R>(item: &mut R, codec: CallCodec) -> Option<Bytes> {
     let value: &mut dyn Any = S::value(item)?;
     let bytes = value.downcast_mut::<Bytes>()?;

@@ -12,7 +12,7 @@ pub(crate) mod output;
 
 use crate::payload::shape::Shape;
 
-/// The input or reply of a method that supports multicast calls: neither is a stream.
+/// Marks an input or reply that is not a stream. A multicast call requires this of both.
 #[diagnostic::on_unimplemented(
     message = "a streaming call must go to a single node and be awaited",
     label = "the method takes or returns a stream",

@@ -37,7 +37,7 @@ pub trait EncodeItems: Any + Send {
     ) -> Poll<Option<Result<(), String>>>;
 }
 
-/// The items of a handler for a caller in this process. `S` is the shape of their type `R`.
+/// A handler's output items for an in-process caller. `S` is the shape of the item type `R`.
 pub(crate) struct HandlerItems<S, R> {
     pub(crate) items: mpsc::Receiver<R>,
     errors: ItemErrors,

@@ -75,8 +75,8 @@ impl<K> Default for KeyedTokenBuckets<K> {
 }
 
 impl<K: Ord> KeyedTokenBuckets<K> {
-    /// Takes a token from the bucket of `key`, or from the shared one: for `None`, and for keys
-    /// beyond the maximum.
+    /// Takes a token from the bucket of `key`. Falls back to the shared bucket if `key` is `None`,
+    /// or is new while `MAX_BUCKETS` buckets are in use.
     ///
     /// # Errors
     ///
@@ -92,8 +92,8 @@ impl<K: Ord> KeyedTokenBuckets<K> {
             return bucket.take(rate, now);
         }
         if self.own.len() >= MAX_BUCKETS && now >= self.sweep {
-            // A full bucket equals a new one. Other buckets are kept, because evicting one would
-            // give its key extra tokens.
+            // Evicting a full bucket is harmless, because a new bucket starts full. Other buckets
+            // are kept, because evicting one would give its key extra tokens.
             self.own.retain(|_, bucket| !bucket.is_full(now));
             self.sweep = now.saturating_add(SWEEP_INTERVAL);
         }

@@ -3,9 +3,9 @@
 //! Guarantee: [`get`](ExpiringLruCache::get) returns the value that was last inserted under the
 //! key, if it is younger than `ttl`; the cache never exceeds the bounds that were passed last.
 //!
-//! Limits: a maximum number of entries and of bytes. Each entry counts with its key, its value and
-//! the approximate overhead of the tables. An entry that takes more than an eighth of all bytes is
-//! not stored. Times are in nanoseconds.
+//! Limits: a maximum number of entries and of bytes. The size of an entry includes its key, its
+//! value and the approximate overhead of the tables. An entry that takes more than an eighth of all
+//! bytes is not stored. Times are in nanoseconds.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

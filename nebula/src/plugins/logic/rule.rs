@@ -68,8 +68,8 @@ impl Rule {
         Self { verdict: Verdict::Deny, who, methods: Vec::new() }
     }
 
-    /// Restricts the rule to the listed methods, and adds this one to the list. `list_*` matches
-    /// each method whose name begins with `list_`.
+    /// Adds a method to the rule. A rule that names methods applies only to those methods. `list_*`
+    /// matches each method whose name begins with `list_`.
     #[must_use]
     pub fn method(mut self, name: impl Into<String>) -> Self {
         self.methods.push(name.into());

@@ -16,7 +16,7 @@ pub(super) fn run_with_timeout(work: impl FnOnce() + Send + 'static) {
         work();
         done.send(()).unwrap();
     });
-    // Far longer than the code takes; only a deadlock reaches it.
+    // Far longer than the code takes; only a deadlock times out.
     match result.recv_timeout(Duration::from_secs(60)) {
         Ok(()) => {}
         Err(mpsc::RecvTimeoutError::Timeout) => panic!("deadlock detected"),
