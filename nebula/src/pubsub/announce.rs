@@ -36,7 +36,7 @@ pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
 }
 
 /// Announces this node's interests to a publisher, unless it is up to date. Returns once the
-/// publisher has them or has left.
+/// publisher has acknowledged them or has left.
 pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId) {
     let link = topic.link(publisher);
     let client = EventSourceClient::new(&node);
@@ -56,7 +56,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
             // Send no key filter, because the publisher would compare keys of different types. The
             // announcement is resent when the publisher opens a session.
             only if !link.has_same_keys.load(Ordering::SeqCst) => *only = None,
-            // These events may have no key in the publisher's program.
+            // Also match the empty key: the event type may be unkeyed in the publisher's program.
             Some(keys) if update.replaces => keys.push(Interest::Key(Bytes::new())),
             _ => {}
         }
@@ -120,7 +120,7 @@ pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
 const MAX_DEPARTED: usize = 1024;
 
 impl Topic {
-    /// Forgets publishers that have left, if there are many.
+    /// Forgets all departed publishers once there are more than `MAX_DEPARTED`.
     fn forget_departed_publishers(&self, node: &Node) {
         let view = node.mesh().view();
         let mut links = self.publishers.lock();

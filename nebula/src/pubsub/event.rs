@@ -50,14 +50,15 @@ impl EventInfo {
         Self { name, version, key: "", keep_last: false, idempotent: false }
     }
 
-    /// Sets the name of the key field. Programs that use different key fields do not compare their
-    /// keys.
+    /// Sets the name of the key field. Keys are never compared between programs that use different
+    /// key fields.
     pub const fn key(mut self, field: &'static str) -> Self {
         self.key = field;
         self
     }
 
-    /// Retains the last event of each key, and delivers these first to a new subscriber.
+    /// Retains the last event of each key, and replays the retained events to a new subscriber
+    /// before any live events.
     pub const fn keep_last(mut self) -> Self {
         self.keep_last = true;
         self

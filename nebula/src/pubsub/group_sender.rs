@@ -33,7 +33,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 /// call timeout.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Dispatches events to workers until the group has had no workers for some time.
+/// Dispatches events to workers until the group has had no workers for `WORKER_TIMEOUT`.
 pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, wake: Arc<Notify>) {
     let queue = GroupQueueHandle { topic: &topic, group: &group, wake: &wake };
     let service = group_service(&topic.service, &group);
@@ -144,7 +144,8 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                     );
                 }
                 topic.notify_changed();
-                // These events are no longer redelivered to other workers.
+                // Drain the calls in flight. The queue is closed, so their events are not
+                // redelivered.
                 while let Some(given) = calls.next().await {
                     given.job.into_iter().for_each(GroupJob::give_up);
                 }

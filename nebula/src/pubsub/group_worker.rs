@@ -31,7 +31,7 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 /// immediately report that they are busy.
 pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
 /// The probe sent in place of an event to ask whether a worker is free. It is invalid CBOR, so a
-/// 0.1.0-beta worker replies that it cannot decode it, as soon as the worker has a free slot.
+/// 0.1.0-beta worker replies with a decode error as soon as it has a free slot.
 pub(super) const CAPACITY_PROBE: &[u8] = &[0xff];
 
 /// How often a worker checks the remaining time of a running handler.
@@ -140,7 +140,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
                 return Err(SubscribeError::GroupName(self.group));
             }
             let concurrency = self.worker.slots.count().to_string();
-            // The worker finishes its in-flight events.
+            // On stop, wait for the worker to finish its in-flight events.
             let stop = StopHook::new("FinishEvents", &self.worker.slots, |slots, _| async move {
                 slots.all_free().await;
                 Ok(())

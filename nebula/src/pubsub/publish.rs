@@ -213,7 +213,7 @@ type EncodeEventFn = fn(
     Option<TraceContext>,
 ) -> Result<OutgoingEvent, PublishError>;
 
-/// Publishes an event that `encode` writes, with the default options.
+/// Publishes an event with the default options, using `encode` to serialize it.
 pub(super) async fn publish_encoded(
     node: &Node,
     topic: Arc<Topic>,

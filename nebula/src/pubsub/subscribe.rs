@@ -150,8 +150,8 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
     /// Applies backpressure to publishers when the buffer is full, instead of dropping events.
     ///
-    /// This blocks every node that publishes events which this node subscribes to, and stalls this
-    /// node's other subscriptions to this type.
+    /// A full buffer blocks every publisher whose events match any of this node's subscriptions to
+    /// this type, and stalls those other subscriptions too.
     pub fn lossless(mut self) -> Self {
         self.is_lossless = true;
         self
@@ -289,8 +289,8 @@ impl SubscriptionGuard {
         Ok(Self { topic: Arc::clone(topic), subscriber, node: node.clone(), id })
     }
 
-    /// Announces the subscription to each publisher, and returns the retained events of those that
-    /// reply in time.
+    /// Announces the subscription to each publisher, and fetches its retained events. Publishers
+    /// that do not reply in time are skipped.
     async fn fetch_last_events(&self, skips_own: bool) -> Vec<(NodeRef, KeptEvents)> {
         let until = Instant::now() + ANNOUNCE_TIMEOUT;
         let client = EventSourceClient::new(&self.node);

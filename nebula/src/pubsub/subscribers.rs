@@ -91,7 +91,7 @@ impl LocalSubscription {
         Self { wanted, is_lossless, skipped, state }
     }
 
-    /// Buffers the events that are not excluded. Returns whether any was buffered.
+    /// Buffers the events that are not excluded. Returns whether any event was buffered.
     fn push<'e>(
         &self,
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
@@ -256,14 +256,14 @@ impl LocalSubscriptions {
         self.with_patterns.len()
     }
 
-    /// Whether a subscription wants events with this key.
+    /// Whether any subscription matches this key.
     pub(super) fn wants(&self, key: &[u8]) -> bool {
         !self.everything.is_empty()
             || self.by_key.contains_key(key)
             || self.matching(key).next().is_some()
     }
 
-    /// Whether a subscription takes events with this key from this publisher.
+    /// Whether any subscription accepts events with this key from this publisher.
     pub(super) fn wants_from(&self, publisher: NodeId, key: &[u8]) -> bool {
         let mut all = self.all.values();
         all.any(|one| one.skipped != Some(publisher) && one.wanted.passes(key))

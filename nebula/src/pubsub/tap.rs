@@ -1,4 +1,4 @@
-//! Event taps, which mirror the events that this node publishes to operators.
+//! Event taps, which give operators a copy of the events that this node publishes.
 //!
 //! A tap is not a subscriber: publishers neither wait for it nor count it, and a slow tap misses
 //! events.
@@ -49,7 +49,7 @@ pub(crate) struct WantedEvents {
     pub(crate) name: String,
     /// If set, only events that [match this key](has_key) are copied.
     pub(crate) key: Option<String>,
-    /// Whether retained events come first, if the type has `keep_last`.
+    /// Whether to replay the retained events first, if the type has `keep_last`.
     pub(crate) begins_with_last: bool,
 }
 
@@ -129,7 +129,7 @@ impl EventTap {
     }
 }
 
-/// Whether a CBOR key matches `wanted` as the same string, a matching pattern or the same number.
+/// Whether a CBOR key matches `wanted`, which may be a literal string, a pattern or an integer.
 pub(crate) fn has_key(key: &[u8], wanted: &str) -> bool {
     if let Ok(key) = codec::decode::<String>(key, Format::Cbor) {
         return key == wanted

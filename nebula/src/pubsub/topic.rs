@@ -57,8 +57,8 @@ pub(super) struct Topic {
     /// Whether a warning about a subscribing node's mismatched key type was already logged.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
-    /// Notified when capacity may be available, and when subscribers join or leave. All waiters are
-    /// notified, so a future is registered as soon as it is created.
+    /// Notified when capacity may be available, and when subscribers join or leave. Uses
+    /// `notify_waiters`, so a `Notified` future receives wakeups as soon as it is created.
     pub(super) changed: Notify,
     pub(super) metrics: TopicMetrics,
     /// The service that receives events, while there are subscribers.
@@ -200,7 +200,7 @@ impl Topic {
 
     /// Refreshes the cached `needed` and `has_subscribers`, after subscribers have joined or left.
     pub(super) fn update_needs(&self) {
-        // Locked until both are stored, so that an older state never replaces a newer one.
+        // Hold the lock across both stores, so that a racing update cannot write stale values.
         let outbox = self.outbox.lock();
         let NeededEncodings { compact, named } = outbox.needed();
         self.needed.store(u8::from(compact) | u8::from(named) << 1, Ordering::Relaxed);

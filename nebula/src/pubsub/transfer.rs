@@ -34,7 +34,7 @@ use crate::service::instance::{Service, ServiceError, ServiceHandle};
 #[derive(Debug, Default)]
 pub(super) struct PublisherLink {
     /// Locked while events are decoded and delivered, to preserve their order. The mutex is async
-    /// because that runs application code, which must not block other threads.
+    /// because decoding runs application code, which must not block other threads.
     sequence: tokio::sync::Mutex<BatchSequencer>,
     /// The interests announced to the publisher so far. Locked during an announcement.
     pub(super) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
@@ -93,8 +93,8 @@ impl Topic {
         Arc::clone(self.publishers.lock().entry(publisher).or_default())
     }
 
-    /// Delivers a batch, and any out-of-order batches that waited for it. Returns `None`, without
-    /// changing anything, if a lossless subscription is full.
+    /// Delivers a batch, and any batches that it unblocks in the reorder buffer. Returns `None`,
+    /// without changing anything, if a lossless subscription is full.
     async fn receive(
         &self,
         publisher: &Arc<NodeRef>,
@@ -180,8 +180,8 @@ impl Topic {
         let sent_key = |frame: &EventFrame<'b>| {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
-        // Retained events are not forwarded, because a newer event with the same key may already
-        // have been forwarded.
+        // An opaque topic does not forward retained events, because a newer event with the same key
+        // may already have been forwarded.
         let from = batch.head.opened.filter(|_| self.is_opaque()).map_or(from, |at| at.max(from));
         let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {

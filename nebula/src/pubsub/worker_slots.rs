@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// A worker is busy if no event has started or finished for this long.
 const BUSY_AFTER: Duration = Duration::from_millis(20);
-/// Extra wait for events whose publishers retry the same worker every 20 ms.
+/// Extra wait for events from 0.1.0-beta publishers, which retry the same worker every 20 ms.
 const EXTRA_WAIT: Duration = Duration::from_millis(30);
 /// The maximum time that an event waits for a slot.
 const MAX_WAIT: Duration = Duration::from_millis(500);

@@ -155,7 +155,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     }
 
     /// Like [`with_keys`](Self::with_keys), but `work` only does equality lookups. Most key types
-    /// have a single encoding, and need no [`KeyForms`] for those.
+    /// have a single encoding, so such lookups need no [`KeyForms`].
     pub(super) fn with_equal_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
         if self.reader.has_one_form {
             return self.hub.with(|state| work(state, &KeyForms::default()));

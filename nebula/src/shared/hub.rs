@@ -41,7 +41,7 @@ pub(super) struct ObjectHub<S: ExchangeProtocol> {
     pub(super) keys: Mutex<KeysOfObjects<S::Id>>,
     /// Signalled when there is something to send.
     pub(super) changed: watch::Sender<()>,
-    /// Signalled when a peer has acknowledged changes, or has sent its own.
+    /// Signalled when a peer has acknowledged changes, or has sent changes of its own.
     progress: watch::Sender<()>,
     /// Why this node is not replicating, if it failed to start or has stopped.
     closed: OnceLock<SharedError>,
@@ -137,8 +137,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         run_in_task(node, wait).await
     }
 
-    /// Waits until `missing` returns `None`. Until then, `missing` returns the known nodes whose
-    /// state has not been received.
+    /// Waits until `missing` returns `None`. Until then, `missing` lists the known nodes whose
+    /// state has not arrived, for the timeout error.
     pub(super) async fn synced(
         self: Arc<Self>,
         node: &Node,
@@ -175,8 +175,8 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
 /// The service metadata key for the node's run id, in hexadecimal.
 const RUN_METADATA: &str = "run";
 
-/// The batching interval between two sends to a peer. It grows with the number of nodes beyond
-/// [`MANY_NODES`], which bounds the call rate of a node that always has changes.
+/// The batching interval between two sends to a peer. Beyond [`MANY_NODES`] peers, the interval
+/// scales with the peer count, which bounds the call rate of a node that writes continuously.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 const MANY_NODES: usize = 32;
 

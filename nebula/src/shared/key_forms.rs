@@ -138,7 +138,8 @@ impl KeyForms {
         equal.filter(move |key| !self.hidden.contains(*key) || cfg!(mutant = "hidden_key_hides"))
     }
 
-    /// Whether a stored key is decodable, and is the first among the forms that are equal to it.
+    /// Whether `key` is the first stored and decodable form among its equal forms. Used to list
+    /// each key only once.
     pub(super) fn is_first(&self, key: &Encoded, is_stored: impl Fn(&Encoded) -> bool) -> bool {
         self.readable(key).find(|key| is_stored(key)) == Some(key)
     }

@@ -38,8 +38,8 @@ pub(crate) use replicated::{hand_over, storage_error};
 /// The size limit for one kind of object, across the entries of all nodes. A node rejects new local
 /// entries beyond it.
 const MAX_BYTES: usize = 64 << 20;
-/// The size beyond which entries from peers are rejected. It is higher because several nodes may
-/// add entries concurrently.
+/// The size beyond which entries from peers are rejected. It exceeds `MAX_BYTES` because several
+/// nodes may add entries concurrently.
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
 
 #[cfg(feature = "persist")]

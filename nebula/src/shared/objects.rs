@@ -31,7 +31,7 @@ pub(super) struct ObjectTable<I, E> {
 
 #[derive(Debug)]
 struct StoredObject<E> {
-    /// The entries of each key; at least one.
+    /// The entries by key. Every key has at least one entry.
     keys: BTreeMap<Encoded, E>,
     watchers: Watchers,
 }

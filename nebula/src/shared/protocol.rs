@@ -35,7 +35,7 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     /// The visible values of a key, including those of equal keys.
     fn values(&self, id: &Self::Id, keys: &KeyForms, key: &Encoded) -> Vec<Encoded>;
 
-    /// The first of the [`values`](Self::values) of exactly this key.
+    /// The first of the [`values`](Self::values) stored under this exact encoding of the key.
     fn first_value(&self, id: &Self::Id, key: &Encoded) -> Option<Encoded>;
 
     fn peers(&mut self) -> &mut ExchangePeers<Self::PeerState>;

@@ -1,13 +1,13 @@
 //! Least-outstanding-events load balancing across the workers of a group.
 //!
-//! A busy worker reports that immediately, and gets no more events until it finishes one from this
-//! node or reports that it is free. Among the other workers, the next event goes to the one with
-//! the fewest events from this node relative to its concurrency. A worker may have up to
+//! A busy worker replies `Busy` immediately, and is skipped until it finishes an event from this
+//! node or reports that it is free. The next event goes to the free worker with the fewest
+//! in-flight events from this node relative to its concurrency. A worker may have up to
 //! [`MAX_WAITING`] events beyond its concurrency, so that fast handlers do not wait for the
 //! network.
 //!
 //! Workers of 0.1.0-beta take up to half a second to report that they are busy, so they are probed
-//! before each event, unless they have just finished one.
+//! before each event, unless they have just finished an event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -40,8 +40,8 @@ struct WorkerLoad {
     state: WorkerState,
     /// The worker's in-flight events from this node.
     events: usize,
-    /// How many events the worker may have beyond its concurrency. Shrinks when the worker is busy,
-    /// and grows with each event.
+    /// How many events the worker may have beyond its concurrency. Adjusted by AIMD: halved when
+    /// the worker is busy, and incremented for each finished event.
     waiting: usize,
     /// The number of the last event dispatched to the worker.
     last: u64,
@@ -120,7 +120,7 @@ impl WorkerBalancer {
         }
     }
 
-    /// Marks the busy workers as probed, and returns those that had no probe in flight.
+    /// Returns the busy workers that have no probe in flight, and marks them as probed.
     pub(crate) fn probe_busy(&mut self) -> impl Iterator<Item = WorkerId> {
         let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
         busy.map(|(id, worker)| {

@@ -40,7 +40,7 @@ pub(crate) struct SubscriptionBuffer<E> {
     bytes: usize,
     max_events: usize,
     max_bytes: usize,
-    /// Whether the caller checks [`is_full`](Self::is_full) and nothing may be dropped.
+    /// If set, nothing is dropped, and the caller must check [`is_full`](Self::is_full) instead.
     is_lossless: bool,
 }
 
@@ -101,11 +101,12 @@ impl<E> SubscriptionBuffer<E> {
         Some(entry)
     }
 
-    /// Seeds the buffer with retained events, published before the sequence numbers in `begins`.
+    /// Seeds the buffer with the retained events in `last`. `begins` maps each publisher to the
+    /// sequence number at which its live events start.
     ///
-    /// Buffered events that precede their publisher's number in `begins` are replaced and returned.
-    /// Retained events that are already buffered keep their position, unless their timestamp is
-    /// zero (unknown). The capacity grows by the number of retained events.
+    /// Buffered events from before that number are removed and returned. Retained events that are
+    /// already buffered keep their position, unless their timestamp is zero (unknown). The capacity
+    /// grows by the number of retained events.
     pub(crate) fn begin_with(
         &mut self,
         begins: &BTreeMap<NodeId, u64>,
@@ -345,7 +346,7 @@ mod tests {
     fn buffer_begins_with_the_last_events_of_several_nodes_in_their_order() {
         let mut buffer = SubscriptionBuffer::new(10, 100, false);
         buffer.push(event(3, 1, 1), &mut Vec::new());
-        // This event's time is unknown, so it may be older than the others.
+        // This event's timestamp is unknown, so it may be older than the other retained events.
         buffer.push(event(1, 7, 9), &mut Vec::new());
         buffer.push_missed(Missed::new(&node(2), 4, MissedReason::Disconnected), &mut Vec::new());
         buffer.push(event(2, 5, 1), &mut Vec::new());

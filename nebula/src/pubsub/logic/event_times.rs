@@ -1,5 +1,5 @@
-//! The latest publish time that this node has seen for each key. It decides which event is the
-//! newest when several nodes have retained one.
+//! The latest publish time that this node has seen for each key. When several nodes have retained
+//! an event with the same key, the latest timestamp wins.
 //!
 //! Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are evicted.
 
@@ -47,7 +47,7 @@ impl NewestEventTimes {
         true
     }
 
-    /// The timestamp for an event published `now`: later than any known for its key.
+    /// The timestamp for an event published `now`: later than any timestamp seen for its key.
     pub(crate) fn next(&mut self, key: &[u8], now: u64) -> u64 {
         let time = self.times.get(key).map_or(now, |known| now.max(known.saturating_add(1)));
         self.add(key, time);

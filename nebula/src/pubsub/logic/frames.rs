@@ -45,7 +45,8 @@ thread_local! {
 pub(crate) struct EncodedEvent(Bytes);
 
 impl EncodedEvent {
-    /// Encodes an event. `write_key` and `write_body` append the key and the body. `time` is zero for none.
+    /// Encodes an event. `write_key` and `write_body` append the key and the body. A `time` of zero
+    /// means no timestamp.
     pub(crate) fn encode<E>(
         format: Format,
         trace: Option<TraceContext>,

@@ -1,7 +1,7 @@
 //! The publisher's queue for one event type and one queue group.
 //!
-//! An event that a worker cannot decode goes to another worker. If all others are busy, the event
-//! waits for them, and later events overtake it.
+//! An event that a worker cannot decode goes to another worker. If all other workers are busy, the
+//! event waits, and later events overtake it.
 //!
 //! Limits: the same as for a [peer queue](super::peer_queue). On overflow, the oldest events are
 //! dropped. Events that a worker could not decode count towards [`MAX_IN_FLIGHT`].
@@ -37,8 +37,8 @@ pub(crate) struct GroupJob {
 /// Why a worker did not report the outcome of an event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum UnansweredJob {
-    /// The worker may have handled the event. With `is_over`, the call timed out and the handler is
-    /// still running.
+    /// The worker may have handled the event. If `is_over` is set, the call timed out and the
+    /// handler is still running.
     MayHaveRun { is_over: bool },
     /// The worker never received the event.
     NotRun,
@@ -216,7 +216,8 @@ impl JobQueue {
         Some((job, worker))
     }
 
-    /// Requeues an unfinished job at the front, for the workers that may be able to decode it.
+    /// Requeues an unfinished job at the front, or in `unreadable` if a worker has failed to decode
+    /// it.
     pub(crate) fn put_back(&mut self, job: GroupJob) {
         if !job.unable.is_empty() {
             self.unreadable.insert(job.number, job);

@@ -15,7 +15,7 @@ use super::keys::Pattern;
 
 /// The maximum number of keys and patterns that a publisher filters by.
 pub(crate) const MAX_INTERESTS: usize = 4096;
-/// How many unused keys publishers keep before their filters are pruned.
+/// How many unused keys may accumulate in publishers' filters before the filters are pruned.
 const MAX_UNUSED: usize = 64;
 
 /// A key or a pattern for keys.
@@ -209,7 +209,7 @@ impl KeyFilter {
             (self.epoch, self.only) = (update.epoch, None);
             return;
         };
-        // A retried update may arrive after a later one of the same epoch, and must not undo it.
+        // A retried update may be reordered within its epoch, and must not undo a newer update.
         if update.replaces && (update.epoch > self.epoch || self.only.is_none()) {
             (self.epoch, self.only) = (update.epoch, Some(Default::default()));
         }
@@ -227,7 +227,8 @@ impl KeyFilter {
                     Ok(pattern) => {
                         patterns.insert(pattern);
                     }
-                    // A later release may support patterns that this one cannot parse.
+                    // The pattern may use syntax from a newer release, so fall back to passing all
+                    // events.
                     Err(_) => return self.only = None,
                 },
             }

@@ -1,7 +1,7 @@
 //! Retained events: the last event of each key, for new subscribers.
 //!
-//! Limits: [`MAX_KEYS`] and [`MAX_BYTES`]. Beyond them, the oldest events are evicted. The number
-//! of evicted keys is reported to new subscribers, up to [`MAX_EVICTED_KEYS`].
+//! Limits: [`MAX_KEYS`] and [`MAX_BYTES`]. Beyond them, the oldest events are evicted. New
+//! subscribers are told how many keys were evicted. That count is capped at [`MAX_EVICTED_KEYS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,8 +13,8 @@ use crate::codec::{self, CodecError};
 /// The maximum length of an encoded key, in bytes.
 pub(crate) const MAX_KEY: usize = 1024;
 
-/// How many times a key is re-encoded to check that its order is deterministic. For a set of two,
-/// each attempt detects an unstable order with probability one half.
+/// How many times a key is re-encoded to check that its order is deterministic. For a two-element
+/// set, each attempt detects an unstable order with probability 1/2.
 const ATTEMPTS: usize = 64;
 
 /// The bytes of a key.

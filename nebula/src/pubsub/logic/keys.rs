@@ -37,8 +37,8 @@ const MAX_QUOTED: usize = 100;
 /// ```
 ///
 /// A key can be any string. Its segments can be empty: `a..b` has three segments, and the empty key
-/// has one. Only a wildcard matches an empty segment, or one that contains whitespace, invisible
-/// characters, `*` or `#`, because a pattern cannot contain such a segment.
+/// has one. A segment that is empty or contains whitespace, invisible characters, `*` or `#` cannot
+/// be written literally in a pattern, so only a wildcard matches it.
 ///
 /// Cloning increments a reference count. Equality compares the pattern strings, not the sets of
 /// keys that they match.
@@ -56,7 +56,8 @@ impl Pattern {
         let is_dot = |byte: &u8| *byte == b'.';
         let mut pattern = self.0.as_bytes().split(is_dot);
         let mut key = key.as_bytes().split(is_dot);
-        // The segments after the last `#`, and the segments of the key that they are compared with.
+        // The backtracking point: the pattern segments after the last `#`, and the key segments to
+        // retry them against.
         let mut after_hash = None;
         loop {
             let wanted = pattern.next();
@@ -70,8 +71,9 @@ impl Pattern {
                 // more.
                 (Some(_), None) => return false,
                 (Some(wanted), Some(segment)) if wanted == b"*" || wanted == segment => {}
-                // Backtrack: the last `#` consumes one more segment. Earlier ones need no
-                // backtracking, which would only leave less of the key for the rest of the pattern.
+                // Backtrack: the last `#` consumes one more segment. Backtracking to an earlier `#`
+                // cannot help, because it would only leave less of the key for the rest of the
+                // pattern.
                 _ => {
                     let Some((rest, start)) = &mut after_hash else { return false };
                     start.next();
@@ -216,7 +218,8 @@ mod tests {
             // Different: Macula accepts a wildcard inside a segment, which never matches there.
             ("org.service*", Rejected(WildcardInSegment("service*".into()))),
             ("org.service#abc", Rejected(WildcardInSegment("service#abc".into()))),
-            // Different: Macula has a function that corrects these. Here, the user corrects them.
+            // Different: Macula has a function that normalizes these names. Here, they are
+            // rejected.
             (" org.example ", Rejected(Character(' '))),
             ("Org....Example", Rejected(EmptySegment)),
             // Topics.

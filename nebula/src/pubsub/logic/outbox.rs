@@ -36,7 +36,7 @@ pub(crate) struct Outbox {
     /// Taps that receive a copy of every event, for operators.
     taps: Vec<TapSender>,
     needed: NeededEncodings,
-    /// The version of the directory that the receivers were taken from.
+    /// The directory version from which `peers` and `groups` were last updated.
     version: u64,
     is_closed: bool,
 }
@@ -57,7 +57,7 @@ pub(crate) struct RemoteSubscriber {
 #[derive(Debug, Default)]
 pub(crate) struct WorkerGroup {
     pub(crate) queue: JobQueue,
-    /// Whether the directory lists a worker. Without one, the queue is kept for a grace period.
+    /// Whether the directory lists a worker. If not, the queue is kept for a grace period.
     pub(crate) has_workers: bool,
     /// Wakes the task that calls the workers.
     pub(crate) wake: Arc<Notify>,
@@ -229,9 +229,9 @@ impl Outbox {
         (last.passing(&passes), last.count_evicted(&passes))
     }
 
-    /// Reconciles the queues with the directory: opens queues for new receivers and closes those of
-    /// departed ones. A stale `version` is ignored. `types` are the local type keys. Returns the
-    /// new receivers, each with the `Notify` that wakes its task.
+    /// Reconciles the queues with the directory: opens a queue for each new receiver, and closes
+    /// the queues of departed receivers. A stale `version` is ignored. `types` are the local type
+    /// keys. Returns the new receivers, each with the `Notify` that wakes its task.
     pub(crate) fn set_subscribing_nodes(
         &mut self,
         version: u64,

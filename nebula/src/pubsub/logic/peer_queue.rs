@@ -30,7 +30,8 @@ const FAST_BATCH_BYTES: usize = 94 << 10;
 const FAST_REPLY_TIME: Duration = Duration::from_millis(2);
 /// The send window for a distant peer, in batches.
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
-/// The send window for a nearby peer, in batches. Calls have to queue behind them.
+/// The send window for a nearby peer, in batches. Kept small, because calls queue behind in-flight
+/// batches.
 const MIN_IN_FLIGHT: usize = 4;
 /// Round-trip time per send window slot: each multiple of this adds one batch to the window.
 const TIME_PER_BATCH: Duration = Duration::from_micros(500);
@@ -40,15 +41,16 @@ const TIME_PER_BATCH: Duration = Duration::from_micros(500);
 pub(crate) struct BatchHeader {
     /// A random id of the publisher, regenerated at each process start.
     pub(crate) run: u64,
-    /// The [type key](nebula::codec::type_key) of the events, or else of the event keys. It must
-    /// match the receiver's. `None` if both types may differ: the receiver then cannot use the
-    /// event keys that are sent, and all events are encoded with field names.
+    /// The [type key](nebula::codec::type_key) that both nodes share: that of the event type, or
+    /// failing that, of the key type. It must match the receiver's. `None` if neither type is known
+    /// to match. All events are then encoded with field names, and the receiver must ignore the
+    /// event keys in the frames.
     pub(crate) type_key: Option<u64>,
     /// The first sequence number that the batch covers.
     pub(crate) first: u64,
     /// The exclusive end of the covered range.
     pub(crate) end: u64,
-    /// How many events were dropped before those of the batch.
+    /// How many events were dropped before this batch.
     pub(crate) lost: u64,
     /// Set in the first batch of a session: the number of the first event published in the session.
     /// Events with smaller numbers are retained events.
@@ -121,7 +123,7 @@ pub(crate) struct PeerQueue {
     in_flight: usize,
     /// The minimum recent round-trip time.
     round_trip: Duration,
-    /// The maximum length of the next batch of several events, in bytes.
+    /// The size limit of the next batch, in bytes. A single event may exceed it.
     max_batch: usize,
     /// Batches to retransmit, by their first sequence number.
     to_resend: BTreeMap<u64, EventBatch>,
@@ -200,8 +202,8 @@ impl PeerQueue {
     }
 
     /// Whether there is a batch to send. As in Nagle's algorithm, only full batches are sent while
-    /// others are in flight, so events leave immediately on an idle connection and in large batches
-    /// on a busy one.
+    /// others are in flight, so an idle connection sends events immediately and a busy connection
+    /// sends large batches.
     pub(crate) fn has_batch(&self) -> bool {
         match self.in_flight {
             0 if !self.is_open => true,
@@ -280,7 +282,7 @@ impl PeerQueue {
         self.retransmit(batch);
     }
 
-    /// Resends the batch in a new session, because the peer does not know its session.
+    /// Resends the batch in a new session, because the peer does not recognize the current session.
     pub(crate) fn reopen(&mut self, batch: EventBatch) {
         self.is_open = false;
         self.to_resend.append(&mut self.early);

@@ -13,7 +13,7 @@ use super::peer_queue::{EventBatch, MAX_IN_FLIGHT};
 /// The capacity of the reorder buffer. A publisher never has more batches in flight.
 const MAX_REORDERED_BATCHES: usize = MAX_IN_FLIGHT;
 
-/// The batches of one publisher. `None` before the first one.
+/// Orders the batches of one publisher. Holds `None` until the first batch arrives.
 #[derive(Debug, Default)]
 pub(crate) struct BatchSequencer(Option<ReceiveSession>);
 
@@ -56,8 +56,8 @@ impl BatchSequencer {
         }
     }
 
-    /// Accepts a batch, and returns the batches that are now deliverable. `count` counts the
-    /// batch's events with numbers in a range.
+    /// Accepts a batch, and returns the batches that are now deliverable. `count` returns how many
+    /// of the batch's events have a sequence number in the given range.
     ///
     /// # Errors
     ///

@@ -9,7 +9,7 @@ use crate::client::reply::NodeRef;
 
 /// The name prefix of services that receive events.
 const PREFIX: &str = "event:";
-/// The metadata key under which such a service lists its event types.
+/// The metadata key under which a receiving service advertises the type key of its events.
 pub(crate) const TYPE_KEY_METADATA: &str = "types";
 /// The metadata key for the type of the event keys. Nodes of 0.1.0-beta do not set it.
 pub(crate) const KEY_TYPE_METADATA: &str = "key";
@@ -57,9 +57,9 @@ impl SubscribingNode {
         ours.key.is_some() && self.types.key == ours.key
     }
 
-    /// The type key that both nodes share: the event's or, if events are sent with field names, the
-    /// event key's. Without a shared type key, the subscriber cannot compare the event keys that it
-    /// receives.
+    /// The type key that both nodes share. This is the event type's, or the key type's if events
+    /// are sent with field names. Without a shared type key, the subscriber cannot compare the
+    /// event keys that it receives.
     pub(crate) fn common_type(&self, ours: EventTypeKeys) -> Option<u64> {
         match self.needs_names(ours) {
             false => ours.event,

@@ -1,7 +1,7 @@
 //! A compacted change log of this node's entries, which peers replicate by sequence number.
 //!
-//! Only the newest change of each entry is kept, so a peer that has all changes up to some sequence
-//! number lacks exactly the later ones. Tombstones are kept up to a limit. A peer that lacks a
+//! Only the newest change of each entry is kept, so a peer that is up to date at sequence number
+//! `n` needs exactly the changes after `n`. Tombstones are kept up to a limit. A peer that lacks a
 //! discarded tombstone gets a full resync.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -16,7 +16,8 @@ use super::state::{EntryLocation, PresenceTable, cost};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 
-/// The minimum tombstone limit. With more entries than this, the limit is the number of entries.
+/// The number of retained tombstones is capped at the number of live entries or at this value,
+/// whichever is greater.
 const MIN_TOMBSTONES: usize = if cfg!(test) { 4 } else { 1024 };
 /// A batch is closed once it exceeds this many bytes.
 const MAX_BATCH_BYTES: usize = if cfg!(test) { 256 } else { 256 << 10 };
@@ -162,7 +163,7 @@ impl ReceivedEntries {
         self.resent.as_ref().map_or(self.shown, |resent| resent.number)
     }
 
-    /// Applies a batch from `node`, unless it does not follow the previous batch. `last` is the
+    /// Applies a batch from `node`. A batch that is out of sequence is ignored. `last` is the
     /// sender's last change number at send time, and `room` the remaining capacity in bytes.
     /// Returns `false` if the batch does not fit.
     pub(super) fn take(

@@ -101,8 +101,8 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         first.is_some_and(|first| is_read(&first) || all().iter().any(is_read))
     }
 
-    /// The nodes that have entries with this key, including this node. Call them to reach a user's
-    /// connections, for example.
+    /// The nodes that have entries with this key, including this node. Useful for routing a call to
+    /// the nodes where a user is connected.
     pub fn nodes(&self, key: impl IntoKey<K>) -> Vec<NodeRef> {
         let mut nodes = self.read(key, |state, keys, key| {
             let objects = &state.table.objects;

@@ -110,8 +110,8 @@ impl PresenceState {
         self.peers.get(peer).is_some_and(|peer| peer.state.is_synced)
     }
 
-    /// Handles a message from a peer. Also returns whether the peer has lost entries of this node,
-    /// which must be resent.
+    /// Handles a message from a peer. Returns the reply, and whether the peer has lost some of this
+    /// node's entries, which must then be resent.
     pub(super) fn receive(&mut self, from: NodeId, message: Message) -> (Answer, bool) {
         let Message { run, last, received: (own_run, received), batch } = message;
         let room = MAX_RECEIVED_BYTES.saturating_sub(self.table.bytes());

@@ -22,7 +22,7 @@ struct SimulatedNode {
     entries: Vec<EntryLocation>,
     /// This node's membership view: the other nodes and their incarnations.
     listed: BTreeMap<usize, u64>,
-    /// The entries of each listed node that have been visible on this node.
+    /// For each listed node, the entries that were visible on this node at the last check.
     shown: BTreeMap<usize, BTreeSet<EntryLocation>>,
 }
 
