@@ -70,7 +70,7 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
 }
 
 /// `types` holds the argument names and types of each method. Returns `None` if the description
-/// gets too large.
+/// exceeds `MAX_BYTES`.
 #[cfg(feature = "json")]
 fn with_schemas(
     mut description: ServiceDescription,

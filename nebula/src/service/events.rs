@@ -70,7 +70,7 @@ impl Events {
 
     /// The next event; `None` when the node has stopped and all events have been read.
     ///
-    /// Service events are ordered, and so are node events, but the order between the two is
+    /// Service events and node events are each delivered in order, but their interleaving is
     /// unspecified. This method is cancel safe.
     ///
     /// A receiver that lags by 256 service events, or 1024 node events, gets the number of
@@ -129,7 +129,7 @@ impl ServiceEventBus {
         }
     }
 
-    /// Sends an event if the two statuses of this service differ.
+    /// Sends an event, unless `old` and `new` differ only in their timestamp.
     pub(crate) fn send(
         &self,
         service: &Arc<str>,

@@ -39,7 +39,7 @@ pub(crate) struct ExportedService {
     /// Identifies the exported service: a call that its gates admitted is never run by a later
     /// service in the same slot.
     core: Arc<ServiceCore>,
-    /// The method index at each position of the exported list.
+    /// Maps a position in the exported method list to the method's index.
     indices: Vec<u16>,
     /// The types key of each method, computed on first request.
     types: Vec<OnceLock<TypesKey>>,
@@ -162,7 +162,8 @@ impl ExportedService {
         Ok(samples.get_or_init(find).clone().into())
     }
 
-    /// Determines the encoding of a call that was made with this key.
+    /// Determines a call's encoding from its headers and from `key`, the signature key or types key
+    /// that the caller sent.
     fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
         let by_position = |own: Option<[u8; 8]>| match own == Some(key) {
             true => CallEncoding::SameTypes,
@@ -289,7 +290,7 @@ fn start_streaming(
             None => Ok(Bytes::new().into()),
         }
     });
-    // A short stream that is ready needs no task.
+    // Fast path: a short stream that completes on the first poll needs no task.
     match running.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
         Poll::Ready(ended) => Handled::Done(ended),
         Poll::Pending => Handled::Running(running),
@@ -362,7 +363,7 @@ impl rpc::Handler for ExportedService {
     }
 
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {
-        // `NO_KEY` still tells the caller that this node supports such keys.
+        // `NO_KEY` still tells the caller that this node supports types keys.
         Some(self.types_key(method).unwrap_or(NO_KEY))
     }
 

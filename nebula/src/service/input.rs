@@ -50,7 +50,7 @@ impl<'v> Input<'v> {
         self.cx.take()
     }
 
-    /// Creates the future of `method` with the arguments of the call. The method does not run
+    /// Creates a future that runs `method` with the call's arguments. The method does not run
     /// before the future is polled.
     #[inline(always)]
     pub fn run<M, F, Fut>(&mut self, method: F) -> Started
@@ -66,7 +66,8 @@ impl<'v> Input<'v> {
         Started::handler::<M, Unchanged, _>(method(cx, args))
     }
 
-    /// Like [`run`](Self::run), for a method whose return value `Form` turns into the reply.
+    /// Like [`run`](Self::run), but uses `Form` to convert the method's return value into the
+    /// reply.
     #[inline(always)]
     pub fn run_as<M, Form, F, Fut>(&mut self, method: F) -> Started
     where
@@ -125,14 +126,14 @@ impl fmt::Debug for Input<'_> {
 
 /// Starts a handler of `M` that returns an `R`.
 pub trait Starts<R, M: Method> {
-    /// Creates the future of `method`, and of whatever turns its return value into the reply.
+    /// Creates a future that runs `method` and maps its return value to the reply.
     fn start<F, Fut>(method: F, cx: Context, args: M::Args) -> Started
     where
         F: FnOnce(Context, M::Args) -> Fut,
         Fut: Future<Output = R> + Send + 'static;
 }
 
-/// Converts a return value of the type `R` into what is sent.
+/// Converts a return value of type `R` into the type that is sent as the reply.
 pub trait Converts<R>: 'static {
     /// The type that is sent.
     type Sent;
@@ -157,7 +158,7 @@ impl<R> Converts<R> for Unchanged {
 pub struct Started(pub(crate) DispatchResult);
 
 impl Started {
-    /// Returns the handler of `M`, whose output `C` converts into the reply.
+    /// Wraps `future` as the handler for `M`, using `C` to convert its output into the reply.
     #[inline(always)]
     pub(crate) fn handler<M, C, F>(future: F) -> Self
     where

@@ -24,8 +24,8 @@ use crate::payload::values::TypedPayload;
 /// short-circuited it.
 pub(crate) enum HandlerExecution {
     Handler(Pin<Box<dyn ErasedHandlerFuture>>),
-    /// A handler whose completion is reported to `after` hooks. They run after the handler has been
-    /// dropped.
+    /// A handler whose completion is reported to `after` hooks. The hooks run after the handler has
+    /// been dropped.
     WithAfterHooks(Pin<Box<dyn ErasedHandlerFuture>>, AfterHooksGuard),
 }
 
@@ -50,8 +50,8 @@ pub(crate) enum Unfinished {
     Failed(Box<Failure>),
 }
 
-/// Starts a call and polls it once. Most calls are complete then, so the state of a call is boxed
-/// only if the call is still pending. The reply is stored in `values`; the reply headers are
+/// Starts a call and polls it once. Most calls complete on the first poll, so the call's state is
+/// boxed only if the call is still pending. The reply is stored in `values`; the reply headers are
 /// returned.
 // Inlined into the caller: benchmarks count the instructions of this path.
 #[inline(always)]

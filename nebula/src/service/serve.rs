@@ -70,7 +70,7 @@ where
     }
 }
 
-/// Names the client when an [`Arc`] of an implementation is served: see [`Serve`].
+/// Wraps the client type when the served implementation is in an [`Arc`]: see [`Serve`].
 ///
 /// ```
 /// use std::sync::Arc;

@@ -42,12 +42,12 @@ pub(crate) struct ServedService {
     chain: PluginChain,
 }
 
-/// The state that is shared by all values of one service, whatever their plugins.
+/// The state that survives plugin changes, shared by every `ServedService` of one service.
 pub(crate) struct ServiceCore {
     /// The admission gate for methods without a dedicated gate. If the service sets a limit, it
     /// applies to all methods.
     shared: Arc<Gate>,
-    /// The dedicated gates of the other methods, by method index.
+    /// Each method's dedicated gate, if it has one, by method index.
     own: Box<[Option<Arc<Gate>>]>,
     /// The dedicated gates, without duplicates.
     others: Vec<Arc<Gate>>,
@@ -71,7 +71,7 @@ impl ServedService {
         Self::named(service, info)
     }
 
-    /// Like `new`, with the name of this renamed contract.
+    /// Like `new`, but takes the service name from `info`, which may be a renamed contract.
     pub(crate) fn named(service: Arc<dyn Dispatch>, info: &'static ServiceInfo) -> Arc<Self> {
         let (contract, dispatch) = (service.contract(), service.lent());
         let core = Arc::new(ServiceCore::new(service));
@@ -129,7 +129,7 @@ impl ServedService {
         own.get(usize::from(method)).and_then(Option::as_ref).unwrap_or(shared)
     }
 
-    /// The grace period of its calls when it closes.
+    /// How long in-flight calls may keep running after the service closes.
     pub(crate) fn grace(&self) -> Duration {
         self.core.grace.get().copied().unwrap_or(DEFAULT_GRACE)
     }
@@ -189,7 +189,8 @@ impl ServedService {
         self.core.closed.fetch_and(!HELD, SeqCst);
     }
 
-    /// Drops the strong reference to the implementation. Running calls keep theirs until they end.
+    /// Drops the strong reference to the implementation. Running calls hold their own references
+    /// until they finish.
     pub(crate) fn release_owner(&self) {
         let owner = self.core.owner.lock().take();
         // The destructor belongs to the application, and may panic. No lock is held while it runs.
@@ -212,7 +213,7 @@ impl ServedService {
         others.fold(load(shared, shared.running()), usize::saturating_add)
     }
 
-    /// Whether any of its gates falls behind.
+    /// Whether any of the service's gates is congested.
     #[inline]
     pub(crate) fn is_congested(&self) -> bool {
         self.core.shared.is_congested() || self.core.others.iter().any(|gate| gate.is_congested())
@@ -246,8 +247,8 @@ impl ServiceCore {
             (running as usize, queue.unwrap_or(DEFAULT_QUEUE) as usize)
         };
         let (running, queue) = bounds(info.concurrency(), info.queue_len());
-        // Calls of one actor wait for each other however many others run, and internal services
-        // have their own flow control.
+        // No adaptive limit for keyed services, because calls to one actor are serialized
+        // regardless of load, or for internal services, which have their own flow control.
         let is_adaptive = info.concurrency().is_none()
             && !info.is_keyed()
             && !is_internal_service(info.service_name());

@@ -62,7 +62,8 @@ impl StreamingCall {
         self.stop.poll(sent, task).map(|reason| self.stopped(reason))
     }
 
-    /// Returns the error of a stopped handler. The caller gets `reason` instead of that error.
+    /// Records why the handler was stopped, and returns a placeholder error. The caller receives
+    /// `reason` instead of the placeholder.
     fn stopped(&self, reason: StopReason) -> HandlerError {
         self.control.set_stop_reason(reason);
         HandlerError::Overran

@@ -16,8 +16,9 @@ use crate::service::served::ServedService;
 /// A stream that has been idle for this time is stopped when its service closes.
 const CLOSING_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lower bound of the server's timeout for a method with `#[api(idle)]` that leaves its input unread.
-/// The caller enforces the exact `idle` timeout, which a call may raise. Detection can take twice as long.
+/// The minimum server-side timeout for an `#[api(idle)]` method that stops reading its input. The
+/// caller enforces the exact `idle` timeout, which a call may raise. Detection can take twice as
+/// long.
 const MIN_UNREAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Watches a handler's input stream and its service's shutdown.
@@ -63,8 +64,8 @@ impl StopRule {
             .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))
     }
 
-    /// Resolves when the handler must be stopped because of a timeout. `sent` is `None` until the
-    /// handler has opened its stream, and then changes while the stream makes progress.
+    /// Resolves when the handler must be stopped because of a timeout. `sent` is the output
+    /// stream's progress counter, or `None` until the handler has opened that stream.
     pub(crate) fn poll(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<StopReason> {
         let input = self.input.as_ref().map(|input| input.progress());
         if sent.is_none() {
@@ -118,8 +119,8 @@ impl IdleTimer {
         self.is_running = false;
     }
 
-    /// Resolves when there has been no progress for the whole limit. `progress` is a value that
-    /// changes with each step of progress.
+    /// Resolves when there has been no progress for the whole limit. `progress` is a counter, and
+    /// any change to it resets the timer.
     pub(crate) fn poll(&mut self, progress: u64, task: &mut Task<'_>) -> Poll<()> {
         let Some(limit) = self.limit else { return Poll::Pending };
         if std::mem::replace(&mut self.progress, progress) != progress {

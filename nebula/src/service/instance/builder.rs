@@ -66,7 +66,8 @@ pub struct Service {
     singleton: bool,
     /// The actor settings, if the service is keyed.
     pub(crate) keyed: Option<Arc<dyn Any + Send + Sync>>,
-    /// An actor setting that was applied although the service is not keyed.
+    /// The name of an actor setting that was applied to a non-keyed service. Reported as an error
+    /// at start.
     pub(crate) needs_keyed: Option<&'static str>,
     pub(super) grace: Option<Duration>,
     pub(super) start_limit: Duration,
@@ -82,7 +83,8 @@ pub(super) enum ImplementationSource {
     Value(Arc<dyn Dispatch>),
     /// An implementation that the node already serves.
     Served(Arc<ServedService>),
-    /// A factory that runs at the start. The lock only makes [`Service`] `Sync`.
+    /// A factory that runs when the service starts. The mutex exists only to make [`Service`]
+    /// `Sync`.
     Factory(Mutex<ImplementationFactory>),
 }
 
@@ -101,8 +103,8 @@ impl Service {
         )
     }
 
-    /// Creates a service whose implementation is built at the start. `make` receives the [`Host`],
-    /// which gives access to the configuration, the extensions and the node.
+    /// Creates a service whose implementation is built when the service starts. `make` receives the
+    /// [`Host`], which gives access to the configuration, the extensions and the node.
     pub fn build<S: crate::payload::method::Service, T: Serve<S>>(
         make: impl FnOnce(&Host) -> T + Send + 'static,
     ) -> Self {
@@ -199,8 +201,9 @@ impl Service {
     }
 
     /// Sets the version, at most 32 bytes. The default is the version of the contract. Clients may
-    /// [require](crate::Options::version) a version. Such clients ignore a service whose version
-    /// does not have three numbers, like `1.4.0`; a warning in the log reports this.
+    /// [require](crate::Options::version) a version. If the version is not of the form
+    /// `major.minor.patch`, such as `1.4.0`, these clients ignore the service, and a warning is
+    /// logged.
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.version = Some(version.into());
         self
@@ -240,14 +243,15 @@ impl Service {
         self
     }
 
-    /// Reads a layer of the configuration from this TOML file at the start. The file must exist.
+    /// Reads a layer of the configuration from this TOML file when the service starts. The file
+    /// must exist.
     pub fn config_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.file = Some(path.into());
         self
     }
 
-    /// Reads a layer of the configuration from the environment at the start. With the prefix
-    /// `USERS`, the variable `USERS__POOL__SIZE` sets the key `pool.size`.
+    /// Reads a layer of the configuration from the environment when the service starts. With the
+    /// prefix `USERS`, the variable `USERS__POOL__SIZE` sets the key `pool.size`.
     pub fn config_env(mut self, prefix: impl Into<String>) -> Self {
         self.environment = Some(prefix.into());
         self

@@ -22,8 +22,8 @@ use crate::service::plugin::order::resolve;
 pub(super) const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Instance {
-    /// Returns the configuration sections of these plugins. The sections of known plugins are
-    /// copied from `known`.
+    /// Returns the configuration sections of these plugins. If `is_known` accepts a plugin, its
+    /// section is copied from `known`.
     pub(super) fn sections(
         plugins: &[Arc<dyn ErasedPlugin>],
         known: &SectionDefinitions,
@@ -121,7 +121,8 @@ impl Instance {
         let cancel_removal = || leaving.iter().for_each(|entry| entry.link.host.release_config());
         leaving.iter().for_each(|entry| entry.link.host.keep());
         let committed = self.config.commit(planned).inspect_err(|_| cancel_removal())?;
-        // An existing plugin that is down has failed, and is restarted with the service.
+        // Start only the new plugins. If an existing plugin is down, it has failed and will be
+        // restarted with the service.
         let is_new =
             |entry: &&Arc<InstalledPlugin>| !before.iter().any(|known| Arc::ptr_eq(known, entry));
         let new: Vec<_> = entries.iter().filter(is_new).cloned().collect();
@@ -159,8 +160,8 @@ impl Instance {
         Ok(())
     }
 
-    /// Restarts one plugin, and nothing else. Does nothing if the plugin is not started. If it does
-    /// not start again, no call is admitted until the whole service has restarted.
+    /// Restarts a single plugin. A no-op if the plugin is not started. If the restart fails, no
+    /// call is admitted until the whole service has restarted.
     pub(super) async fn restart_plugin(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
         let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
@@ -232,7 +233,8 @@ fn find_entry<'c>(
     })
 }
 
-/// Returns an error if another plugin depends on `gone`, unless `instead` replaces it.
+/// Returns an error if another plugin depends on `gone`, unless `instead` or a remaining plugin has
+/// the same type.
 fn check_not_needed(
     entries: &[Arc<InstalledPlugin>],
     gone: &Arc<dyn ErasedPlugin>,

@@ -24,8 +24,8 @@ use crate::service::plugin::{OrderError, Plugin};
 /// A handle to a service on a node of this process, to inspect and change it at run time. Clones
 /// refer to the same service. Dropping all handles does not stop the service.
 ///
-/// Operations continue when their future is dropped. In a hook of the same service, operations that
-/// wait for hooks return an error; spawn a task for them.
+/// Dropping an operation's future does not cancel the operation. An operation that waits for hooks
+/// returns an error if it is called from a hook of the same service; spawn a task for it instead.
 #[derive(Clone)]
 pub struct ServiceHandle {
     pub(super) instance: Arc<Instance>,
@@ -151,9 +151,9 @@ impl ServiceHandle {
     /// Drains the service for its grace period, stops its plugins and tasks, and removes it from
     /// the node permanently.
     ///
-    /// The implementation is dropped as soon as no call is running. For the first service of its
-    /// name on the node, the initial plugins are kept until the node is dropped: put values that
-    /// must be dropped with the service into its [`extensions`](Self::extensions).
+    /// The implementation is dropped as soon as no call is running. If this was the node's first
+    /// service with this name, its initial plugins are not dropped until the node is, so put values
+    /// that must be dropped with the service into its [`extensions`](Self::extensions).
     ///
     /// Returns `Ok` even if the grace period was too short. The warning `stopped with work left`
     /// then logs the number of unfinished calls or the plugins with unfinished work. In-flight
@@ -251,10 +251,10 @@ impl ServiceHandle {
         self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), Some(config))).await
     }
 
-    /// Removes a plugin and the plugins that are no longer needed. New calls do not pass through
-    /// it, and it is stopped. Values that its section received from
-    /// [`reconfigure`](Self::reconfigure), or when it was added, are removed. Values of other
-    /// layers apply again if the plugin is added again.
+    /// Removes a plugin, and any dependencies that are no longer needed. New calls bypass the
+    /// plugin, and it is stopped. Configuration values that were set for it by
+    /// [`reconfigure`](Self::reconfigure), or when it was added, are discarded. Values from other
+    /// configuration layers apply again if the plugin is re-added.
     ///
     /// # Errors
     ///
@@ -343,7 +343,7 @@ pub enum ServiceError {
     /// The name is not valid for a service.
     #[error(transparent)]
     Name(#[from] BadServiceName),
-    /// The service has this actor setting, but is not keyed.
+    /// The named actor setting was applied to a service that is not keyed.
     #[error("`.{0}(..)` requires a service created with `Service::keyed`; remove the setting")]
     NotKeyed(&'static str),
     /// The node has stopped or is stopping.

@@ -82,7 +82,7 @@ impl InstalledPlugin {
     /// Stops the plugin and then its children, if it is started. The hook has a timeout of `limit`;
     /// each child then has its own grace period.
     pub(super) async fn stop(&self, hook_scope: HookScope, limit: Duration) {
-        // Taken before the first await, so that it is stopped only once.
+        // Taken before the first await, so that the plugin is stopped only once.
         let Some(children) = self.take() else { return };
         self.stop_plugin(hook_scope, limit).await;
         children.stop(limit).await;

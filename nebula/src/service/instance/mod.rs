@@ -58,8 +58,9 @@ pub(crate) struct Instance {
     extensions: Arc<Extensions>,
     cell: Arc<StatusCell>,
     lifecycle: OnceLock<LifecycleHandle>,
-    /// The implementation with its admission gates. The plugin chain is in the slot. It is set
-    /// after the instance is created, because a factory reads the configuration through a [`Host`].
+    /// The implementation with its admission gates. The plugin chain is in the slot. This field is
+    /// set after the instance is created, because a factory reads the configuration through a
+    /// [`Host`].
     core: OnceLock<Arc<ServedService>>,
     plugin_set: Mutex<PluginSet>,
     /// The timeout of each start hook.
@@ -77,7 +78,7 @@ pub(crate) struct Instance {
 struct PluginSet {
     /// The plugins that were added explicitly.
     requested: Vec<Arc<dyn ErasedPlugin>>,
-    /// All plugins in their order, top first, with dependencies.
+    /// All plugins, including dependencies, outermost first.
     entries: Vec<Arc<InstalledPlugin>>,
     /// Receives failures of the plugins. Set only while they are started.
     reporter: Option<FailureReporter>,
@@ -102,7 +103,7 @@ impl Instance {
         Host::new(hosted, Arc::clone(&self.name), self.profile.node, part)
     }
 
-    /// Removes the service from its node permanently, after the current change.
+    /// Waits for any change in progress, then removes the service from its node permanently.
     async fn remove_from_node(&self) {
         let _guard = self.change_lock.lock().await;
         // Remove only once, because another service may reuse the name afterwards.
@@ -143,8 +144,8 @@ impl Instance {
         self.removed.load(SeqCst)
     }
 
-    /// Admits no calls until the readiness hooks of these plugins have been called. The plugins are
-    /// started, and [`refresh`](Self::refresh) calls the hooks.
+    /// Admits no calls until the readiness hooks of these plugins have been called. The plugins
+    /// must already be started. [`refresh`](Self::refresh) calls the hooks later.
     fn close_until_ready(&self, entries: &[Arc<InstalledPlugin>]) {
         if any_has(entries, &[Hooks::READY]) {
             self.unchecked.store(true, SeqCst);
@@ -166,7 +167,7 @@ impl Instance {
         }
     }
 
-    /// Returns all plugins, top first.
+    /// Returns all plugins, outermost first.
     fn entries(&self) -> Vec<Arc<InstalledPlugin>> {
         self.plugin_set.lock().entries.clone()
     }
@@ -200,7 +201,7 @@ impl ServiceForPlugins for Instance {
     }
 }
 
-/// Returns whether one of these plugins has one of these hooks.
+/// Returns whether any plugin in `entries` implements any of `hooks`.
 fn any_has(entries: &[Arc<InstalledPlugin>], hooks: &[Hooks]) -> bool {
     entries.iter().any(|entry| hooks.iter().any(|hook| entry.has(*hook)))
 }
@@ -312,8 +313,8 @@ impl ManagedService for Instance {
 }
 
 impl Instance {
-    /// Calls this hook of all plugins concurrently. Returns the plugins whose check failed, with
-    /// reasons.
+    /// Calls `hook` concurrently on all plugins that implement it. Returns the plugins whose check
+    /// failed, with reasons.
     async fn check_hooks(
         &self,
         hook: Hooks,

@@ -72,9 +72,10 @@ impl Instance {
         Ok(())
     }
 
-    /// Rolls plugins back to their previous configuration, which is in effect again. The first
-    /// `started` plugins of `asked` were restarted, or failed to start: they are started again. The
-    /// others are notified, and restarted if they request it now and did not before.
+    /// Reverts the `notified` plugins after the configuration was rolled back. `asked` lists the
+    /// plugins that requested a restart. A restart was already attempted for the first `started` of
+    /// them, so these are restarted again. All other plugins are notified of the rollback, and are
+    /// restarted only if they request a restart now and are not in `asked`.
     async fn revert(
         &self,
         notified: &[Arc<InstalledPlugin>],
@@ -139,8 +140,8 @@ impl Instance {
 
     /// Marks the service as failed, because a stopped plugin did not restart.
     fn fail_service(&self, reporter: &FailureReporter, who: &str, message: &str) {
-        // Plugins that are added from now on are started with the others, before calls pass through
-        // them.
+        // Plugins that are added from now on are not started until the service restarts, which
+        // happens before calls pass through them.
         self.plugin_set.lock().reporter = None;
         self.core().hold();
         reporter.failed(who, message);

@@ -142,7 +142,7 @@ impl AroundCall {
                 if executed && !has_returned && !cfg!(mutant = "stopped_method_has_panicked") =>
             {
                 self.end.report(Ended::Refused(&refusal), None);
-                // A remote caller gets this reason instead of the error.
+                // A remote caller receives the stop reason instead of the handler error.
                 self.end.cx.control().set_stop_reason(StopReason::Closing);
                 Err(StopReason::Closing.into())
             }

@@ -285,7 +285,7 @@ impl fmt::Debug for Finished<'_> {
 
 /// The progress of a call through the plugin chain.
 pub(super) struct HookProgress {
-    /// Whether the arguments are unchanged, and may be needed to retry the call on another node.
+    /// Whether the original arguments still have to be saved, for a retry on another node.
     must_save_args: bool,
     /// The original arguments, saved before a plugin could change them, if they could be encoded.
     original_args: Option<(CallCodec, Bytes)>,
@@ -294,8 +294,8 @@ pub(super) struct HookProgress {
 }
 
 impl HookProgress {
-    /// Creates the progress of a call that has not run. `may_retry` keeps its original arguments,
-    /// which are needed to retry it on another node.
+    /// Creates the progress of a call that has not run. If `may_retry` is set, the original
+    /// arguments are preserved, so that the call can be retried on another node.
     pub(super) fn new(may_retry: bool) -> Self {
         Self { must_save_args: may_retry, original_args: None, ran: false }
     }

@@ -38,7 +38,7 @@ pub struct Host {
     node: NodeId,
     /// The configuration section that this host returns.
     part: SectionId,
-    /// The configuration of a plugin that is being removed, since running calls still use it.
+    /// The pinned configuration of a plugin that is being removed, kept for calls in flight.
     kept: Arc<ArcSwapOption<Option<AnyConfig>>>,
 }
 

@@ -81,7 +81,7 @@ pub trait Plugin: Send + Sync + 'static {
     /// Starts the plugin, after the plugins that it depends on. The returned children are
     /// supervised until the plugin stops.
     ///
-    /// The timeout is 60 s, unless the service [sets another one](crate::Service::start_limit). On
+    /// The timeout is 60 s, unless the service [overrides it](crate::Service::start_limit). On
     /// timeout the future is dropped, and the start fails.
     ///
     /// # Errors

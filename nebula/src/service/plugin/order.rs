@@ -61,7 +61,7 @@ impl Order {
         Self::default()
     }
 
-    /// Depends on `P`. If the service does not have this plugin, its default is added.
+    /// Depends on `P`. If the service does not have this plugin, `P::default()` is added.
     pub fn after<P: Plugin + Default>(self) -> Self {
         self.need::<P>(MissingPluginAction::Make(|| Arc::new(P::default())))
     }
@@ -133,7 +133,7 @@ pub(crate) fn resolve(
 ) -> Result<Vec<Arc<dyn ErasedPlugin>>, OrderError> {
     let mut plugins = listed.to_vec();
     let mut orders: Vec<Order> = Vec::new();
-    // The list grows while added plugins have dependencies of their own.
+    // `plugins` is a worklist: an added dependency may have dependencies of its own.
     let mut at = 0;
     while let Some(plugin) = plugins.get(at).cloned() {
         let order = plugin.order();
@@ -185,8 +185,8 @@ pub(crate) fn resolve(
     Ok(sorted.into_iter().map(|at| plugins[at].clone()).collect())
 }
 
-/// Topologically sorts the indexes of `below`, each before the indexes that it lists. Ties go to
-/// the lowest index.
+/// Topologically sorts the adjacency list `below`: `i` comes before every index in `below[i]`. Ties
+/// go to the lowest index.
 ///
 /// # Errors
 ///

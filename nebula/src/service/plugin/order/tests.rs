@@ -58,7 +58,7 @@ fn sort_reports_the_path_of_the_shortest_cycle() {
 #[test]
 fn sort_keeps_the_listed_order_of_independent_plugins() {
     assert_eq!(sort(&vec![vec![]; 5]), Ok(vec![0, 1, 2, 3, 4]));
-    // The second depends on the first. The third does not delay it.
+    // Plugin 1 depends on plugin 0. The independent plugin 2 stays last.
     assert_eq!(sort(&[vec![], vec![0], vec![]]), Ok(vec![1, 0, 2]));
 }
 
