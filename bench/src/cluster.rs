@@ -206,8 +206,8 @@ fn sum(nodes: &[Node]) -> Traffic {
     sum
 }
 
-/// The CPU usage of each of several single-node processes in ms per second, and the background CPU
-/// load in cores.
+/// Runs idle single-node processes. Returns their mean CPU usage in ms per second, and the
+/// background CPU load in cores.
 fn idle(processes: usize, lasts: Duration) -> Result<(f64, f64), Failure> {
     let first = Server::start(&["nebula", "1"], None)?;
     let seed = first.addr.clone();

@@ -1,6 +1,6 @@
 //! `-- grow`: measures how the CPU time of a call depends on its payload, the number of callers,
-//! the number of nodes that serve it, and the number of methods of a node. The table of
-//! [`sizes`](crate::sizes) follows.
+//! the number of nodes that serve it, and the number of methods of a node. Then prints the
+//! [`sizes`](crate::sizes) table.
 
 use std::fmt::Write;
 use std::time::Duration;

@@ -57,8 +57,8 @@ const OPERATIONS: [(&str, u32); 26] = [
     ("syscalls-64-times-100", 10),
     ("syscalls-64k-times-100", 3),
 ];
-/// The tolerated relative increase over the baseline in the file. Remote calls vary with packet
-/// boundaries, and system calls with the interleaving of two threads.
+/// The tolerated relative increase over the baseline in the file. The counts of remote calls vary
+/// with packet boundaries, and system call counts depend on how two threads interleave.
 const TOLERANCE: f64 = 0.03;
 const TOLERANCE_REMOTE: f64 = 0.08;
 const TOLERANCE_SYSCALLS: f64 = 0.15;

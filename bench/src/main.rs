@@ -25,7 +25,7 @@ fn main() -> Result<(), Failure> {
     // Libraries that use the process-default TLS provider get the same provider as all others.
     let _ = harness::tls::provider().as_ref().clone().install_default();
     let mut args = Args::new(std::env::args().skip(1));
-    // Before any thread starts, so that the runtime sees the number of available cores.
+    // Pin before any thread starts, so that the runtime sees the reduced core count.
     if let Some(core) = args.option("--core") {
         role::pin(core.parse()?)?;
     }

@@ -147,7 +147,7 @@ fn start_services(services: usize, together: bool) -> Measured {
         let mut cluster = Cluster::new();
         let (node, _other) = (cluster.start().await?, cluster.start().await?);
         let began = Instant::now();
-        // The node builder does the same for its services.
+        // Batches the announcements, as the node builder does for its services.
         let held = together.then(|| node.mesh().hold_services());
         for number in 0..services {
             node.serve(Service::new(Idle).name(format!("s{number}"))).await?;

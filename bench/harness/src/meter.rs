@@ -92,8 +92,8 @@ pub fn resident(process: u32) -> Result<u64, Failure> {
 fn machine() -> Result<Duration, Failure> {
     let stat = std::fs::read_to_string("/proc/stat")?;
     let first = stat.lines().next().ok_or("/proc/stat is empty")?;
-    // User, nice, system, idle, iowait, irq, softirq. The next field is steal time, used by other
-    // virtual machines.
+    // The first seven fields: user, nice, system, idle, iowait, irq, softirq. The eighth, steal
+    // time, is excluded because other virtual machines consumed it.
     let fields = first.split_whitespace().skip(1).take(7).enumerate();
     let busy = fields.filter(|(at, _)| !matches!(at, 3 | 4));
     let ticks = busy.map(|(_, text)| text.parse::<f64>()).sum::<Result<f64, _>>()?;

@@ -21,7 +21,7 @@ pub fn text(number: u64) -> String {
     format!("customer-{number}@example.org")
 }
 
-/// Counts started handlers, and records the start time of the awaited handler.
+/// Counts started handlers, and records the time at which the count reaches `wanted`.
 #[derive(Clone)]
 pub struct Probe(Arc<watch::Sender<Progress>>);
 

@@ -26,7 +26,7 @@ struct Candidate {
     server: Firewall,
 }
 
-/// iroh's relay has no UDP path.
+/// iroh is measured only over TCP, because its relay has no UDP path.
 const CANDIDATES: [Candidate; 4] = [
     Candidate { name: "nebula, UDP", product: "nebula", caller: UdpToRelay, server: UdpToRelay },
     Candidate {

@@ -10,7 +10,7 @@ use harness::args::Args;
 use harness::process::Process;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/support/wide-network");
-/// The test network has no proxy.
+/// Removed from the environment, because the test network has no proxy.
 const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 
 /// The address of [`RELAY`].

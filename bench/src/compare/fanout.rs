@@ -25,7 +25,7 @@ const CALLERS: usize = 16;
 /// The results by the kind of call.
 #[derive(Clone, Debug, Default)]
 pub struct Fanout {
-    /// Always the same node, so that its calls share packets like those of the other kinds.
+    /// One fixed node, so that calls are coalesced into packets, as they are in the other modes.
     pub one: Series,
     /// One node, chosen by the load-balancing policy.
     pub spread: Series,

@@ -16,7 +16,8 @@ pub use self::servers::serve;
 use self::servers::{CANDIDATES, Candidate, Client, TIMEOUT, WORKLOADS, Workload};
 use crate::role::pin;
 
-/// Calls are measured after the warm-up, in which a queue builds and a limit settles.
+/// Calls are measured after the warm-up, during which queues fill and the adaptive concurrency
+/// limit converges.
 const WARM_UP: Duration = Duration::from_secs(12);
 const MEASURED: Duration = Duration::from_secs(6);
 
@@ -63,7 +64,8 @@ fn cell(point: &Point) -> String {
     format!("{:.0} %{}", point.goodput * 100.0, latency.unwrap_or_default())
 }
 
-/// Servers that only wait can share their core, so they are measured at the same time.
+/// Measures all candidates: concurrently if the workload is not CPU-bound, since the servers can
+/// then share their core, and sequentially otherwise.
 async fn measure_all(workload: &Workload, load: f64) -> Result<Vec<Point>, Failure> {
     let runs = CANDIDATES.map(|candidate| measure(candidate, workload, load));
     if !workload.uses_cpu {

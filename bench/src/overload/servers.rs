@@ -23,7 +23,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Workload {
     pub(super) id: &'static str,
     pub(super) title: &'static str,
-    /// Calls per second, if nothing but the handlers took time.
+    /// The theoretical maximum in calls per second, assuming no overhead outside the handlers.
     pub(super) capacity: f64,
     pub(super) uses_cpu: bool,
     pub(super) loads: &'static [f64],
@@ -106,7 +106,7 @@ impl Handler {
     }
 }
 
-/// Uses 10 ms of CPU time, however many threads share the core.
+/// Spins for 10 ms of thread CPU time, regardless of how many threads share the core.
 fn compute() {
     let used = || clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::MAX, Into::into);
     let end = used().saturating_add(Duration::from_millis(10));

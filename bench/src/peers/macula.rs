@@ -61,7 +61,7 @@ fn services(place: &ServerOptions) -> impl Iterator<Item = Service> {
     (0..services).map(move |service| {
         let method = |at: usize| {
             let before = (services * methods - service * methods - at - 1) as u64;
-            // Spread over all ids, like hashes of names.
+            // Spreads the ids over the whole `u64` range, as hashing real method names would.
             let id = METHOD ^ before.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             Method::new(format!("echo-{at}"), id, KEY, gate.clone())
         };

@@ -115,7 +115,7 @@ pub const CANDIDATES: &[Candidate] = &[
     candidate("irpc", "irpc", "QUIC (noq), mutual TLS", true, ANY),
     // The broker's default configuration rejects larger payloads.
     candidate("nats", "NATS, through its broker", "TCP, plain", true, 1 << 20),
-    // A process has a single node server, with one connection to each other node server.
+    // ractor has one `NodeServer` per process, with one connection to each remote `NodeServer`.
     candidate("ractor", "ractor_cluster", "TCP, plain", false, ANY),
 ];
 

@@ -159,8 +159,8 @@ impl Peer for Nebula {
     }
 }
 
-/// Like [`Nebula`], but with the server's I/O on a separate thread. With `BOTH`, the client's I/O
-/// too.
+/// Like [`Nebula`], but with the server's I/O on a separate thread. With `BOTH`, the client also
+/// uses a separate I/O thread.
 #[derive(Clone)]
 pub struct NebulaOnThread<const BOTH: bool>(Nebula);
 

@@ -14,8 +14,8 @@ use quinn::{
     TransportConfig, VarInt,
 };
 
-/// Sets the maximum datagram size for MTU discovery, in bytes, for comparisons with nodes that
-/// raise it themselves.
+/// The environment variable that sets the upper bound of MTU discovery, in bytes. Used for
+/// comparisons with nodes, which raise that bound automatically.
 const MTU: &str = "BENCH_MTU";
 /// The buffer sizes of the UDP socket, in each direction.
 const SOCKET_BUFFER: usize = 4 << 20;

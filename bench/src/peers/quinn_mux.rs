@@ -11,7 +11,7 @@ use super::mux::{Batch, Caller, Sink, Source, answer};
 use super::quic::{On, endpoint};
 use super::{Peer, Served, ServerOptions};
 
-/// The maximum number of concurrent streams of a peer; one is used.
+/// The maximum number of concurrent streams of a peer. This baseline opens only one stream.
 const STREAMS: u32 = 64;
 /// The maximum size of a read.
 const READ: usize = 64 << 10;

@@ -1,4 +1,4 @@
-//! ractor_cluster: actors in two processes, which are found through a process group.
+//! ractor_cluster: actors in two processes, with discovery through a process group.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};

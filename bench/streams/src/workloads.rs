@@ -43,7 +43,7 @@ pub struct Workload {
     pub columns: Vec<Column>,
     /// The metrics in each column.
     pub figures: &'static [Metric],
-    /// The names of the column that has targets, and of its baseline column.
+    /// Two column names: the column that the targets apply to, and its baseline.
     pub compared: [&'static str; 2],
 }
 

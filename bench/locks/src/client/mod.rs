@@ -29,8 +29,8 @@ struct ClientProcess {
     kept: Vec<HeldLock>,
 }
 
-/// `client nebula SEED COUNT`, `client etcd URL,URL,URL COUNT` or `client alone`, whose node is the
-/// only voter: starts clients and executes commands from stdin.
+/// `client nebula SEED COUNT`, `client etcd URL,URL,URL COUNT` or `client alone`: starts clients
+/// and executes commands from stdin. With `alone`, the client's node is the only voter.
 ///
 /// | command | action: reply |
 /// |---|---|

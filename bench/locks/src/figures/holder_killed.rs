@@ -13,7 +13,7 @@ use crate::servers::{LockServers, kill_process};
 
 /// Time for the second client to queue on the lock.
 const QUEUE_DELAY: Duration = Duration::from_secs(1);
-/// Staggers the rounds, so that they end at different times after the last session renewal.
+/// Staggers the kills, so that each occurs at a different offset from the last session renewal.
 const STEP: Duration = Duration::from_millis(200);
 /// The target in seconds.
 const TARGET: f64 = 6.0;

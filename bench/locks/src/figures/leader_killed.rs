@@ -11,7 +11,7 @@ use super::{ROUNDS, median_and_worst, rows};
 use crate::servers;
 use crate::servers::{LockServers, kill_process, wait_for_leader};
 
-/// Long enough for the held lock to expire if its holder has lost it.
+/// Long enough for the held lock to expire if its holder's session is no longer renewed.
 const EXPIRY_WAIT: Duration = Duration::from_secs(7);
 /// The interval between failures, which lets sessions be renewed. Sessions last 4.5 s, and an
 /// election takes up to 2 s.

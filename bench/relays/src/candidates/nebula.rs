@@ -75,7 +75,7 @@ impl Product for Nebula {
         Ok(client.echo(body).await?)
     }
 
-    /// A member that runs only the network layer, which has all the connections and gossip of a
+    /// Starts a member that runs only the network layer, with the same connections and gossip as a
     /// full node. A full node would need much more CPU time and memory for its own view of the
     /// cluster.
     async fn idle_node(relay: &str, number: usize) -> Result<Mesh, Failure> {

@@ -18,7 +18,8 @@ const NODES: u8 = 10;
 const LATENCY: Duration = Duration::from_millis(1);
 /// The time allowed for the nodes to discover each other.
 const DISCOVERY_TIME: Duration = Duration::from_secs(60);
-/// The idle time before a measurement, after which the connections opened for joining are closed.
+/// The idle time before a measurement: long enough for the connections opened while joining to
+/// close.
 const IDLE: Duration = Duration::from_secs(60);
 /// The duration of a measurement.
 const MEASUREMENT_TIME: Duration = Duration::from_secs(600);

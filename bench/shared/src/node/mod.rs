@@ -98,7 +98,7 @@ impl BenchmarkNode {
             "sync" => return self.sync(&words.next().unwrap_or_default()).await,
             "heap" => {
                 let stats = self.heap.stats();
-                // Reallocations are counted in both numbers.
+                // These two counters already include reallocations.
                 return Ok(vec![stats.bytes_allocated as f64 - stats.bytes_deallocated as f64]);
             }
             "operations" => return operations::measure(&self.node).await,

@@ -82,7 +82,7 @@ impl<const TLS: bool> Peer for Tonic<TLS> {
             let (certificate, private) = (key.cert.pem(), key.signing_key.serialize_pem());
             let identity = Identity::from_pem(&certificate, private);
             server = server.tls_config(ServerTlsConfig::new().identity(identity))?;
-            // The client gets the certificate with the address, on one line.
+            // Appends the certificate to the address, so that the client receives both on one line.
             let lines = certificate.lines().filter(|line| !line.starts_with('-'));
             addr = lines.fold(addr + ",", |addr, line| addr + line);
         }
