@@ -71,7 +71,7 @@ impl Tracer for NebulaTracer {
 }
 
 impl SpanIds {
-    /// Removes the ids from the attributes, since they are exported as ids.
+    /// Extracts the ids from the attributes, since they are exported as the span's own ids instead.
     fn take(builder: &mut SpanBuilder) -> Option<Self> {
         // Other spans may have fields with these names.
         if !NAMES.contains(&&*builder.name) {

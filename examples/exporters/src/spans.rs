@@ -84,8 +84,8 @@ impl Spans {
     }
 }
 
-/// Runs the blocking exporter outside the runtime's workers, since it waits for tasks on the
-/// runtime.
+/// Runs an exporter call in `spawn_blocking`, because the call blocks on tasks that need the
+/// runtime's workers.
 async fn run_blocking(wait: impl FnOnce() -> OTelSdkResult + Send + 'static) -> OTelSdkResult {
     match tokio::task::spawn_blocking(wait).await {
         Ok(done) => done,

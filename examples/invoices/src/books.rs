@@ -55,7 +55,7 @@ pub enum BooksError {
 
 impl Books {
     pub fn open(path: &Path, node: String, token: u64) -> Result<Self, BooksError> {
-        // Tokens are below 2⁶³.
+        // The cast is lossless, because tokens are below 2⁶³.
         Ok(Self { db: Connection::open(path)?, node, token: token.cast_signed() })
     }
 

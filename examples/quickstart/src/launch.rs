@@ -57,7 +57,7 @@ pub async fn run(data: Option<&Path>) -> Result<(), LaunchError> {
     let stage =
         Stage::new(&read_and_validate(data)?).map_err(system("create a temporary directory"))?;
     let mut client = client(&stage).map_err(system("start the client"))?;
-    // Taken out of the child, since waiting for a child closes its standard input.
+    // Take the client's stdin first, because `Child::wait` would close it.
     let lifeline = client.stdin.take();
     let ended = tokio::select! {
         status = client.wait() => status.map_err(system("wait for the client"))?,

@@ -22,7 +22,7 @@ impl Lifeline {
     /// The thread cannot be created.
     pub fn hold() -> io::Result<Self> {
         let (cut, closed) = oneshot::channel();
-        // A separate thread, which also works while the runtime is blocked.
+        // Use a separate thread, so that EOF is detected even while the runtime is blocked.
         std::thread::Builder::new().name("lifeline".to_owned()).spawn(move || {
             // An error is treated as EOF.
             let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
@@ -35,7 +35,7 @@ impl Lifeline {
 
     /// Completes when the parent has exited or requested an exit.
     pub async fn closed(&mut self) {
-        // The sender is only dropped when the thread exits, which means the same as a message.
+        // The sender is dropped only when the thread exits, so an error also means EOF.
         let _ = (&mut self.closed).await;
     }
 }

@@ -18,7 +18,7 @@ use crate::story::{Broken, DemoError, StepOutput, StepRunner};
 use crate::traffic::Traffic;
 use crate::zones::{Table, Zone};
 
-/// Timeout for the cluster to detect joined and failed nodes, and each node's load.
+/// Timeout for the cluster to detect joins and failures, and to report each node's load.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The timeout of each call in the steady traffic: longer than failure detection takes.
@@ -80,7 +80,7 @@ async fn join(role: &Role) -> Result<StepOutput<Stage>, DemoError> {
     }
     let node = Node::builder("client").realm(&role.realm).topology(topology).start().await?;
     let table = Table::load(&role.data)?;
-    // The zone to query. A custom data file may not contain Europe/Berlin.
+    // The zone to query. A custom data file might not contain Europe/Berlin.
     let subject = table.zone("Europe/Berlin").or_else(|| table.zones().first().cloned());
     let subject = subject.ok_or_else(|| DemoError::new("the table is empty"))?;
     let stage = Stage { zones: TimeZonesClient::new(&node), node, table, subject };

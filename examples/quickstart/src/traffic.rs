@@ -38,7 +38,7 @@ pub struct CallStats {
 }
 
 impl Traffic {
-    /// Starts `callers` callers, each with one call at a time and a short pause after it.
+    /// Spawns `callers` tasks. Each task makes sequential calls, with a short pause between them.
     pub fn start<F, E>(callers: usize, call: impl Fn() -> F + Clone + Send + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send,

@@ -109,7 +109,7 @@ fn assert_servers_exit(end: impl FnOnce(&mut Child)) {
         servers.extend(pids(&story.next().expect("the output should list three processes")));
     }
     end(&mut launcher);
-    // The pipe only closes when the client has exited too, since it holds the other end.
+    // The client inherits the pipe's write end, so this reads until the client has exited too.
     servers.extend(story.flat_map(|line| pids(&line)));
     launcher.wait().unwrap();
     for pid in servers {

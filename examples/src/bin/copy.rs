@@ -43,7 +43,7 @@ struct Folder(PathBuf);
 
 impl Folder {
     fn path(&self, name: &str) -> Result<PathBuf, String> {
-        // The two differ if the name contains a directory or is `..`.
+        // Prevents path traversal: rejects `..` and any name that contains a directory.
         if Path::new(name).file_name() != Some(name.as_ref()) {
             return Err(format!("invalid file name `{name}`; omit the folder"));
         }

@@ -78,7 +78,7 @@ impl Stock for Shelf {
         let known = self.table.0.lock().unwrap().get(&item).map_or(0, |entry| entry.version.0);
         // Newer than the replaced entry, even if the clock of this machine is behind.
         let version = (now.max(known + 1), self.node.name().to_owned());
-        // The call includes this node. Unreachable replicas copy the entry later.
+        // `all()` also calls this node. Unreachable replicas copy the entry later.
         let _ =
             ReplicaClient::new(&self.node).merge(vec![Entry { item, count, version }]).all().await;
     }
@@ -100,8 +100,8 @@ async fn replica(name: &str) -> nebula::Result<(Node, Table)> {
     // This replica receives new writes from here on, and the copy contains all earlier ones.
     copy(&node, &table).await;
     node.serve(Shelf { node: node.clone(), table: table.clone() }).await?;
-    // A write that started before this node was discovered is missed, and arrives with a later
-    // copy.
+    // Anti-entropy: periodic copies pick up any write that started before this node was discovered,
+    // and therefore missed it.
     tokio::spawn({
         let (node, table) = (node.clone(), table.clone());
         async move {

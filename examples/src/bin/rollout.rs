@@ -39,7 +39,7 @@ async fn roll_out(config: &ConfigClient, version: u64, pool_size: u32) -> nebula
     let rest = config.apply(version, pool_size).on(sel!(!&canary));
     let mut results = rest.all().rolling(2).stream().await?;
     while let Some(entry) = results.next().await {
-        // Returning early calls no further node.
+        // An early return drops the stream, so the remaining nodes are not called.
         entry.result?;
         println!("  {}: updated", entry.node);
     }

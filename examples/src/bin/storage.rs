@@ -102,14 +102,14 @@ async fn main() -> nebula::Result<()> {
     services[0].activate("disk check passed").await?;
     println!("s1 is {}", services[0].status());
 
-    // Deactivated and activated again, with the same values.
+    // The stored values survive deactivation and reactivation.
     services[1].deactivate("memory upgrade").await?;
     services[1].activate("memory upgrade done").await?;
-    // Called from the node that hosts the service, which knows immediately that it is active again.
+    // Call from the hosting node, which knows immediately that the service is active again.
     let kept = StorageClient::new(&nodes[1]).get("capital".into()).to(nodes[1].id()).await?;
     println!("s2 still has {kept:?}");
 
-    // A new version replaces the service, whose values are dropped.
+    // Replacing the service with a new version drops its stored values.
     services[2].stop().await?;
     services[2] = serve(&nodes[2], "2.0.0").await?;
     println!("s3 was upgraded and is {}", services[2].status());

@@ -72,7 +72,8 @@ async fn metrics_and_spans_are_exported() {
 }
 
 fn assert_metrics_match_the_guide(scraped: &Scraped) {
-    // Rows like `| `name` | kind | …` in the guide. This program has no voter.
+    // Parses the guide's rows of the form `| `name` | kind | …`. Skips the voter metrics, because
+    // this program has no voter.
     let rows = GUIDE.lines().take_while(|row| *row != "### Voters");
     let told = rows.filter_map(|row| row.strip_prefix("| `nebula_")?.split_once("` | "));
     let known: BTreeMap<_, _> = told
@@ -156,7 +157,7 @@ async fn until<T>(what: &str, mut tried: impl AsyncFnMut() -> Option<T>) -> T {
     panic!("timed out waiting for {what}")
 }
 
-/// Serves the metrics on a free port. Retries if another program takes the port in between.
+/// Serves the metrics on a free port. Retries if another program binds the port first.
 fn serve_metrics() -> SocketAddr {
     for _ in 0..TRIES {
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();

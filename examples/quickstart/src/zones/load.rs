@@ -7,7 +7,7 @@ use std::path::Path;
 use super::row::excerpt;
 use super::{LoadError, ParseError, Table};
 
-/// The maximum size of a data file in bytes. The IANA file has fewer than 20 000.
+/// The maximum size of a data file in bytes. The IANA file is under 20 000 bytes.
 pub const MAX_BYTES: u64 = 4 << 20;
 
 impl Table {
@@ -36,7 +36,7 @@ pub fn text(path: &Path) -> Result<String, LoadError> {
 fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     let failed = |error| LoadError::Read { path: path.to_owned(), error };
     let mut bytes = Vec::new();
-    // One byte more than the limit detects larger files, including endless devices.
+    // Read one byte past the limit to detect oversized files, including endless devices.
     File::open(path)
         .and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes))
         .map_err(failed)?;

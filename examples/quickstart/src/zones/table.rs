@@ -102,8 +102,8 @@ impl Table {
         self.zones.iter().min_by(|a, b| distance(a).total_cmp(&distance(b))).cloned()
     }
 
-    /// Sets the comment of the zone `name`. Returns whether the comment changed, so a correction is
-    /// safe to retry.
+    /// Sets the comment of the zone `name`. Returns whether the comment changed. Idempotent, so a
+    /// correction is safe to retry.
     ///
     /// # Errors
     /// The zone does not exist; the comment is empty, longer than [`MAX_COMMENT`] or contains
@@ -126,8 +126,8 @@ impl Table {
     }
 }
 
-/// The haversine of the central angle between two places in degrees. It increases with the
-/// distance, so it is sufficient for comparisons.
+/// The haversine of the central angle between two places, whose coordinates are in degrees. The
+/// result is monotonic in the distance, which is sufficient for comparisons.
 fn haversine((lat_a, lon_a): (f64, f64), (lat_b, lon_b): (f64, f64)) -> f64 {
     let (phi_a, phi_b) = (lat_a.to_radians(), lat_b.to_radians());
     let half = |angle: f64| (angle / 2.0).sin().powi(2);

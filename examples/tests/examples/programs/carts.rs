@@ -109,7 +109,7 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
     tokio::join!(join_all((0..USERS).map(fill)), kill);
 
     for (user, own) in receipts.into_iter().enumerate() {
-        // On a busy machine, a node may have been falsely declared dead, and keeps a stale actor
+        // On a busy machine, a node may be falsely declared dead. Such a node keeps a stale actor
         // until it learns of its eviction.
         let (added, began) = (own.into_inner().added, Instant::now());
         let has_all =
