@@ -68,7 +68,7 @@ impl TypeGenerator {
                 1 => RandomTypeKind::Number,
                 2 => RandomTypeKind::Text,
                 3 => match self.next_type(levels - 1) {
-                    // `Some(None)` has special rules.
+                    // Avoid nested options, because `Some(None)` has special rules.
                     RandomType(_, RandomTypeKind::Option(inner)) => RandomTypeKind::Option(inner),
                     inner => RandomTypeKind::Option(Box::new(inner)),
                 },

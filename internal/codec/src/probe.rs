@@ -246,9 +246,9 @@ impl TypeProbe {
         })
     }
 
-    /// Returns a random offset from the default sample, for generating random values. Zero selects
-    /// the default, so that some values are equal. `is_checked` means that the type has rejected
-    /// samples and may reject others, so it gets the default more often.
+    /// Returns a random offset from the default sample, for generating random values. Offset zero
+    /// selects the default sample, so that some generated values are equal. If `is_checked`, the
+    /// type has already rejected samples and may reject others, so zero is returned more often.
     fn draw_other_sample(&mut self, is_checked: bool, samples: usize) -> usize {
         match self.draw(if is_checked { 8 } else { 2 }) {
             Some(1) => self.draw(samples).unwrap_or(0),
@@ -273,8 +273,8 @@ impl TypeProbe {
         }
     }
 
-    /// Records whether the type has a variant with the chosen index. It may have none, because
-    /// serde lists an `alias` like a variant.
+    /// Records whether the type has a variant with the chosen index. The index may be out of range,
+    /// because serde's list of variant names includes each `alias`.
     #[cold]
     pub(super) fn choose_variant(&mut self, exists: bool) {
         self.last = None;

@@ -18,7 +18,7 @@ use crate::write::{WriteError, write};
 
 const MAX_PASSES: usize = 1_000;
 /// The number of random values to round-trip once the shape is known. Needed because a tuple can
-/// omit fields without an error.
+/// silently skip fields when serialized.
 const RANDOM_VALUES: usize = 64;
 
 /// The reason why a type has no shape.

@@ -1,10 +1,10 @@
 //! Zero-copy decoding of large byte strings.
 //!
-//! A value is decoded from a slice, which does not reveal the owner of its memory, so a
-//! thread-local holds a large body during decoding. A byte string that makes up at least half of
-//! the body shares the body's memory. Other byte strings are copied, so that a small value does not
-//! keep a large body alive. Small bodies are copied too, because they share a receive buffer with
-//! other messages.
+//! The decoder sees only a slice, not the `Bytes` that owns the memory, so a large body is stored
+//! in a thread-local during decoding. A byte string that makes up at least half of the body shares
+//! the body's memory. Other byte strings are copied, so that a small value does not keep a large
+//! body alive. Small bodies are copied too, because they share a receive buffer with other
+//! messages.
 
 use std::cell::RefCell;
 
@@ -41,7 +41,8 @@ pub(crate) fn share_or_copy(bytes: &[u8]) -> Bytes {
     shared.and_then(Result::ok).flatten().unwrap_or_else(|| Bytes::copy_from_slice(bytes))
 }
 
-/// The previous body, which is restored on drop. Decoding a value can decode another body.
+/// Restores the previous body on drop. Decoding is reentrant: a `Deserialize` impl may decode
+/// another body.
 struct PreviousBodyGuard(Option<Bytes>);
 
 impl Drop for PreviousBodyGuard {

@@ -36,7 +36,8 @@ pub(super) struct TypeNode {
     pub(super) name: &'static str,
     pub(super) names: MemberNames,
     pub(super) alternatives: Vec<TypeForm>,
-    /// The first alternative that was read completely. It is finite, so it can end a recursion.
+    /// The first alternative that was read completely. It is finite, so it serves as the base case
+    /// of a recursive type.
     pub(super) first_done: Option<usize>,
     /// The number of levels down to the nearest unread alternative; `usize::MAX` if there is none.
     pub(super) distance: usize,

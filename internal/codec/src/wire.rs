@@ -109,8 +109,8 @@ impl From<ReadError> for Malformed {
     }
 }
 
-/// The maximum number of bytes to copy out of the buffer. Longer output takes ownership of the
-/// buffer.
+/// The maximum number of bytes to copy out of the thread's buffer. For longer output, the buffer
+/// itself is moved into the result.
 const MAX_COPIED: usize = 4096;
 
 thread_local! {
@@ -120,7 +120,7 @@ thread_local! {
 /// Returns the bytes that `write` appends to an empty buffer. The thread reuses the buffer, so that
 /// a short value needs only one allocation of its exact size.
 pub fn encode_to_bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<Bytes, E> {
-    // A nested call finds no buffer here, and uses a new one.
+    // The buffer is taken, not borrowed, so a reentrant call allocates its own.
     let mut buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
     buffer.clear();
     let written = write(&mut buffer);

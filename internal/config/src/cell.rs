@@ -64,7 +64,7 @@ impl ConfigCell {
     /// [`Stale`](ConfigError::Stale) if there was another change since. Nothing has changed.
     pub fn roll_back(&self, committed: ConfigPlan) -> Result<(), ConfigError> {
         let mut restored = Arc::unwrap_or_clone(committed.before);
-        // The version still increases, because watchers detect changes by it.
+        // The version stays monotonic, because watchers use it to detect changes.
         restored.version = committed.after.version + 1;
         self.swap(&committed.after, &Arc::new(restored))
     }
@@ -108,7 +108,7 @@ impl ConfigCell {
         if !Arc::ptr_eq(&found, base) {
             return Err(ConfigError::Stale);
         }
-        // With two concurrent commits, the later one may reach this line first.
+        // Concurrent commits race to this line, so never lower the version.
         self.version.send_if_modified(|version| {
             let rises = *version < next.version;
             *version = next.version.max(*version);
@@ -149,8 +149,8 @@ impl<C: Send + Sync + 'static> Watched<C> {
         Some(Self { state, version, part, seen })
     }
 
-    /// Returns the current configuration for the name of the service or plugin, even after the
-    /// plugin was replaced. Never blocks.
+    /// Returns the current configuration of the service or plugin. A plugin is looked up by name,
+    /// so this works even after the plugin was replaced. Never blocks.
     ///
     /// If no configuration of this type exists any more, for example because the plugin was
     /// removed, returns the last one seen. Does not mark a change as seen:
@@ -162,9 +162,9 @@ impl<C: Send + Sync + 'static> Watched<C> {
     /// Waits for a configuration change, and returns the latest configuration. Returns `None` once
     /// the service has stopped.
     ///
-    /// A change is relative to the configuration that this method last returned or, on the first
-    /// call, to the configuration when the receiver was created. Changes to other sections are
-    /// ignored.
+    /// Changes are detected against the configuration that this method last returned. The first
+    /// call compares against the configuration that was current when the receiver was created.
+    /// Changes to other sections are ignored.
     ///
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Option<Arc<C>> {

@@ -35,7 +35,7 @@ pub fn read_layers(
 fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
     let text = || -> io::Result<String> {
         let mut bytes = Vec::new();
-        // One more byte than allowed, to detect files that are too long.
+        // Read one byte past the limit to detect files that are too long.
         File::open(path)?.take(MAX_TEXT as u64 + 1).read_to_end(&mut bytes)?;
         if bytes.len() > MAX_TEXT {
             // `LayerValues::file` rejects the text as too long.
@@ -45,7 +45,7 @@ fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
     };
     match text() {
         Ok(text) => LayerValues::file(path, &text).inspect_err(|error| {
-            // This error has no field for the path.
+            // This error has no field for the path, so log the path here.
             if let ConfigError::TooMany { .. } = error {
                 tracing::warn!(
                     target: "nebula::service::config::file",

@@ -116,7 +116,8 @@ impl Explorer<'_, '_> {
         Inferred { schema: object(keywords.into_iter().chain(names)), least, samples }
     }
 
-    /// The variants that the types at `place` list when they reject an unknown variant.
+    /// Discovers the variant names at `place` by offering an unknown variant and reading the
+    /// errors.
     pub(super) fn variants(&mut self, place: &Place) -> Vec<&'static str> {
         let mut all = Vec::new();
         for note in self.offer(place, Sample::text(UNKNOWN)).notes {
@@ -162,7 +163,7 @@ impl Explorer<'_, '_> {
         if !is_accepted || !self.accepts(place, &Sample::text(UNKNOWN)) {
             return is_accepted;
         }
-        // An `untagged` variant that accepts any string may have accepted the name.
+        // The name may have matched a catch-all `untagged` string variant instead.
         let (_, content) = self.probe(place.child(Step::Value(Vec::new(), Sample::text(name)), ""));
         kinds(&content).contains(&Kind::Null)
     }

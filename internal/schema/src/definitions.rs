@@ -72,7 +72,7 @@ impl SchemaDefinitions {
 
     /// Like `add`, for definitions whose keys may have a `#` suffix after the name.
     pub(super) fn take_from(&mut self, mut others: Self, mut schema: Value) -> Value {
-        // The local name of each key, and the key of each newly added name.
+        // `names` maps each key in `others` to its name in `self`; `added` maps new names to keys.
         let (mut names, mut added) = (BTreeMap::new(), BTreeMap::<String, String>::new());
         let mut numbers = BTreeMap::new();
         let (mut same_there, mut same_here) = (BTreeSet::new(), BTreeSet::new());
@@ -172,8 +172,8 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
     }
 }
 
-/// Whether two definitions, and all that they reference, are equal. `same` caches the pairs known
-/// to be equal.
+/// Whether two definitions are structurally equal, following references. `same` caches the pairs
+/// known to be equal.
 fn is_same(
     (left, left_name): (&SchemaDefinitions, &str),
     (right, right_name): (&SchemaDefinitions, &str),

@@ -57,11 +57,11 @@ impl Inferred {
 /// State carried over from one traversal to the next.
 #[derive(Default)]
 pub(super) struct Learned {
-    /// Values by type identity, for the positions where a type recurses.
+    /// A minimal value for each type identity, used as the base case where a type recurses.
     pub(super) least: BTreeMap<String, Sample>,
     /// The keys of each object that the type has serialized.
     pub(super) written: BTreeSet<BTreeSet<String>>,
-    /// Fields that the type reported as missing from seemingly complete values.
+    /// Fields that the type reported as missing from samples that were assumed complete.
     pub(super) missed: BTreeSet<&'static str>,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Explorer<'e, 'r> {
     pub(super) definitions: BTreeMap<String, Value>,
     /// The recursive types that were re-entered before a valid value was known for them.
     pub(super) lacking: BTreeSet<String>,
-    /// Whether some object did not list its fields.
+    /// Whether any object type did not report its field names to the deserializer.
     pub(super) has_unlisted: bool,
     open: Vec<OpenType>,
     done: BTreeMap<String, Inferred>,
@@ -154,7 +154,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let found = match probed.notes.first() {
             Some(Note::DeclaredSchema(schema)) => self.stated(&place, schema),
             Some(Note::Asked(wanted)) if probed.has_panicked => {
-                // The type would panic again.
+                // Offer no samples to a scalar type that panicked, because it would panic again.
                 let scalar = schema_of(wanted.kind);
                 scalar.map_or_else(|| self.wanted(&place, wanted), |it| Inferred::new(it, None))
             }
@@ -314,7 +314,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
 
     fn known(&mut self, place: &Place, wanted: &ExpectedType, has_name: bool) -> Option<Inferred> {
         let identity = Some(&wanted.identity).filter(|identity| !identity.is_empty())?;
-        // A cycle through a named type is cut at that type.
+        // If a cycle contains a named type, break the cycle at that type.
         let inner = self.open.iter().enumerate().rev();
         let mut inner = inner.take_while(|(_, open)| has_name || !open.has_name);
         let open = inner.find(|(_, open)| open.identity == *identity).map(|(at, _)| at);
@@ -324,8 +324,8 @@ impl<'e, 'r> Explorer<'e, 'r> {
             }
             None => self.done.get(identity)?.clone(),
         };
-        // The enclosing type may validate the value, or this is a different type with the same
-        // name.
+        // Recheck the cached sample: the enclosing type may validate it, or this may be a different
+        // type with the same name.
         if let Some(least) = found.least.take() {
             let others = found.samples.iter().cloned().chain(least.variations());
             found.least = self.first_accepted(place, &mut [least].into_iter().chain(others));

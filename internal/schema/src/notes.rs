@@ -118,10 +118,10 @@ pub fn read_stated<T, E: de::Error>(
 ) -> Result<T, E> {
     let begin = |watch: &mut Observations| (watch.notes.len(), watch.is_open && watch.is_probe);
     let Some((before, is_probe)) = with_watch(begin) else { return read() };
-    // If the input is not buffered, there is no need to pass the probe to the type.
+    // Unless serde has buffered the input, reject the probe without running the type's code.
     let result = if is_probe && before == 0 { Err(E::custom("")) } else { read() };
     let replace = |watch: &mut Observations| {
-        // Serde also calls the `Deserialize` impl of a missing field.
+        // Serde also calls a field's `Deserialize` impl when the field is missing.
         let is_missing = matches!(watch.notes.get(before..), Some([Note::Missing(_)]));
         if result.is_err() && watch.is_open && !is_missing {
             watch.notes.truncate(before);

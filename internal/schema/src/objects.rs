@@ -36,7 +36,8 @@ struct Form {
     required: usize,
     /// Values of the required fields.
     given: Vec<(Sample, Sample)>,
-    /// The tag values. `name` may lack them, because it contains only ASCII letters and digits.
+    /// The tag values. They cannot be recovered from `name`, which keeps only ASCII letters and
+    /// digits.
     tags: Vec<&'static str>,
     least: Option<Sample>,
     gap: Option<String>,
@@ -91,7 +92,8 @@ impl Explorer<'_, '_> {
         let (forms, is_complete) = self.forms(place, listed, is_union);
         let tags: BTreeSet<_> = forms.iter().map(|form| &form.tags).collect();
         let is_exclusive = !is_union && tags.len() == forms.len();
-        // Errors do not identify the variant that they come from.
+        // Errors do not identify their variant, so if forms overlap, a field that one form requires
+        // is never added to another form as optional.
         let taken = forms.iter().filter(|_| !is_exclusive).flat_map(Form::names).collect();
         let (has_names, count) = (forms.len() > 1, forms.len());
         let mut all = Vec::new();
@@ -286,7 +288,7 @@ impl Explorer<'_, '_> {
         next.len() > 1
     }
 
-    /// Adds the optional fields, except those that are `taken` by other forms.
+    /// Adds the optional fields, except the names in `taken`, which belong to other forms.
     fn add_optional(
         &mut self,
         place: &Place,
@@ -339,8 +341,8 @@ impl Explorer<'_, '_> {
         }
     }
 
-    /// Serde accepts a field's index in place of its name, and reveals the name in the duplicate
-    /// field error.
+    /// Discovers field names by index. Serde accepts a field's index in place of its name, and
+    /// reveals the name in the duplicate field error.
     fn names_by_index(&mut self, place: &Place, form: &mut Form) -> Vec<String> {
         let mut names = Vec::new();
         for index in 0..MAX_INDEX {

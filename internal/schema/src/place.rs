@@ -43,7 +43,7 @@ pub(super) struct Place {
     steps: Vec<Rc<Step>>,
     /// The depth of the innermost value whose deserialization is directly observable.
     watched: usize,
-    /// The `untagged` enums between that value and this place.
+    /// The `untagged` enums between the value at depth `watched` and this place.
     pub(super) untagged: Vec<String>,
     /// A fallback name for an unnamed type, derived from the enclosing names.
     pub(super) name: String,

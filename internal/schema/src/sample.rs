@@ -60,8 +60,8 @@ impl Sample {
         }
     }
 
-    /// Copies of an object with different integer fields, for types that validate their fields
-    /// together: ascending values, as in a range, and an HTTP status code.
+    /// Returns two copies of an object, for types with cross-field validation. In the first copy
+    /// the integer fields ascend, as in a range. In the second they are all an HTTP status code.
     pub(super) fn variations(&self) -> Vec<Self> {
         let Self::Map(entries) = self else { return Vec::new() };
         let with = |first: i64, step: i64| {

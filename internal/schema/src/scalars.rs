@@ -120,7 +120,7 @@ impl Explorer<'_, '_> {
         }
         let judges_type = |note: &Note| matches!(note, Note::WrongType | Note::Missing(_));
         if known.is_empty() && !object.is_accepted && !object.notes.iter().any(judges_type) {
-            // The type may accept an object that resembles no sample.
+            // The type may still accept objects that none of the samples cover.
             return Inferred {
                 schema: Inferred::gap(
                     "the type deserializes any value and validates it with custom code",

@@ -27,8 +27,8 @@ pub const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
-/// Feeds a string and a terminator byte that no string contains, so that the hashes of `ab`, `c`
-/// and of `a`, `bc` differ.
+/// Feeds a string into the hash, followed by a terminator byte that is invalid in UTF-8, so that
+/// `("ab", "c")` and `("a", "bc")` hash differently.
 pub const fn fnv1a_text(hash: u64, text: &str) -> u64 {
     fnv1a(fnv1a(hash, text.as_bytes()), &[0xff])
 }

@@ -86,7 +86,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
             }
         }
     };
-    // This is UTF-16 without a byte order mark: no other text file contains null characters.
+    // A null character indicates UTF-16 without a byte order mark, since no other text file
+    // contains one.
     if let Some(at) = text.find('\0') {
         return Err(NoText::after(text.get(..at).unwrap_or_default()));
     }

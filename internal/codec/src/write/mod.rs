@@ -263,7 +263,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         if self.format == Format::Cbor
             && let Some(&(cbor::NULL | cbor::SOME)) = self.out.get(from)
         {
-            // Cheap, because only a few bytes follow.
+            // The insertion is cheap, because it shifts only a few bytes.
             self.out.insert(from, cbor::SOME);
         }
         Ok(())

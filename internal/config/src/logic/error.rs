@@ -70,7 +70,7 @@ pub enum ConfigError {
         key: String,
         /// The origin of the value.
         origin: Box<Origin>,
-        /// A known plugin whose name differs by at most two letters.
+        /// The closest known plugin name within edit distance 2.
         close: Option<String>,
         /// The names of the plugins that have a configuration.
         known: Vec<String>,
@@ -82,7 +82,7 @@ pub enum ConfigError {
         key: String,
         /// The origin of the value.
         origin: Box<Origin>,
-        /// A known key that differs by at most two letters.
+        /// The closest known key within edit distance 2.
         close: Option<String>,
         /// The known keys.
         known: Vec<String>,
@@ -182,9 +182,9 @@ pub enum ConfigError {
     /// | skips a value (`skip_serializing_if`) | as above, if the field's default differs | rejected, if the field would get a different value |
     /// | holds `None` | stays `None`, regardless of the field's default | changes nothing |
     ///
-    /// To detect masks, the type's `Deserialize` impl is fed altered copies of the
-    /// custom-serialized strings that look like masks: those that are empty, start with a symbol
-    /// such as `[`, or contain `*`, `xxx` or `redacted`.
+    /// A custom-serialized string may be a mask if it is empty, starts with a symbol such as `[`,
+    /// or contains `*`, `xxx` or `redacted`. To check, an altered copy of each such string is fed
+    /// to the type's `Deserialize` impl.
     #[error(
         "`{key}` {origin} would be lost, because its type skips or masks it when \
          serialized; {}",

@@ -115,7 +115,7 @@ impl OverrideLayers {
         self.updates.remove(part);
     }
 
-    /// Rebases a section's runtime updates onto the section that replaces it.
+    /// Rebases the runtime updates of a replaced section onto its replacement.
     pub(crate) fn rebase_updates(&mut self, part: &SectionId) {
         if let Some(updates) = self.updates.get_mut(part) {
             updates.with_added |= updates.base.is_some();

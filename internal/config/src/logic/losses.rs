@@ -62,7 +62,8 @@ pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) ->
 /// Compares a value from code with the section into which it was merged.
 pub(crate) struct LossCheck<'a> {
     merged: &'a ConfigValue,
-    /// The value's arrays, tables and custom-serialized strings that no other layer has replaced.
+    /// The parts of the value from code that no other layer has replaced: arrays, tables and
+    /// custom-serialized strings.
     remaining: BTreeMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
@@ -187,11 +188,11 @@ impl<'a> LossCheck<'a> {
             let (known, unknown): (Vec<&str>, Vec<&str>) = read.fields.iter().partition(|name| {
                 written.get(name).is_some() || may_be_given && node.get(name).is_some()
             });
-            // The elements of a list are checked once.
+            // Deduplicate, so that a list of similar structs is checked only once.
             if unknown.is_empty() || !checked.insert((read.type_name, unknown.clone())) {
                 return None;
             }
-            // The names that are read include aliases.
+            // `read.fields` includes aliases, so compare field ids instead of names.
             let known: Vec<_> = known.iter().map(|name| self.field_id(path, name)).collect();
             let lost = unknown.iter().find(|name| !known.contains(&self.field_id(path, name)))?;
             Some(below(path, lost))
@@ -216,8 +217,8 @@ impl<'a> LossCheck<'a> {
         })
     }
 
-    /// The fields that no layer sets but that have a value after deserialization, each with whether
-    /// it was serialized as `None`.
+    /// Returns the fields that no layer sets but that deserialization fills in. The flag says
+    /// whether the field was originally serialized as `None`.
     fn filled_in(&self) -> Vec<(OwnedKeyPath, bool)> {
         let mut found = Vec::new();
         for (path, (written, node)) in &self.remaining {
@@ -257,7 +258,8 @@ impl<'a> LossCheck<'a> {
         (self.round_trip)(&probe)
     }
 
-    /// Finds a string that serializes unchanged even after its type deserialized a different one.
+    /// Finds a mask: a string that its type still serializes after deserializing a different
+    /// string.
     fn masked(&self) -> Option<OwnedKeyPath> {
         let texts = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
         let texts: Vec<_> = texts.filter(|(_, text)| may_be_mask(text)).collect();
@@ -299,7 +301,7 @@ fn is_same_type(read: &TracedStruct, written: &WrittenValue) -> bool {
     name.trim_end_matches('>').ends_with(read.type_name.trim_end_matches('>'))
 }
 
-/// Whether the table `all` has each scalar of the table `part`.
+/// Whether every scalar entry of the table `part` has the same value in the table `all`.
 fn includes(all: &WrittenValue, part: &WrittenValue) -> bool {
     let WrittenValue::Table { entries, .. } = part else { return false };
     entries.iter().all(|(name, value)| match value {
@@ -319,8 +321,8 @@ fn may_be_mask(text: &str) -> bool {
         || ["hidden", "masked", "secret"].contains(&lower.as_str())
 }
 
-/// Returns a string with the same number of characters, in which the mask, or else the last
-/// character, is altered.
+/// Returns a copy of `text` with the mask altered, or the last character if there is no mask. The
+/// character count is preserved.
 fn other_text(text: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let mask = MASKS.iter().find_map(|mask| Some((lower.find(mask)?, mask.len())));

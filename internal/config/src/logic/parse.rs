@@ -174,12 +174,12 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, Con
     }))
 }
 
-/// Merges the table of one variable into that of the preceding variables. A duplicate key is an
-/// error.
+/// Merges one variable's table into the table built from the preceding variables. A duplicate key
+/// is an error.
 fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
     match (&mut all.kind, one.kind) {
         (ValueKind::Table(nodes), ValueKind::Table(others)) => {
-            // The raw text belongs to a single variable.
+            // The table now combines several variables, so no single raw text represents it.
             all.raw = None;
             for (name, other) in others {
                 match nodes.get_mut(&name) {

@@ -57,7 +57,7 @@ pub(crate) struct DeserializeTrace {
     /// The numbers of fields of tuple structs and tuple variants.
     pub(crate) tuples: BTreeMap<Vec<KeyStep>, usize>,
     pub(crate) options: BTreeSet<Vec<KeyStep>>,
-    /// Equal for keys that refer to the same struct field.
+    /// An id for each key. A struct field's name and its aliases share one id.
     pub(crate) field_ids: BTreeMap<Vec<KeyStep>, String>,
 }
 

@@ -93,7 +93,7 @@ impl fmt::Debug for Schema {
 /// A type-erased configuration value.
 pub type AnyConfig = Arc<dyn Any + Send + Sync>;
 
-/// A custom merge of a section. It receives the current table and that of a later layer, and
+/// A custom merge of a section. It receives the current table and a later layer's table, and
 /// returns the final result, or `None` for the default merge.
 pub(crate) type CustomMergeFn =
     Arc<dyn Fn(&Table, &Table) -> Result<Option<Table>, String> + Send + Sync>;
@@ -243,7 +243,7 @@ impl SectionDefinition {
         with_key(part, |key| (self.check)(node, key, part))
     }
 
-    /// Checks that the merged table has all values of a patch in this layer.
+    /// Checks that no value of a patch in `layer` is lost in the merged table.
     pub(crate) fn check_patch(
         &self,
         part: &SectionId,

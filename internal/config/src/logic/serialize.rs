@@ -86,7 +86,8 @@ impl WrittenValue {
     }
 }
 
-/// The maximum nesting depth of values. The limit of a configuration is lower.
+/// The maximum nesting depth during serialization. A lower limit applies to the configuration
+/// itself.
 const MAX_NESTING: usize = 128;
 /// The serde name of the `toml` crate's date type, whose only field is the date string.
 const DATE: &str = "$__toml_private_Datetime";

@@ -298,7 +298,7 @@ fn patch_is_rejected_by_name_when_its_type_skips_a_value() {
 
     let cell = started(with(login()), vec![file("it.pin = 7")]).unwrap();
     assert_eq!(patch(&cell, &with(login())), Err("it.pin".into()));
-    // The serialized patch equals the service's serialized value.
+    // The patch and the service's current value serialize to the same mask.
     let cell = started(with(masked::<0>()), Vec::new()).unwrap();
     assert_eq!(patch(&cell, &with(Masked::<0>("new".into()))), Err("it".into()));
 

@@ -10,9 +10,9 @@
 //! reverse start order.
 //!
 //! This follows OTP supervisors (<https://www.erlang.org/doc/system/sup_princ.html>), with two
-//! differences. Restarts back off, except for the first in the window. And a supervisor that
-//! escalates restarts no child but leaves the others running, so that the service can shut down all
-//! plugins in an orderly way.
+//! differences. Restarts back off, except for the first in the window. After escalating, the
+//! supervisor stops restarting children but leaves the remaining children running, so that the
+//! service can shut down all plugins gracefully.
 //!
 //! Limits: at most `MAX_CHILDREN` children, and 1000 recorded restarts.
 
@@ -189,7 +189,7 @@ impl Children {
     /// restarted after a delay.
     ///
     /// The first restart is immediate. Further restarts within the window use exponential backoff,
-    /// doubling from 0.1 s, capped so that the limit can still be exceeded.
+    /// doubling from 0.1 s. The delay is capped, so that a crash loop still exceeds the limit.
     #[must_use]
     pub fn intensity(mut self, most: u32, within: Duration) -> Self {
         (self.most, self.within) = (most, within);

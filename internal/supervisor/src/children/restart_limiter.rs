@@ -36,7 +36,7 @@ impl RestartLimiter {
     ///
     /// The first restart in the window is immediate; the backoff then doubles from 0.1 s. The delay
     /// is capped, so that a child that always fails can exceed the limit within the window. For the
-    /// same reason it is a whole number of milliseconds, the timer's resolution.
+    /// same reason, the delay is rounded down to whole milliseconds, the timer's resolution.
     pub(crate) fn restart(&mut self, now: Instant) -> Option<Duration> {
         while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.within) {
             self.restarts.pop_front();

@@ -72,7 +72,8 @@ struct LifecycleDriver {
     machine: LifecycleMachine,
     /// `None` in the states in which readiness is not checked.
     readiness: Option<ReadinessPoller>,
-    /// The state that [`LifecycleCommand::Start`] requests, until any state has been requested.
+    /// The initial state, which [`LifecycleCommand::Start`] requests. `None` after the first
+    /// request for any state.
     initial: Option<DesiredState>,
     /// The operation in progress. Its result is the next event for the state machine.
     work: Option<BoxFuture<'static, LifecycleEvent>>,

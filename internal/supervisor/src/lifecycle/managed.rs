@@ -129,8 +129,8 @@ impl FailureReporter {
         (Self(sender), receiver)
     }
 
-    /// Reports a failure. Only the first report of a start counts, since later failures are usually
-    /// its consequences.
+    /// Reports a failure. Only the first report after each start is kept, since later failures
+    /// usually cascade from the first.
     pub fn failed(&self, who: impl Into<Arc<str>>, message: impl Into<Arc<str>>) {
         let _ = self.0.try_send(FailureCause::new(who, message));
     }
@@ -172,14 +172,14 @@ impl HookScope {
     }
 }
 
-/// A future that catches panics when it is dropped.
+/// Wraps a future, and catches any panic in that future's destructor.
 struct CatchPanicOnDrop<F>(Option<Pin<Box<F>>>);
 
 impl<F: Future> Future for CatchPanicOnDrop<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
-        // The future is present until the drop.
+        // The option is `None` only during `drop`.
         self.0.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(task))
     }
 }

@@ -55,8 +55,8 @@ impl LifecycleHandle {
         Self { commands, cell, managed, driver: driver::spawn(hooks, initial, taken) }
     }
 
-    /// Like [`start`](Self::start), but does not wait. Called before other handles exist, so that
-    /// this is the first command.
+    /// Like [`start`](Self::start), but does not wait. Call this before the handle is cloned, so
+    /// that the start is the first command.
     pub fn begin(&self) {
         let (reply, _) = oneshot::channel();
         // The channel is empty, so this cannot fail.
@@ -78,7 +78,7 @@ impl LifecycleHandle {
     }
 
     /// Starts the service, or pauses it if that is its initial state. If a state was already
-    /// requested, only waits.
+    /// requested, this only waits for that state.
     ///
     /// Returns once the service is running or paused, or returns the failure. A failed start is
     /// retried until the service is stopped. If the service is running, its readiness hooks have

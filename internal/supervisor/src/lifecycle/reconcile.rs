@@ -230,7 +230,7 @@ impl LifecycleMachine {
             LifecycleEvent::Ready(ready) if self.running == ServiceState::Running => {
                 self.ready = ready
             }
-            // Late events, and events that only advance the time.
+            // Stale events, and `RetryDue`, which only advances the time.
             LifecycleEvent::Started(_)
             | LifecycleEvent::Stopped
             | LifecycleEvent::Drained
@@ -389,7 +389,8 @@ pub(crate) enum LifecycleAction {
 /// The initial and the maximum backoff, before jitter.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// The jitter in thousandths, so that services that failed together do not restart together.
+/// The maximum jitter, in thousandths of the backoff. Jitter keeps services that failed together
+/// from restarting together.
 pub(crate) const JITTER: u32 = 100;
 
 /// Returns the exponential backoff after `attempt` consecutive failures, counted from 1: doubles
@@ -400,7 +401,7 @@ pub(crate) fn backoff(attempt: u32, jitter: u32) -> Duration {
     wait * (1000 - JITTER + jitter.min(2 * JITTER)) / 1000
 }
 
-/// Returns a random jitter for [`backoff`]: thousandths, at most twice [`JITTER`].
+/// Returns a random jitter for [`backoff`], in thousandths, from zero to twice [`JITTER`].
 pub(crate) fn jitter(rng: &mut impl Rng) -> u32 {
     rng.random_range(0..=2 * JITTER)
 }

@@ -198,7 +198,7 @@ pub(crate) async fn drained(
             return Ok(());
         }
         if left().is_zero() {
-            // An earlier reason is more useful than a timeout.
+            // Prefer the reason from the previous poll: the last poll may only report a timeout.
             for now in &mut still {
                 let before = waiting.iter().find(|before| before.who == now.who);
                 before.inspect(|before| now.reason.clone_from(&before.reason));

@@ -38,7 +38,8 @@ impl Drop for NoteOnDrop {
 /// The names of the children that must fail next.
 type PendingFailures = Arc<Mutex<Vec<&'static str>>>;
 
-/// Adds children that run until they are stopped or told to fail, which they poll for every 10 ms.
+/// Adds children that run until they are stopped. Each child polls `fails` every 10 ms, and fails
+/// if its name is listed.
 fn with(
     mut children: Children,
     journal: &Journal,

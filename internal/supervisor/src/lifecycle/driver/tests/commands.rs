@@ -20,7 +20,7 @@ async fn start_returns_when_the_service_runs() {
     assert_eq!(began.elapsed(), SECOND);
     assert!(users.status().accepts_calls());
     assert_eq!(fake.log(), "stopped>starting start starting>running advertise");
-    // A second start only waits.
+    // A second start is a no-op that only waits for the result.
     assert_eq!(users.start().await, Ok(()));
     assert_eq!(fake.log(), "");
 }

@@ -110,8 +110,8 @@ impl Model {
         }
     }
 
-    /// Returns whether a status must carry an error, which holds from a failure until the service
-    /// is running, paused or stopped.
+    /// Returns whether a status must carry an error. The error persists from a failure until the
+    /// service is running, paused or stopped.
     fn failed(&self, new: &ServiceStatus) -> bool {
         match new.running {
             ServiceState::Failed => true,
