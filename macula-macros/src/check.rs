@@ -116,7 +116,7 @@ fn name_is_not_reserved(sig: &Signature, errors: &mut CompileErrors) {
     }
 }
 
-/// Checks that no two methods share a wire name, unless `#[cfg]` may choose between them.
+/// Checks that no two methods share a wire name, unless `#[cfg]` may make them mutually exclusive.
 pub(crate) fn distinct_wire_name(
     method: &ApiMethod,
     others: &[ApiMethod],

@@ -12,7 +12,8 @@ use crate::syntax;
 use crate::syntax::kind_of;
 
 const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
-/// The maximum length of an event name. Lower than for services, because nebula extends the name.
+/// The maximum length of an event name. Lower than for services, because nebula derives longer
+/// names from it.
 const NAME_BYTES: usize = 100;
 
 /// The options of `#[event(..)]`.

@@ -124,8 +124,8 @@ fn uses_async_trait(service: &ServiceTrait) -> bool {
     service.async_trait.is_some() || lifetimes.any(|param| param.lifetime.ident == "async_trait")
 }
 
-/// Generates the client's methods, including the service's `methods`, in which the type parameter
-/// `__K` tracks whether the client has a key.
+/// Generates the client's built-in methods, followed by the service's `methods`. The type parameter
+/// `__K` is a typestate that tracks whether the client has a key.
 pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStream {
     let (krate, client, contract) = (&service.krate, &service.client, service.bound());
     let vis = service.visibility();

@@ -12,7 +12,7 @@
 // An annotated trait is processed in four steps: its options are parsed (`options`), the trait is
 // converted into plain data (`read`, `signature`, `model`), every rule is checked and all errors are collected
 // (`check`), and the code is generated (`expand`). An error never removes the trait: valid parts
-// are still expanded, so that the user only sees errors that need a change (`recover`).
+// are still expanded, so that the user sees no follow-up errors (`recover`).
 
 mod attributes;
 mod cargo_features;
@@ -75,8 +75,8 @@ use proc_macro::TokenStream;
 ///   method's own limit applies in addition.
 /// - `queue = 256`: the maximum number of queued calls per node; with 0, excess calls are rejected
 ///   immediately. A call that is unlikely to meet its deadline after queueing is also rejected.
-/// - `stragglers = "cancel" | "finish"`: whether calls that are still running when a multicast call
-///   is decided are cancelled or run to completion, for methods that do not set their own.
+/// - `stragglers = "cancel" | "finish"`: whether to cancel the outstanding calls of a multicast
+///   once its result is decided, or let them finish. Applies to methods that do not set their own.
 /// - `wait_for_provider`, `no_wait`: while no node is known to serve the method, calls wait until
 ///   their deadline, or do not wait at all. By default they wait as long as a provider is likely to
 ///   appear.
@@ -118,8 +118,8 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 ///   immediately. A call that is unlikely to meet its deadline after queueing is also rejected.
 /// - `on = "&db"`: the default selector for calls.
 /// - `policy = "round_robin"`: the load-balancing policy for unicast calls, as for `#[service]`.
-/// - `stragglers = "cancel" | "finish"`: whether calls that are still running when a multicast call
-///   is decided are cancelled or run to completion. By default they are cancelled only if the
+/// - `stragglers = "cancel" | "finish"`: whether to cancel the outstanding calls of a multicast
+///   once its result is decided, or let them finish. By default they are cancelled only if the
 ///   method is idempotent.
 /// - `wait_for_provider`, `no_wait`: whether calls wait while no node is known to serve the method,
 ///   as for `#[service]`.
@@ -273,8 +273,8 @@ pub fn guide(_: TokenStream) -> TokenStream {
     guide::expand().into()
 }
 
-/// Conditional compilation by role: includes code, and anything only that code uses, only in builds
-/// for the given roles.
+/// Conditional compilation by role: includes code only in builds for the given roles. Other builds
+/// also omit anything that only this code uses.
 ///
 /// A role is a Cargo feature of the crate: the tag `&db` is the feature `db`, the node `@web-1` the
 /// feature `web-1`. `&db &eu` matches builds with both, `&db | &web` builds with either, and `!&db`

@@ -209,7 +209,8 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     }
 }
 
-/// A stub method with an error type as its return type, which suppresses errors at its call sites.
+/// Generates a stub for a rejected method. The stub returns an error type, which suppresses
+/// follow-up errors at its call sites.
 fn stub(service: &ServiceTrait, method: &RejectedMethod) -> Option<TokenStream> {
     let RejectedMethod { sig, cfgs } = method;
     let (vis, name, body) = (service.visibility(), &sig.ident, error_body());

@@ -81,7 +81,7 @@ fn method(service: &ServiceTrait, function: &TraitItemFn) -> TokenStream {
     if !is_desugared {
         return function.to_token_stream();
     }
-    // Prevents another error about the size of a rejected `-> Option<Self>`.
+    // Prevents a follow-up `Sized` error for a rejected method that returns `Option<Self>`.
     if service.rejected.iter().any(|method| method.sig.ident == sig.ident) {
         let sized = parse_quote!(Self: ::core::marker::Sized);
         sig.generics.make_where_clause().predicates.push(sized);
@@ -94,7 +94,7 @@ fn spells_a_stream(ty: &Type) -> bool {
     opaque_item(result.map_or(ty, |(value, _)| value)).is_some()
 }
 
-/// `async fn f(..) -> T` as `fn f(..) -> impl Future<Output = T> + Send`.
+/// Desugars `async fn f(..) -> T` to `fn f(..) -> impl Future<Output = T> + Send`.
 fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemFn) -> TokenStream {
     let (outer, inner) = split(&attrs);
     // Errors about the function should start at the removed `async` keyword, not after it.
@@ -114,7 +114,8 @@ fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemF
     quote!(#(#outer)* #sig #output #clause { #(#inner)* #body })
 }
 
-/// The body of an `async fn` as an async block. Each `mut` moves from the signature into it.
+/// Converts the body of an `async fn` to an async block. Each parameter's `mut` moves from the
+/// signature to a rebinding inside the block.
 fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream {
     // An `async fn` keeps its arguments alive until it returns, even unused ones.
     let kept = sig.inputs.iter_mut().filter_map(|input| {
@@ -133,8 +134,8 @@ fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream
         matches!(bare(ty), Type::ImplTrait(_) | Type::Never(_)).then(|| parse_quote!(_))
     });
     // An async block has no declared type to which `return` and its last expression could coerce.
-    // The first `return`, which never runs, gives it one. The variable `future` keeps clippy from
-    // suggesting `async fn`.
+    // The first `return` never runs, and only pins down the block's output type. The variable
+    // `future` keeps clippy from suggesting `async fn`.
     quote! {
         let #future = async move {
             if let ::core::option::Option::Some(#value) = ::core::option::Option::None::<#reply> {

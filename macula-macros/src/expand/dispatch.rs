@@ -89,7 +89,8 @@ fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let values = method.values().map(|argument| &argument.name);
     let params = quote!(#cx, (#(#values,)*));
     let input = method.input().map(|input| &input.name);
-    // A stream that borrows must be sent while the arguments and the service are in scope.
+    // A returned stream may borrow the arguments or the service, so it must be sent while they are
+    // in scope.
     let (inner_form, outer_form) = if method.reply.may_borrow() || input.is_some() {
         (method.form(), None)
     } else {
@@ -106,7 +107,8 @@ fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     quote!(#(#cfgs)* #index => input.#start,)
 }
 
-/// The future that calls the method. With a `form`, it also turns the return value into the reply.
+/// Generates the future that calls the method. If `form` is given, the future uses it to convert
+/// the method's return value into the reply.
 fn handler(
     service: &ServiceTrait,
     method: &ApiMethod,
@@ -126,8 +128,8 @@ fn handler(
     });
     let args = method.args.iter().map(|argument| &argument.name);
     let wait = (method.reply.style != Style::Stream).then(|| quote!(.await));
-    // Called by path, since another trait in scope may have a method with this name that takes
-    // `self` by value.
+    // Use a qualified path, because a same-named method of another trait in scope would win method
+    // resolution if it takes `self` by value.
     let mut body = quote!(#path::#ident(#receiver, #context #(#args),*) #wait);
     if let Some(copy) = &method.reply.copy {
         body = quote!(let #reply = #body; #copy);

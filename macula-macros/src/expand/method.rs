@@ -95,9 +95,9 @@ fn form(method: &ApiMethod) -> Option<TokenStream> {
     Some(quote!(#(#cfgs)* type #form = __nebula::ReplyForm<#is_result, #code, #items>; #idle))
 }
 
-/// The tuple type of the arguments, and the code that reports an unsendable argument at its
-/// declaration: the tuple itself for a single argument, otherwise one assertion per argument.
-/// Primitive types need no assertion.
+/// Returns the tuple type of the arguments, and assertions that report an unsendable argument at
+/// its declaration. A single argument needs no assertion, because the tuple carries its span.
+/// Primitive types need no assertion either.
 fn arguments(method: &ApiMethod) -> (TokenStream, TokenStream) {
     let values = method.values().collect::<Vec<_>>();
     let place = match values[..] {

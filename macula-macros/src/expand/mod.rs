@@ -65,8 +65,8 @@ fn allowed_lints(service: &ServiceTrait) -> TokenStream {
 }
 
 /// Marks the user's import of `api` as used. It would otherwise be reported as unused, since the
-/// compiler never sees the attribute. `use` imports from every namespace, so a fallback `mod api`
-/// lets the code compile without the import.
+/// compiler never sees the attribute. If the user has not imported `api`, a fallback `mod api`
+/// keeps the generated `use` compiling, because `use` imports from every namespace.
 fn use_imports(paths: &[Path]) -> TokenStream {
     // `$crate` resolves by its span, which is replaced below.
     let paths = paths.iter().filter(|path| path.segments.iter().all(|part| part.ident != "$crate"));

@@ -31,8 +31,8 @@ pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
     }
 }
 
-/// For a member without a default that a client cannot provide, generates a definition that emits
-/// the compile error.
+/// If the client cannot implement a required trait item, generates a definition of that item that
+/// emits the compile error.
 fn missing(service: &ServiceTrait, member: &TraitItem) -> Option<TokenStream> {
     let is_api = |name: &Ident| {
         let rejected = service.rejected.iter().map(|method| &method.sig.ident);
