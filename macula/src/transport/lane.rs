@@ -122,8 +122,8 @@ impl LaneSender {
         self.emptied.notify_waiters();
     }
 
-    /// Signals that the writer task is running and will check for messages before it waits, so
-    /// pushes need not wake it until then.
+    /// Clears the writer task's waker to avoid redundant wakeups. The task is running, and checks
+    /// for messages before it waits again.
     pub(super) fn writes_next(&self) {
         self.buffer.lock().writer = None;
     }
@@ -144,8 +144,8 @@ impl LaneSender {
         }
     }
 
-    /// Writes appended messages until the lane or the stream is closed. `more` returns whether
-    /// other tasks are about to append.
+    /// Writes appended messages until the lane or the stream is closed. The `more` callback returns
+    /// whether other tasks are about to append.
     pub(crate) async fn drive(
         &self,
         mut stream: quinn::SendStream,

@@ -40,8 +40,8 @@ use crate::wire::{
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";
 /// The lane's stream priority. Streams with large bodies have priority 0.
 const LANE_PRIORITY: i32 = 1;
-/// The number of digests, tables and record batches that a peer may request concurrently: twice
-/// what pulling a maximum-size directory needs.
+/// The number of digests, tables and record batches that a peer may request concurrently: twice the
+/// number needed to pull a maximum-size directory.
 const MAX_TRANSFERS: usize = 32;
 /// The number of messages from one read that share a timestamp. Most take less than a microsecond;
 /// handlers that run inline refresh the timestamp.
@@ -81,7 +81,7 @@ pub(crate) struct PeerLink {
     pub(crate) has_hidden_node: bool,
     /// The negotiated protocol version.
     version: u16,
-    /// Something was received from the peer since the last check.
+    /// Whether anything was received from the peer since the last check.
     heard: AtomicBool,
     /// When `heard` was last found set, in milliseconds since the link was created.
     heard_at: AtomicU64,
@@ -106,8 +106,8 @@ pub(crate) trait LinkHandler: Send + Sync + 'static {
     /// Inspects the head of a large message. Returns `true` to reject the message without reading
     /// the rest.
     fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation>;
-    /// Whether other tasks are about to push messages, so that it pays to yield to them before
-    /// writing the lane.
+    /// Whether other tasks are about to push messages. If so, the lane's writer yields first, in
+    /// order to batch them.
     fn is_busy(&self) -> bool;
     /// Whether the peer has announced that it will send nothing more. If so, stream data that has
     /// already arrived is drained when the connection closes.
@@ -332,7 +332,7 @@ impl PeerLink {
         let mut since_yield = 0;
         while let Ok(Some(chunk)) = stream.read_chunk(64 << 10, true).await {
             self.heard.store(true, Ordering::Relaxed);
-            // The lane is written by the same task.
+            // This task also writes the lane, so pushes need not wake the writer.
             self.lane.writes_next();
             frames.push(chunk.bytes);
             let (mut now, mut since_clock_read) = (Instant::now(), 0);

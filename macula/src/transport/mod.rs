@@ -59,7 +59,8 @@ pub(crate) enum DialError {
 }
 
 impl DialError {
-    /// Whether a node answered, so that trying another path to it would give the same result.
+    /// Whether a node answered the dial, in which case another path to it would give the same
+    /// result.
     pub(crate) const fn has_reached_a_node(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::OwnAddress)
     }

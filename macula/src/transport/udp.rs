@@ -182,7 +182,7 @@ mod tests {
     async fn all_senders_wait_while_the_socket_is_full_and_resume_when_it_is_writable() {
         let socket = bind();
         for _ in 0..2 {
-            // A send on loopback never blocks.
+            // Simulate a full socket, because a send on loopback never blocks.
             socket.wait_until_writable();
             let senders = [(); 3].map(|()| {
                 let mut poller = socket.clone().create_io_poller();

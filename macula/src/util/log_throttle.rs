@@ -91,8 +91,8 @@ struct PeerLogBudget {
 }
 
 impl LogThrottle {
-    /// If a line may be written now, returns how many lines of this kind were suppressed since the
-    /// last one, about the same peer or about untracked peers.
+    /// Returns `None` if the line must be suppressed. Otherwise returns how many lines of this kind
+    /// were suppressed since the last written line, counting this peer and untracked peers.
     pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject, now: Instant) -> Option<u64> {
         let mut kinds = self.0.lock();
         let kind_lines = kinds.entry(kind).or_default();

@@ -106,7 +106,7 @@ impl FrameDecoder {
     }
 }
 
-/// Appends a frame whose content `write` produces, and returns its total length.
+/// Appends a frame, calling `write` to produce its content. Returns the frame's total length.
 pub(crate) fn put_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) -> usize {
     let start = out.len();
     out.put_u32_le(0);

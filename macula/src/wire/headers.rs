@@ -12,10 +12,11 @@ use std::sync::Arc;
 pub const MAX_HEADERS: usize = 32;
 /// Maximum length of a header key in bytes. Keys must not be empty.
 pub const MAX_HEADER_KEY_BYTES: usize = 64;
-/// Maximum length in bytes of a header value that every release accepts. Values may be empty.
+/// Maximum length of a header value in bytes, for compatibility with every release. Values may be
+/// empty.
 pub const MAX_HEADER_VALUE_BYTES: usize = 1024;
-/// Maximum total size in bytes of a message's headers that every release accepts. Each header
-/// counts as its key and value plus three bytes.
+/// Maximum total size of a message's headers in bytes, for compatibility with every release. Each
+/// header counts as its key and value plus three bytes.
 pub const MAX_HEADERS_BYTES: usize = 4096;
 /// Maximum length in bytes of a value in [long](Headers::is_long) headers.
 pub const MAX_LONG_HEADER_VALUE_BYTES: usize = 8 << 10;
@@ -31,7 +32,7 @@ const LENGTH_FIELDS_BYTES: usize = 3;
 /// Keys are lower-case RFC 9110 tokens of at most [`MAX_HEADER_KEY_BYTES`] bytes. Values are
 /// arbitrary strings of at most [`MAX_LONG_HEADER_VALUE_BYTES`] bytes. Keys are unique and sorted.
 /// Cloning is cheap, and empty headers do not allocate.
-// Most calls have no headers but carry this field, so it is one word.
+// Most calls have no headers but carry this field, so it is kept pointer-sized.
 #[derive(Clone, Default, Eq, PartialEq)]
 pub struct Headers(Option<Arc<Box<str>>>);
 

@@ -15,7 +15,7 @@ pub(crate) enum Message {
         method: u64,
         key: [u8; 8],
         remaining: Duration,
-        /// The total time by which the deadline may be extended, and the number of extensions.
+        /// The total time by which the deadline may be extended, in at most `extensions` steps.
         room: Duration,
         extensions: u32,
         headers: Headers,
@@ -60,8 +60,8 @@ pub(crate) enum Message {
     /// The sender has answered every request that it started on this connection, and will start no
     /// more. Any unanswered request has not run.
     Done,
-    /// Opens a streamed response with its first items, framed as on the item stream. That stream
-    /// follows unless the items include the end marker.
+    /// Opens a streamed response with its first items, framed as on the item stream. The remaining
+    /// items follow on that stream, unless `items` includes the end marker.
     StreamReply {
         call: u64,
         state: StreamReplyState,

@@ -154,7 +154,7 @@ async fn packet_with_a_false_sender_is_ignored() {
     let (victim, honest) = liar.identities().await;
     let last = MemberIdentity(honest.0, address(99), u64::MAX);
     for from in [honest, last] {
-        // A node that leaves sends the same claim.
+        // This is the claim that a node sends about itself when it leaves.
         liar.rude.gossip(packet((from, victim), Kind::Gossip, &[(from, 0, State::Down)], &[]));
         liar.rude.gossip(packet((from, victim), Kind::Ping(1), &[], &[]));
         liar.rude.gossip(packet((from, victim), Kind::TurnUndead, &[], &[]));
@@ -214,7 +214,7 @@ async fn invented_members_do_not_displace_real_ones() {
                     .iter()
                     .map(|hint| postcard::to_stdvec(hint).unwrap().len() + 2)
                     .sum::<usize>();
-            // A broadcast contains no claims and no count of them.
+            // A broadcast has no claims, so remove the claim count.
             packet.drain(header - 2..header);
             liar.rude.gossip(packet);
         }

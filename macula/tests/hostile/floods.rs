@@ -45,8 +45,7 @@ async fn streams_held_open_by_a_member_affect_only_it_and_end_with_its_connectio
     let more = tokio::time::timeout(Duration::from_secs(2), more).await;
     assert!(more.is_err(), "a 65th stream must not open");
     victim.expect_healthy(0).await;
-    // A peer that does nothing else is disconnected with all its streams, since it answers no
-    // probes.
+    // The peer answers no probes, so it is disconnected and all its streams are closed.
     sleep(Duration::from_secs(30)).await;
     assert!(rude.connection.close_reason().is_some());
     victim.expect_healthy(0).await;

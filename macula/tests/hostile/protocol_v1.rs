@@ -107,8 +107,8 @@ async fn reply_with_long_headers_becomes_an_error_when_the_caller_has_an_old_rel
     expect_no_headers(&mut lane).await;
 }
 
-/// A handler that has forwarded its call to a node that was then lost. The field is `true` if items
-/// were already streaming.
+/// Simulates a handler that forwards its call and then loses the connection to the target node. The
+/// field is `true` if items were already streaming.
 struct FailedForwarder(bool);
 
 impl Handler for FailedForwarder {

@@ -31,7 +31,7 @@ async fn hidden_node_sees_and_calls_all_members_and_none_learns_of_it() {
     let second = second.memory(network.clone(), addr(2)).seed(addr(1).to_string());
     let second = second.start().await.unwrap();
     for member in [&first, &second] {
-        until(member, PATIENCE, "the other is known", |mesh| sees(mesh, 2)).await;
+        until(member, PATIENCE, "the other node is known", |mesh| sees(mesh, 2)).await;
         member.share_fact("busy".into()).unwrap();
     }
     let mut events = [first.watch_members(), second.watch_members()];
@@ -91,7 +91,7 @@ async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
 
     let late = site.server("late").0.memory(network.clone(), addr(5)).seed(addr(3).to_string());
     let _late = late.start().await.unwrap();
-    until(&hidden, PATIENCE, "the new one is known", |mesh| sees(mesh, 2)).await;
+    until(&hidden, PATIENCE, "the new member is known", |mesh| sees(mesh, 2)).await;
 }
 
 /// Returns keys sorted by id. A hidden node uses the first connected member in that order as its

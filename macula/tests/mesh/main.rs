@@ -208,7 +208,7 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
     let site = Site::new();
     let client = site.builder("client").start().await.unwrap();
     let other = site.builder("other").start().await.unwrap();
-    until(&client, PATIENCE, "the other is known", |mesh| mesh.view().nodes().len() == 2).await;
+    until(&client, PATIENCE, "the peer is known", |mesh| mesh.view().nodes().len() == 2).await;
     for size in [10, 10, 10, 10, 1 << 20, 1 << 20] {
         let later = Arc::new(Semaphore::new(0));
         let server = site.server_until("server", later.clone()).0.start().await.unwrap();

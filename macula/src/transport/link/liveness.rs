@@ -21,7 +21,7 @@ impl PeerLink {
         heard
     }
 
-    /// Clears the received flag, so that only later data counts.
+    /// Clears the received flag, so that only data received from now on proves liveness.
     pub(crate) fn forget_heard(&self) {
         self.heard.store(false, Ordering::Relaxed);
     }

@@ -22,8 +22,8 @@ use crate::wire::{FrameDecoder, ItemStreamId, Message};
 const HEAD_BYTES: usize = 15;
 
 impl PeerLink {
-    /// Decides whether a request or reply with a body of this length is sent on the lane. If so, it
-    /// must be pushed next.
+    /// Decides whether a request or reply with a body of this length is sent on the lane. If so,
+    /// the caller must push that message next.
     #[inline]
     pub(crate) fn reserve_lane(&self, length: usize) -> bool {
         length <= limits::LANE_THRESHOLD
@@ -178,7 +178,7 @@ impl PeerLink {
     }
 
     /// Reads the first message of a stream, and hands the stream to the call that expects it.
-    /// Returns false if there is none.
+    /// Returns `false` if there is no such call.
     async fn accept(&self, mut stream: RecvStream) -> bool {
         let mut frames = FrameDecoder::new(MAX_FIRST_MESSAGE_BYTES);
         let first = loop {

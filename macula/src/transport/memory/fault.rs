@@ -18,7 +18,8 @@ use tokio::time::Instant;
 /// Maximum queueing delay on a bandwidth-limited path.
 const MAX_QUEUE_DELAY: Duration = Duration::from_millis(500);
 
-/// After this many outages without a datagram, outages are no longer simulated individually.
+/// If a path is idle for more than this many outages, they are skipped rather than simulated one by
+/// one.
 const MAX_SIMULATED_OUTAGES: u32 = 10_000;
 /// Longer than any test.
 const NEVER: Duration = Duration::from_secs(1 << 32);
@@ -168,7 +169,7 @@ pub(super) struct SimulatedPath {
     rng: StdRng,
     in_burst: bool,
     /// Whether an outage is in progress, and when that changes next. Outages have their own RNG,
-    /// because they draw by time rather than per datagram.
+    /// because they are sampled over time rather than per datagram.
     outage: Option<(bool, Instant)>,
     outage_rng: StdRng,
     /// The time at which all earlier datagrams have been transmitted.

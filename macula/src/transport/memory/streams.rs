@@ -56,7 +56,7 @@ impl MemoryNetwork {
         std::mem::take(&mut self.state.lock().tcp_reset).cancel();
     }
 
-    /// Listens at `addr` for the socket at `own`.
+    /// Listens at `addr` on behalf of the socket at `own`.
     pub(crate) fn listen(&self, own: SocketAddr, addr: SocketAddr) -> io::Result<MemoryListener> {
         let mut state = self.state.lock();
         state.listeners.retain(|_, (sender, _)| !sender.is_closed());

@@ -66,7 +66,7 @@ impl NodeIdPrefix {
     }
 
     fn with(addr: &SocketAddr, port: u16) -> Option<Self> {
-        // Fast path: this runs for every outgoing packet, and few have such a port.
+        // Fast path: this runs for every outgoing packet, and most packets go to other ports.
         if addr.port() != port {
             return None;
         }

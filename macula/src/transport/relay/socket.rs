@@ -136,8 +136,8 @@ impl RelaySocket {
         self.send(relay, &frames, segment_size, transmit.ecn)
     }
 
-    /// Handles the relay frames in the received buffers. Moves the buffers for QUIC to the front,
-    /// and returns their count.
+    /// Handles the relay frames in the received buffers. Moves the buffers that hold QUIC packets
+    /// to the front, and returns their count.
     fn handle_frames(
         &self,
         bufs: &mut [IoSliceMut<'_>],

@@ -24,7 +24,7 @@ pub(crate) struct RelayTable {
     links: BTreeMap<LinkToken, DirectLink>,
     nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
     moved: BTreeSet<LinkToken>,
-    /// Destinations of received packets to which there is no connection.
+    /// Nodes that this relay has received packets for, but is not connected to.
     unconnected: BTreeSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Logical clock for LRU eviction, incremented on each use of a route.
@@ -298,7 +298,7 @@ struct HolePunch {
 }
 
 impl PendingProbes {
-    /// Registers an address request to a relay under this token.
+    /// Registers an outstanding address request, keyed by `token`.
     pub(super) fn request_addr(&mut self, token: [u8; 8]) -> oneshot::Receiver<SocketAddr> {
         self.addr_requests.retain(|_, request| !request.is_closed());
         let (sender, receiver) = oneshot::channel();

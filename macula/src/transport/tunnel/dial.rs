@@ -54,7 +54,8 @@ impl fmt::Display for TunnelTarget {
 }
 
 impl TunnelSocket {
-    /// Opens a tunnel. Returns its address, and the task that runs it for as long as it is needed.
+    /// Opens a tunnel. Returns its address and a task that drives the tunnel until it is no longer
+    /// needed.
     ///
     /// # Errors
     /// Fails if no relay answers within the dial timeout.

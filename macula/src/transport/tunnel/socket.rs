@@ -47,7 +47,7 @@ struct Inbox {
     arrivals: mpsc::Receiver<Arrival>,
     /// The unread remainder of the last received batch.
     rest: Option<Arrival>,
-    /// The last read was from tunnels, so UDP is read first.
+    /// Set after a read from tunnels, so that the next read polls UDP first for fairness.
     is_turn_of_udp: bool,
 }
 
@@ -88,7 +88,8 @@ impl TunnelSocket {
         Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox }
     }
 
-    /// Adds a tunnel. It replaces any tunnel with the same id, and inherits its queued datagrams.
+    /// Adds a tunnel. If a tunnel with the same id exists, the new one replaces it and inherits its
+    /// queued datagrams.
     pub(super) fn open(self: &Arc<Self>, id: TunnelId, peer: SocketAddr) -> OpenTunnel {
         let mut tunnel = Tunnel {
             addr: id.addr(),

@@ -24,7 +24,7 @@ async fn repeated_violations_do_not_fill_the_log() {
     }
     lane.send_frame(&[14]).await;
     assert_eq!(rude.closed().await, 2);
-    // Non-members and members are disconnected, each with a different identity.
+    // Many non-members and members, each with its own identity, misbehave and are disconnected.
     for host in 0..100 {
         let rude = RawPeer::connect(&victim, 20 + host).await;
         rude.open().await.send_frame(b"who is there?").await;

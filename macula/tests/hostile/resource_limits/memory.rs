@@ -69,8 +69,8 @@ async fn endless_cancellations_leave_no_memory_and_delay_no_other_caller() {
             before = in_use();
         }
         id = (id + 1) % 128;
-        // A call and its cancellation, or the cancellation of a call that never existed, with odd
-        // and even ids.
+        // Cancel either a call that was just sent or a nonexistent call, using both odd and even
+        // ids.
         if round % 4 == 1 && id % 2 == 0 {
             lane.send_frame(&long_request(id, HANG)).await;
         }

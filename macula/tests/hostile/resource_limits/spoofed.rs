@@ -147,7 +147,7 @@ async fn address_must_be_validated_when_half_of_the_slots_are_taken() {
         (0..4).map(|number| Spoofer::new(&victim, unused_addr(number), 1)).collect();
     sleep(Duration::from_millis(10)).await;
     assert!(holders.iter().all(|holder| holder.tally().3 == 0), "half of the slots are free");
-    // The next client must validate its address first, and cannot.
+    // The next client must first pass address validation, which a spoofer cannot do.
     let late = Spoofer::new(&victim, unused_addr(4), 1);
     sleep(Duration::from_millis(10)).await;
     let (_, sent, got, retries) = late.tally();

@@ -1,4 +1,4 @@
-//! Nodes without a NAT between which packets are dropped.
+//! Nodes that are not behind a NAT, but whose direct path drops packets.
 
 use super::*;
 

@@ -300,7 +300,7 @@ async fn relay_rate_limits_a_node_without_affecting_others() {
     assert!(world.relays[0].traffic().relayed.bytes > sent as u64);
 }
 
-/// A hundred nodes take some seconds of real time.
+/// Slow: simulating a hundred nodes takes several seconds of real time.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn hundred_nodes_behind_ten_nats_find_each_other_through_two_relays() {

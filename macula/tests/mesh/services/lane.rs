@@ -1,5 +1,5 @@
-//! Medium-sized bodies, which use the lane (the connection's shared stream) as long as that delays
-//! no short message.
+//! Medium-sized bodies, which use the lane (the connection's shared stream) unless they would delay
+//! short messages.
 
 use std::sync::Arc;
 use std::task::Waker;

@@ -247,7 +247,7 @@ async fn stalled_readers_do_not_block_calls_or_other_streams() {
     for n in 0..300 {
         let mut reply = open(&client, &server, SEND, sizes(1000, 100_000), None).await.unwrap();
         if n % 3 == 0 {
-            // The flow-control windows have grown.
+            // Read some items first, so that the flow-control window grows before the stall.
             for _ in 0..20 {
                 receive(&mut reply).await.unwrap();
             }

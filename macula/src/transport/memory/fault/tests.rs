@@ -162,7 +162,7 @@ fn outages_are_skipped_after_a_long_time_without_traffic() {
     let (mut path, start) = (path(1), moment());
     let tiny = Faults::none().outages(0.5, Duration::from_nanos(1));
     path.next(&tiny, 1, start);
-    // 32 trillion outages, if they were simulated individually.
+    // This gap spans 32 trillion outages, too many to simulate one by one.
     path.next(&tiny, 1, start + Duration::from_secs(1 << 15));
     let endless = Faults::none().outages(0.5, Duration::MAX);
     path.next(&endless, 1, start + Duration::from_secs(1 << 16));
