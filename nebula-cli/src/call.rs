@@ -131,7 +131,7 @@ fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(
     let is_name = |c: char| c == '_' || c.is_alphanumeric();
     let is_known = match method {
         Some(method) if method.arguments.iter().any(|known| known.name == name) => true,
-        // May be a string that contains `=`, if the method takes a string.
+        // If the method takes a string, `text` may be a positional value that contains `=`.
         Some(method) => !method.arguments.iter().any(|known| known.ty.contains("String")),
         None => true,
     };

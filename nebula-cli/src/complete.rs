@@ -83,7 +83,8 @@ pub(crate) fn contexts() -> Vec<CompletionCandidate> {
     candidates(ContextDir::open().map(|contexts| contexts.names()).unwrap_or_default())
 }
 
-/// Fetches names from the cluster that the command line selects. Returns none on any failure.
+/// Fetches names from the cluster that the command line selects. Returns an empty list on any
+/// failure.
 fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<CompletionCandidate> {
     let query = async {
         let cli = Cli::try_parse_from(cluster_options(std::env::args())).ok()?;

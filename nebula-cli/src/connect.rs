@@ -69,7 +69,7 @@ fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
     })
 }
 
-/// Waits until the node snapshot, which lags slightly behind membership, has all nodes.
+/// Waits until the node snapshot has caught up with membership, which it lags slightly.
 async fn wait_for_snapshot(node: &Node) {
     while node.nodes().len() < node.mesh().view().nodes().len() {
         sleep(Duration::from_millis(5)).await;
@@ -93,8 +93,8 @@ pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptio
     own.identity.iter().fold(builder, NodeBuilder::identity)
 }
 
-/// The listen address that a node needs to reach all other nodes, if the cluster extends beyond the
-/// loopback interface. By default, a node decides this from its seeds alone.
+/// Returns a wildcard listen address if the cluster extends beyond the loopback interface, so that
+/// a new node can reach all others. By default, a node chooses its address from its seeds alone.
 pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
     let target = TargetCluster { wait: target.wait.min(PROBE_TIMEOUT), ..target.clone() };
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {

@@ -112,8 +112,8 @@ fn exit_code(status: ExitStatus) -> u8 {
 /// The child process and its descendants.
 struct GuardedProcess {
     child: Child,
-    /// Their process group id. On a terminal they stay in the CLI's group, so that they can read
-    /// from the terminal.
+    /// The child's process group id. `None` on a terminal, where the child stays in the CLI's group
+    /// so that it can read input.
     group: Option<u32>,
 }
 
@@ -223,8 +223,8 @@ mod signals {
     }
 
     impl Signal {
-        /// Signals the process group if there is one, otherwise the child. An error means that they
-        /// have exited.
+        /// Signals the process group if there is one, otherwise the child. Errors are ignored: they
+        /// mean that the target has already exited.
         #[cfg(unix)]
         pub(super) fn send(self, child: &mut Child, group: Option<u32>) {
             use rustix::process::{self, Pid};

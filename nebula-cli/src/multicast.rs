@@ -100,7 +100,7 @@ struct Results {
     output: Output,
     expected: usize,
     tally: Tally,
-    /// The node names by whether they failed, and by the text of their result.
+    /// Node names, grouped by outcome: whether the call failed, and the text of its result.
     groups: BTreeMap<(bool, String), Vec<String>>,
 }
 
@@ -112,7 +112,7 @@ struct ResultLine<'a> {
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a RawValue>,
-    /// The method's error, or else a message.
+    /// The method's application error, or a message for any other failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Json>,
     executed: &'static str,
@@ -183,7 +183,7 @@ impl Results {
         let line =
             serde_json::to_string(&line).map_err(|it| CommandError::MayHaveRun(it.to_string()))?;
         match output::json_text(&line, Output::Json) {
-            // A rollout must not stop halfway, with status 0, because its reader has left.
+            // Ignore a closed stdout, which would otherwise abort a rollout with status 0.
             Err(CommandError::BrokenPipe) => Ok(()),
             printed => printed,
         }

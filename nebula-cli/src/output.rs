@@ -72,7 +72,7 @@ fn enable_escapes() -> bool {
     true
 }
 
-/// Prints a line that contains text from other nodes.
+/// Prints a line of untrusted text from other nodes, escaped and truncated.
 pub(crate) fn text(text: &str) -> CommandResult {
     line(&truncate(text, 1000))
 }
@@ -124,7 +124,7 @@ fn lay_out_json(json: &str, output: Output) -> String {
     out
 }
 
-/// Maximum JSON nesting depth that adds indentation.
+/// JSON nested deeper than this is not indented further.
 const MAX_INDENT: usize = 128;
 
 /// Replaces terminal control characters and invisible characters with JSON string escapes.

@@ -41,7 +41,8 @@ pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
 pub(crate) async fn watch(node: &Node) -> CommandResult {
     let (mut scroll, mut text) = (0, String::new());
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
-        // A key press only scrolls, so that the view stays responsive in a large cluster.
+        // A key press scrolls without recomputing the routes, so that the view stays responsive in
+        // a large cluster.
         if key.is_none() || text.is_empty() {
             let routes = routes_of_program(node);
             text = match routes.nodes().len() <= MAX_COLUMNS {
@@ -58,7 +59,7 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
     tui::run(draw).await
 }
 
-/// One line for each group of a service's methods that have the same providers.
+/// Renders the routes as a list, grouping each service's methods by their providers.
 fn listed(routes: &Routes) -> Vec<String> {
     let mut groups = BTreeMap::<(&str, Vec<usize>, Vec<usize>), Vec<String>>::new();
     for route in routes.methods() {

@@ -125,8 +125,8 @@ impl Survey {
     }
 }
 
-/// Falls back to departed voters: if no voter is running, only the departures show that there were
-/// any.
+/// Falls back to departed voters: if no voter is running, the departures are the only evidence that
+/// the cluster had voters.
 pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
     let gone = departures.iter().filter(|gone| gone.was_voter && !gone.is_forgotten);
     match voters.is_empty() {

@@ -75,8 +75,8 @@ fn read_events(events: &mpsc::Sender<Event>) {
     }
 }
 
-/// The list position after a key press, which may be past the end. `page` is the number of visible
-/// lines.
+/// Returns the list position after a key press. The result may be past the end of the list. `page`
+/// is the number of visible lines.
 pub(crate) fn moved(at: usize, key: Option<KeyCode>, page: usize) -> usize {
     match key {
         Some(KeyCode::Down | KeyCode::Char('j')) => at + 1,

@@ -60,7 +60,8 @@ fn written(all: &SchemaDefinitions, schema: &Value, depth: usize) -> String {
     }
     let part = |schema| written(all, schema, depth + 1);
     if let Some(name) = schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
-        // Inline only within the enum, so that mutually recursive wrappers terminate immediately.
+        // Inline only within the enum, so that mutually recursive wrappers are not expanded
+        // repeatedly.
         return match all.get(name).filter(|_| depth <= 1 && is_wrapper(all, name)) {
             Some(wrapper) => part(wrapper),
             None => Safe(name).to_string(),

@@ -22,8 +22,8 @@ const OVERLOAD_WINDOW: Duration = Duration::from_secs(5);
 /// Node reports that take longer are omitted.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The error for a method name that may be a typo: no node serves it, but a similar method may
-/// exist.
+/// Returns an error if no node serves the method. The name may be a typo, so the error suggests
+/// alternatives.
 pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<CommandError> {
     let service = match node.cluster().describe(&name.service).await {
         Ok(service) => service,

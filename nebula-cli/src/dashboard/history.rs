@@ -20,7 +20,7 @@ const SPAN: Duration = PastFigures::STEP.saturating_mul(MAX_STEPS as u32);
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// Cluster-wide metrics, oldest first. Only the steps since the last query are fetched again, so
-/// calls that a lost node served remain counted.
+/// older steps still include the calls of nodes that have since been lost.
 #[derive(Default)]
 pub(super) struct ClusterMetrics(Mutex<Option<CachedMetrics>>);
 

@@ -166,7 +166,7 @@ async fn nodes(
         let services = json!(served_rows(&dashboard.node));
         let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
         let mut message = json!({ "nodes": nodes });
-        // Services rarely change and are as large as the rest of the message.
+        // Send services only when they change, which is rare: they double the message size.
         if services != known {
             message["services"] = services.clone();
         }

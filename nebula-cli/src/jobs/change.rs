@@ -96,7 +96,8 @@ pub(super) async fn run(
 }
 
 impl Selection {
-    /// Only a filter can match more jobs than the user expects, and a hold loses no data.
+    /// Explicit ids need no confirmation, because only a filter can match more jobs than the user
+    /// expects. Neither does a hold, because it loses no data.
     fn needs_confirmation(&self, change: Change) -> bool {
         !self.yes && self.ids.is_empty() && change != Change::Hold
     }
@@ -221,7 +222,7 @@ fn check_all_changed(verb: &str, requested: &[JobId], changed: &[JobId]) -> Comm
 async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandResult {
     let Some(first) = ids.first() else { return Ok(()) };
     let filter = Filter { state: Some(JobState::Blocked), method: None, key: None };
-    // The change has been applied, even if this query fails.
+    // Ignore a failure of this query, because the change has already been applied.
     let blocked = runners.list(filter.page(first.saturating_sub(1), MAX_ROWS)).await;
     let mut blocked = blocked.unwrap_or_default();
     let mut keys = BTreeSet::new();

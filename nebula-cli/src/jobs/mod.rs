@@ -226,8 +226,8 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
     }
 }
 
-/// The job that blocks `job`: the current one with the same job key. Also `None` if no runner
-/// responds.
+/// Returns the job that blocks `job`, which is the unblocked job with the same ordering key.
+/// Returns `None` if there is no such job or no runner responds.
 async fn blocker_of(runners: &JobAdminClient, job: &Job) -> Option<Job> {
     let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
     let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;

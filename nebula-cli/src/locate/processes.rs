@@ -30,7 +30,7 @@ pub(super) struct NodeProcess {
     pub(super) is_of_this_user: bool,
 }
 
-/// The node that the environment of this process configures.
+/// The node configured by this process's environment variables.
 pub(super) fn own() -> Option<NodeProcess> {
     let text = |text: OsString| text.into_string().ok();
     let variables = std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value)));
@@ -88,7 +88,7 @@ fn variables(process: &Path) -> Option<EnvVars> {
     Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
-/// The realm and address that variables such as `NODE__LISTEN` configure.
+/// Reads a node's realm and address from variables such as `NODE__LISTEN`.
 fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
     variables.iter().find_map(|(name, value)| {
         let prefix = name.strip_suffix("__LISTEN")?;
@@ -97,7 +97,7 @@ fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
             addr.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let realm = variables.get(&format!("{prefix}__REALM"));
-        // Other programs have such variables too.
+        // Other programs also use variables that end in `__LISTEN`.
         let is_node = prefix == "NODE" || realm.is_some() || variables.contains_key(COOKIE);
         is_node.then(|| (realm.map_or(DEFAULT_REALM, String::as_str).to_owned(), addr))
     })
@@ -128,7 +128,7 @@ fn cookie_in_file(process: &Path, variables: &EnvVars, realm: &str) -> Option<St
     read_own_file(process, &dir.join(format!("{realm}.cookie")))
 }
 
-/// The real user id of a process, whatever program it runs.
+/// The real user id of a process, even if it runs a setuid program.
 fn user(process: &Path) -> Option<u32> {
     let status = fs::read_to_string(process.join("status")).ok()?;
     status
@@ -136,8 +136,8 @@ fn user(process: &Path) -> Option<u32> {
         .find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok())
 }
 
-/// Reads a file only if the user of the process owns it, so that root cannot be tricked into
-/// reading a file that this user may not read.
+/// Reads a file only if it is owned by the user running `process`. This keeps a CLI run as root
+/// from being tricked into reading a file that is off limits to that user.
 #[cfg(unix)]
 fn read_own_file(process: &Path, path: &Path) -> Option<String> {
     use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};

@@ -73,7 +73,7 @@ pub(crate) fn failure_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> V
         let is_shown = |service| only.map_or(!is_internal_service(service), |only| only == service);
         for failed in report.failed_calls.iter().filter(|failed| is_shown(&failed.service)) {
             let method = format!("{}.{}", failed.service, failed.method);
-            // The method has its own column.
+            // Strip the method name from the error, since it has its own column.
             let error =
                 failed.error.strip_prefix(&format!("`{method}`: ")).unwrap_or(&failed.error);
             // Older releases do not report the cause.

@@ -80,8 +80,8 @@ pub(crate) fn incident_rows(
     rows
 }
 
-/// Builds the membership rows, including departures: a node that started after a departure knows
-/// about it, but has recorded no incident for it.
+/// Builds the membership rows, including departures: a node also knows of departures from before it
+/// started, but has recorded no incidents for them.
 fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
     let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::from_incident).collect();
     for gone in &history.departures {

@@ -7,7 +7,7 @@ use nebula::Node;
 
 use crate::{assert_output, output, text};
 
-/// Returns a CLI command for a user whose only configuration is in this home directory.
+/// Returns a CLI command that reads its configuration only from `home`.
 fn nebula(home: &Path) -> Command {
     let mut nebula = Command::new(env!("CARGO_BIN_EXE_nebula"));
     nebula.env_clear().env("MACULA_CONFIG_DIR", home).env("MACULA_RUNTIME_DIR", home.join("run"));

@@ -9,8 +9,8 @@ use tokio::task::spawn_blocking;
 use crate::common::TestCluster;
 use crate::{assert_output, run, text};
 
-/// Starts a command under the lock `mail`, and waits until it runs. The command's own child keeps
-/// the output open.
+/// Starts a command under the lock `mail`, and waits until it runs. The command spawns a child that
+/// keeps stdout open.
 async fn hold(cluster: &TestCluster) -> Child {
     let mut nebula = cluster.nebula();
     nebula.args(["lock", "mail", "--", "sh", "-c", "sleep 600 & echo runs; wait"]);

@@ -169,7 +169,7 @@ async fn followed_events_are_streamed() {
     let mut nebula = command.spawn().unwrap();
     let out = BufReader::new(nebula.stdout.take().unwrap());
     let first = tokio::task::spawn_blocking(move || out.lines().next().unwrap().unwrap());
-    // The CLI gives no signal when it has subscribed.
+    // Keep publishing, because the CLI does not signal when it has subscribed.
     let mut number = 0;
     while !first.is_finished() {
         for room in ["lobby", "kitchen"] {

@@ -47,7 +47,7 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     });
     while !page.is_finished() {
         cluster.node.publish(message.clone()).await.unwrap();
-        // A method's statistics cover the last minute.
+        // Keep calling, because a method's statistics cover only the last minute.
         users.find(1).await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

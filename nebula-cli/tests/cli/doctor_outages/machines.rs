@@ -181,7 +181,8 @@ pub(crate) fn sh(script: &str) {
     assert!(Command::new("bash").args(["-ec", script]).status().unwrap().success(), "{script}");
 }
 
-/// Returns the library to preload, since the `faketime` wrapper would intercept the node's signals.
+/// Returns the path of libfaketime. It is preloaded directly, since the `faketime` wrapper would
+/// intercept the node's signals.
 fn faketime_library() -> String {
     let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
     let Output { status, stdout, stderr } = asked.unwrap();
