@@ -76,7 +76,7 @@ pub(crate) struct DirectoryWatcher {
     exports: Offered,
     imports: Offered,
     event_imports: EventImports,
-    /// Exports without a provider that have already been logged.
+    /// Exports for which a missing provider has already been logged.
     unserved: BTreeSet<String>,
     started: Instant,
     pings: JoinSet<()>,
@@ -131,7 +131,8 @@ impl DirectoryWatcher {
         {
             sources.retain(|source| !mesh.peer(&source.node).suspect);
         }
-        // Ignore a drain of the outer node, since any other cluster could request it.
+        // Only draining the inner node withdraws the offers, since any other cluster could drain
+        // the outer node.
         let (exports, mut imports) = match bridge.inner.is_drained() {
             true => Default::default(),
             false => (offers::offers(&exported, false), offers::offers(&imported, true)),

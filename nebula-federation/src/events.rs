@@ -1,9 +1,9 @@
 //! Forwards events between clusters.
 //!
-//! A bridge serves one stream per exported event name. In an importing cluster, one bridge acts as
-//! the reader: the one that has had access to the import the longest. The reader consumes one
-//! stream from each exporting cluster and republishes the events. It counts gaps in the sequence
-//! numbers, so that subscriptions learn how many events were lost in transit.
+//! A bridge serves one stream per exported event name. In an importing cluster, the bridge that has
+//! had access to the import the longest acts as the reader. The reader consumes one stream from
+//! each exporting cluster and republishes the events. It counts gaps in the sequence numbers, so
+//! that subscriptions learn how many events were lost in transit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +27,8 @@ const FEED_PREFIX: &str = "nebula.events.";
 const READER_PREFIX: &str = "nebula.imports.";
 /// Maximum number of events buffered for one remote bridge.
 const MAX_BUFFERED_EVENTS: usize = 65_536;
-/// Maximum number of publishers whose sequence numbers a reader tracks, and of readers kept for
-/// unreachable clusters.
+/// Maximum number of publishers for which a reader tracks sequence numbers. Also limits how many
+/// readers are kept for unreachable clusters.
 const MAX_TRACKED: usize = 4096;
 /// Delay before a closed stream is reopened, and the time allowed for discovering other readers.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -141,7 +141,8 @@ impl EventImports {
             let key = (source.name.to_owned(), source.cluster.to_owned());
             match entry(source).filter(|entry| reading.get(entry) == Some(&Some(mesh.id()))) {
                 Some(entry) => wanted.entry(key).or_insert((entry, Vec::new())).1.push(source.node),
-                // Events that the other bridge reads must not count as missed.
+                // Drop the sequence numbers, so that events read by another bridge are not later
+                // reported as missed.
                 None => drop(self.readers.remove(&key)),
             }
         }
@@ -182,7 +183,7 @@ async fn read(
 ) {
     let mut numbers = numbers.lock().await;
     loop {
-        // Another bridge may have announced the entry concurrently.
+        // Refresh the view first, since another bridge may have raced to announce the entry.
         bridge.inner.cluster().refresh(RETRY_DELAY).await;
         if reader_of(&bridge, &entry) == Some(bridge.inner.id())
             && let Err(error) = read_stream(&bridge, &name, from, &mut numbers).await

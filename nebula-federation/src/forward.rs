@@ -97,7 +97,7 @@ impl Route {
         self.bridge.source_of(self.direction).mesh()
     }
 
-    /// Picks the best node that is not in `asked`, and returns whether another responsive node
+    /// Picks the best node that is not in `asked`, and also returns whether another responsive node
     /// exists.
     fn choose(
         &self,
@@ -109,8 +109,8 @@ impl Route {
         let via = Via::read(call.headers.get(VIA_HEADER));
         let object = call.headers.get(KEY_HEADER);
         let turn = if object.is_some() { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) };
-        // A type key that is not a known signature key identifies the caller's types, and can be
-        // validated only by a node that has those types.
+        // If the type key matches no provider's signature, it identifies the caller's own types.
+        // Only a node that has those types can validate it, so every provider is a candidate.
         let is_signature =
             ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
         let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
@@ -129,7 +129,7 @@ impl Route {
             let nodes = nodes.filter(|node| *node != mesh.id() && !asked.contains(node));
             let mut round_trip = Duration::MAX;
             let targets = nodes.take(MAX_LOAD_CANDIDATES).enumerate().map(|(place, node)| {
-                // Reading the state of a peer takes locks.
+                // Skip the lookup if there is only one candidate, because it takes locks.
                 let peer = if is_only_one { Default::default() } else { mesh.peer(&node) };
                 round_trip = round_trip.min(peer.round_trip.unwrap_or(Duration::MAX));
                 has_other |= !peer.suspect && *answering.get_or_insert(node) != node;

@@ -72,7 +72,7 @@ impl AllowList {
         entry(ANY).or_else(|| entry(cluster)).map(String::as_str)
     }
 
-    /// The import entries that no other entry covers.
+    /// The import entries, excluding those that a wildcard entry makes redundant.
     pub(crate) fn distinct_imports(&self) -> impl Iterator<Item = &str> {
         self.imports.iter().map(String::as_str).filter(|import| {
             import.split_once('@').and_then(|(name, from)| self.import_of(name, from))
@@ -98,7 +98,8 @@ impl<'h> Via<'h> {
         self.clusters().any(|left| left == cluster)
     }
 
-    /// The header value for a call that leaves `cluster`, or the reason why it may not.
+    /// Returns the header value for a call that leaves `cluster`. Fails if the hop limit is
+    /// reached.
     pub(crate) fn leave(self, cluster: &str) -> Result<Cow<'_, str>, String> {
         match self.clusters().count() {
             0 => Ok(cluster.into()),

@@ -68,7 +68,7 @@ pub(crate) fn imported<'v>(
     sources
 }
 
-/// `Stock` for `Stock@hq`, if the cluster is `hq`.
+/// Strips the `@cluster` suffix: `Stock@hq` becomes `Stock` if `cluster` is `hq`.
 pub(crate) fn service_name<'v>(offered: &'v str, cluster: &str) -> Option<&'v str> {
     offered.strip_suffix(cluster)?.strip_suffix('@')
 }
@@ -130,8 +130,8 @@ pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap
 
 /// Removes methods whose wire id collides with another service in `view`.
 ///
-/// Other clusters choose the method names of imports, and callers of older releases would mistake
-/// the bridge for a provider of that other service.
+/// Other clusters control the method names of imports. After a collision, callers on older releases
+/// would mistake the bridge for a provider of the other service.
 pub(crate) fn remove_colliding_ids(offers: &mut BTreeMap<String, Offer>, view: &View) {
     for (name, offer) in offers {
         offer.methods.retain(|method, _| {

@@ -46,8 +46,8 @@ impl Default for Quota {
 pub(crate) struct Usage {
     calls: Arc<Semaphore>,
     bytes_per_second: f64,
-    /// When all bytes so far would have been sent at the allowed rate. May run up to [`BURST`]
-    /// ahead without causing a wait.
+    /// The theoretical arrival time of GCRA: when all bytes so far would have been sent at the
+    /// allowed rate. It may be up to [`BURST`] in the future without causing a wait.
     used_until: Mutex<Instant>,
 }
 

@@ -28,7 +28,8 @@ use crate::{gzip, response};
 const TIMEOUT_HEADER: &str = "nebula-timeout";
 /// Cap on the client's timeout while the method has no description.
 const MAX_UNDESCRIBED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time within which the next [`MIN_PROGRESS`] bytes of a body, or its remainder, must arrive.
+/// Timeout for receiving the next [`MIN_PROGRESS`] bytes of a body, or the rest of the body if that
+/// is shorter.
 const BODY_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of bytes that count as progress.
 const MIN_PROGRESS: usize = 16 << 10;
@@ -86,8 +87,8 @@ impl ExposedMethod {
             Err(CallFailure::Failed(status, Executed::No)) if status.http() == 400 => status,
             answered => return answered,
         };
-        // The method is newer than the cached description, and may have rejected the call because
-        // it returns a stream.
+        // The method is missing from the cached description. The call may have been rejected
+        // because the method returns a stream, so refresh the description and check.
         let service = self.descriptions.update(&self.service, SCHEMAS_TIMEOUT).await;
         match self.find(service.as_deref()) {
             Some(method) if method.returns_stream => {
@@ -158,7 +159,7 @@ impl AdmittedRequest {
     pub(crate) fn continue_trace(&mut self, parent: &str, state: &str) {
         if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACEPARENT_HEADER).is_none()
         {
-            // If the headers are dropped, the call starts a new trace.
+            // If the trace headers do not fit, the call starts a new trace.
             self.headers.insert_optional(TRACEPARENT_HEADER, parent);
             if !state.is_empty() {
                 self.headers.insert_optional(TRACESTATE_HEADER, state);
@@ -269,8 +270,8 @@ fn check_content_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status>
         let kind = value.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();
         Some(kind == "application/json")
     };
-    // A request without a body needs no content type, unless it has an `Origin`, which browsers
-    // send.
+    // A request without a body needs no content type, unless an `Origin` header shows that it comes
+    // from a browser.
     match headers.get(CONTENT_TYPE).map(is_json) {
         Some(Some(true)) => Ok(()),
         None if is_empty && !headers.contains_key(ORIGIN) => Ok(()),

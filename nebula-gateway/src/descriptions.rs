@@ -78,7 +78,7 @@ impl DescriptionCache {
         let described = timeout(limit, self.node.cluster().describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
         let age = if new.is_some() { MAX_AGE } else { RETRY_DELAY };
-        // The service may just be restarting.
+        // On failure, keep the old description: the service may just be restarting.
         let old = || self.known.lock().get(service).and_then(|known| known.description.clone());
         let description = new.or_else(old);
         self.store(service, description.clone(), Instant::now() + age);

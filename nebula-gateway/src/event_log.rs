@@ -12,7 +12,8 @@ use std::time::SystemTime;
 const MAX_EVENTS: usize = 1024;
 /// Maximum number of keys whose last event is retained.
 const MAX_KEYS: usize = 16_384;
-/// Maximum total size of the events in each of the two lists. One event always fits.
+/// Maximum total size of the events in each of the two lists. A list always keeps its newest event,
+/// however large.
 const MAX_BYTES: usize = 16 << 20;
 
 /// Events with consecutive sequence numbers.

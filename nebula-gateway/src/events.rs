@@ -24,9 +24,10 @@ use crate::response::{CallFailure, unbuffered};
 
 /// The header in which a reconnecting browser sends the id of the last event it received.
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
-/// How long events are still buffered without a client, since the last client may reconnect.
+/// How long a feed keeps buffering events after its last client disconnects, in case that client
+/// reconnects.
 const FEED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// After this many skipped events of other keys, a client is sent its position.
+/// After this many events have been filtered out by key, a client is sent its current position.
 const MAX_SKIPPED_EVENTS: u64 = 256;
 
 /// The feed of one event type, identified by name. All clients share one subscription.
@@ -78,8 +79,8 @@ impl EventFeed {
                 event = events.next() => {
                     // The stream ends when the node stops.
                     let Some(mut event) = event else { break };
-                    // Only the JSON string is sent, and the parsed value takes many times its
-                    // memory.
+                    // Drop the parsed value: only the JSON string is sent, and the value takes many
+                    // times as much memory.
                     event.value = serde_json::Value::Null;
                     let (key, published) = (event.key.to_string(), event.published);
                     running.log.lock().push(&key, published, event.json.len(), event);

@@ -1,5 +1,5 @@
-//! The actor key of a keyed service: a header over HTTP, and a tool argument over MCP, since a
-//! model cannot set headers.
+//! Passes the actor key of a keyed service. HTTP clients send it as a header, and MCP clients as a
+//! tool argument, since a model cannot set headers.
 
 use std::collections::BTreeMap;
 

@@ -246,7 +246,8 @@ pub(crate) async fn respond(
     Ok(unbuffered(response))
 }
 
-/// Puts JSON on one line. Raw newlines cannot occur inside JSON strings, so they are insignificant.
+/// Puts JSON on one line. Replacing raw newlines is safe, because they cannot occur inside JSON
+/// strings.
 fn line(json: &str) -> Bytes {
     let mut line = json.replace(['\n', '\r'], " ");
     line.push('\n');

@@ -26,8 +26,8 @@ async fn publish(node: &Node, item: &str, all: impl IntoIterator<Item = u32>) {
     }
 }
 
-/// Collects items until none arrives for two seconds: the cents of each event, and the counts of
-/// missed events.
+/// Collects items until none arrives for two seconds. `Ok` holds an event's price in cents, and
+/// `Err` a number of missed events.
 async fn received(prices: &mut Subscription<Price>) -> Vec<Result<u32, u64>> {
     let mut all = Vec::new();
     while let Ok(Some(next)) = timeout(2 * SECOND, prices.next()).await {

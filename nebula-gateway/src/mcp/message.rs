@@ -128,7 +128,8 @@ impl<'j> Message<'j> {
         }
         check_header(headers, "mcp-method", Some(&self.method))?;
         if self.method == "tools/call" {
-            // Clients use Base64 here only for characters that no tool name contains.
+            // No Base64 decoding is needed: clients encode this header only for characters that
+            // never occur in a tool name.
             check_header(headers, "mcp-name", self.params.text("name").as_deref())?;
         }
         Ok(ProtocolFamily::Stateless)

@@ -34,7 +34,7 @@ impl EventSchemas {
         let limit = if old.is_some() { DESCRIBE_TIMEOUT } else { SCHEMAS_TIMEOUT };
         let new = timeout(limit, self.node.cluster().describe_event(name)).await.ok().flatten();
         let stale = Instant::now() + if new.is_some() { MAX_AGE } else { RETRY_DELAY };
-        // The publishers may just be restarting.
+        // On failure, keep the old schema: the publishers may just be restarting.
         let schema = new.or(old);
         self.known.lock().insert(name.to_owned(), (schema.clone(), stale));
         schema

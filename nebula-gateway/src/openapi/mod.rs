@@ -134,7 +134,7 @@ fn operations(
 }
 
 /// Moves the response for a method's application error into `components`, so that client generators
-/// name it well.
+/// give its type a readable name.
 fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value>) {
     let id = path_item["post"]["operationId"].as_str().unwrap_or_default();
     let words =

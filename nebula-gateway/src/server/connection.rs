@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 /// Timeout for a request head, from its first byte to its last.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Write timeout: how long a client may stall without reading a pending response.
+/// Write timeout: how long a client may go without reading any of a pending response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags shared between the parts of a connection.
@@ -38,7 +38,7 @@ impl ConnectionFlags {
 pub(super) struct ConnectionStream {
     stream: TcpStream,
     connection: Arc<ConnectionFlags>,
-    /// The last response was sent completely, or there was none.
+    /// Whether the stream was shut down cleanly, with no response left incomplete.
     is_shut_down: bool,
     /// Timer that runs while writes are blocked.
     unread: Option<Pin<Box<tokio::time::Sleep>>>,

@@ -104,8 +104,8 @@ impl<T> Serve<'_, T> {
     /// Sets how long new connections are still served after `stop` resolves, while `/ready` fails.
     /// Defaults to zero.
     ///
-    /// Use this for load balancers that do not try another server when a connection is refused, and
-    /// so need time to notice the shutdown.
+    /// Use this if the load balancer does not fail over when a connection is refused. The delay
+    /// gives it time to notice the shutdown.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
         self
@@ -227,7 +227,8 @@ impl ServerState {
         }
         let kind = response.headers().get(CONTENT_TYPE);
         let has_events = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-        // Clients do not reconnect to an event stream that responds to a `POST`.
+        // Close only `GET` event streams at shutdown, since clients do not reconnect after a
+        // `POST`.
         match has_events && method == Method::GET {
             true => response.map(|events| {
                 Body::from_stream(events.into_data_stream().take_until(self.stops()))

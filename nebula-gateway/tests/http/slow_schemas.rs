@@ -1,4 +1,4 @@
-//! A node whose schema derivation outlasts a call's wait for the schemas.
+//! A node that takes longer to derive its schemas than a call waits for them.
 
 use std::sync::OnceLock;
 use std::time::Duration;

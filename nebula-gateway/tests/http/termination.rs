@@ -163,7 +163,7 @@ async fn check(
     let reached = timeout(Duration::from_secs(1), actor.until(|record| record.has_reached_phase));
     reached.await.map_err(|_| "the call did not reach its phase")?;
     if !matches!(case.end, End::Method(_) | End::Timeout | End::ClientTimeout | End::Idle) {
-        // The items arrive, and the status is sent.
+        // Wait until the items have arrived and the status has been sent.
         sleep(Duration::from_secs(2)).await;
     }
     let deadline = Instant::now() + limit;
