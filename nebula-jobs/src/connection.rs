@@ -52,7 +52,7 @@ where
         let tls = self.clone();
         Box::pin(async move {
             let (client, io) = config.connect(tls).await?;
-            // The next statement reports a failure.
+            // Ignore a connection error here, because the next statement reports it.
             Ok((client, io.map(drop).boxed()))
         })
     }
@@ -194,7 +194,8 @@ impl Connection {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => JobsError::from_statement_error(&error),
             Err(_) => {
-                // A statement blocked on a lock would otherwise keep its server connection.
+                // Cancel the statement: if it is blocked on a lock, it would otherwise tie up its
+                // server connection.
                 let cancel = self.database.transport.cancel(session.client.cancel_token());
                 self.database
                     .node
@@ -204,7 +205,7 @@ impl Connection {
             }
         };
         self.count_error();
-        // After a failover, the former primary is read-only.
+        // Also reconnect on a read-only error: after a failover, the former primary is read-only.
         let is_usable = matches!(&error, JobsError::Refused { code, .. }
             if code != SqlState::READ_ONLY_SQL_TRANSACTION.code());
         if !is_usable {

@@ -43,7 +43,8 @@ pub enum JobsError {
 impl JobsError {
     /// Classifies the error of a statement that was already sent.
     pub(crate) fn from_statement_error(error: &tokio_postgres::Error) -> Self {
-        // A terminated session may have committed first.
+        // Only severity `ERROR` proves that the statement had no effect: a terminated session may
+        // have committed first.
         match error.as_db_error().filter(|db| db.parsed_severity() == Some(Severity::Error)) {
             Some(db) => {
                 Self::Refused { code: db.code().code().into(), message: db.message().into() }

@@ -2,8 +2,9 @@
 //! format.
 //!
 //! `nebula_jobs_format` has one row per applied format. Never edit a released format: add a new
-//! one. A format's `needs` is the oldest format whose programs can still use the table. `needs`
-//! stays the same if the new format only adds columns with defaults and functions with new names.
+//! one. A format's `needs` is the minimum format that a program must support to use the table.
+//! `needs` stays the same if the new format only adds columns with defaults and functions with new
+//! names.
 
 use crate::connection::Connection;
 use crate::error::JobsError;
@@ -71,8 +72,9 @@ async fn read(connection: &Connection) -> Result<Option<Table>, JobsError> {
     }))
 }
 
-/// One transaction in one message, so that nodes that start concurrently are serialized, and a node
-/// that stops halfway holds no lock.
+/// Builds the migration script. It is sent as one message and runs as one transaction, so
+/// concurrent migrations are serialized, and a node that stalls halfway cannot keep holding the
+/// lock.
 fn migration() -> String {
     let mut script = "
         select pg_advisory_xact_lock(1852138101, 1);

@@ -26,8 +26,8 @@ use crate::insert::{Columns, INSERT, NewJob, TransactionId};
 const MAX_BATCH: usize = 256;
 /// A batch accepts no more jobs once it reaches this size.
 const FULL_BATCH_BYTES: usize = 4 << 20;
-/// Maximum number of open transactions to watch. Runners find the jobs of further transactions by
-/// polling.
+/// Maximum number of open transactions to watch. Beyond this limit, runners discover new jobs only
+/// by polling.
 const MAX_WATCHED: usize = 4096;
 /// Initial and maximum interval for polling open transactions.
 const COMMIT_POLL_INTERVALS: (Duration, Duration) =

@@ -50,7 +50,8 @@ pub(crate) async fn change_voters(
     });
     let changed = change.await.unwrap_or(Err(ChangeRefused::NotLeading));
     if changed == Err(ChangeRefused::NotLeading) && !cfg!(mutant = "begun_change_is_refused") {
-        // The next leader may find that the change took effect.
+        // Delay the rejection, so that the caller treats the outcome as unknown: the change may
+        // still take effect under the next leader.
         sleep_until(began + EARLY_REJECTION_WINDOW).await;
     }
     changed
@@ -118,7 +119,7 @@ impl VoterEngine {
         }
         let mut metrics = self.raft.metrics();
         while !added.is_empty() {
-            // A no-op entry shows which learners are live now.
+            // Write a no-op entry: only learners that are live now will replicate it.
             let entry = self.raft.client_write(Vec::new()).await.map_err(refused)?;
             let have_log = |metrics: &RaftMetrics<u64, String>| {
                 let has_log = |id| {
@@ -159,8 +160,8 @@ impl VoterEngine {
         let Some(voters) = membership.get_joint_config().first() else { return Ok(()) };
         let is_changing = membership.get_joint_config().len() > 1;
         if !voters.contains(&self.id) {
-            // This voter is briefly still the leader, but is not a member, or is a member only if
-            // the change completes.
+            // This voter briefly remains the leader, although it has been removed or belongs only
+            // to the new configuration.
             return match is_changing && self.transfer_leadership(|id| voters.contains(&id)).await {
                 true => Err(ChangeRefused::NotLeading),
                 false => Ok(()),

@@ -32,7 +32,7 @@ pub(crate) trait JournalDisk: Send + 'static {
 pub(crate) struct DiskFile {
     path: PathBuf,
     file: File,
-    /// An empty lock file that is locked instead of `file`.
+    /// A separate empty file that is locked instead of `file`.
     lock_beside: Option<File>,
 }
 

@@ -182,8 +182,8 @@ impl VoterEngine {
 
     /// Returns this voter's leader id if it is the leader and may grant locks.
     pub(crate) fn leader(&self) -> Result<LeaderId, NotLeading> {
-        // Cloned because building the error borrows both again, which would deadlock with an update
-        // in between.
+        // Clone both values to release their read locks. `not_leading` borrows them again, which
+        // would deadlock if a writer queued in between.
         let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
         match role {
             VoterRole::Leader(leader) if obstacle.is_none() => Ok(leader),
@@ -220,7 +220,8 @@ impl VoterEngine {
         let is_later = |last: &&VoterInfo| {
             membership.log_id().is_some_and(|own| own.index < last.changed) && self.may_belong(last)
         };
-        // A removed voter receives no further log entries.
+        // Prefer a later membership reported by another voter, because a removed voter receives no
+        // further log entries.
         match self.last_change.lock().as_ref().filter(is_later) {
             Some(last) => last.voters.clone(),
             None => names(&membership),
@@ -246,9 +247,9 @@ impl VoterEngine {
 
     /// Whether all voters support the commands added after 0.1.0-beta.
     ///
-    /// An absent voter is assumed to support the commands if all voters supported them at some
-    /// earlier point. Until that point, running voters that are not members yet also count, because
-    /// they may join.
+    /// Once all voters have supported the commands, an absent voter is assumed to support them too.
+    /// Before that, running voters that are not members yet must also support them, because they
+    /// may join.
     pub(crate) fn all_support_new_commands(&self) -> bool {
         let have_known = self.state.borrow().table.has_new_commands();
         let listed = listed_voters(&self.node);

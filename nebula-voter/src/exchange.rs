@@ -26,7 +26,7 @@ use crate::writer::UnsyncedEntries;
 
 /// The service name under which each voter is listed in the service directory.
 pub(crate) const SERVICE: &str = "nebula.votes";
-/// A voter that rejects a membership change in less than this time has not started the change.
+/// A rejection within this time guarantees that the voter has not started the membership change.
 pub(crate) const EARLY_REJECTION_WINDOW: Duration = Duration::from_millis(500);
 /// Retry delay for an unreachable voter.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -172,11 +172,12 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
     }
     let answer = match request {
         RaftRequest::Append(request) => {
-            // A leader's commit index is complete only once an entry of its own term is committed.
+            // A leader's commit index is up to date only once an entry of its own term is
+            // committed.
             let (term, now) = (request.vote.leader_id.term, Instant::now());
             let agreed = request.leader_commit.filter(|last| last.leader_id.term == term);
             let answer = raft.append_entries(request).await.ok()?;
-            // Otherwise, the sender has been deposed.
+            // `HigherVote` means that the sender has been deposed.
             if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
                 contact.renew();
                 if let Some(last) = agreed {

@@ -129,8 +129,8 @@ async fn describe_others(
 fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
     let infos = others.values().flatten().flatten();
     let older = infos
-        // After a recovery, the surviving voters receive the earlier creation timestamp (`began`)
-        // with the log.
+        // Ignore a group that includes this voter: after a recovery, a survivor learns the earlier
+        // creation timestamp (`began`) only when it receives the log.
         .filter(|info| {
             own.began > info.began && info.began > 0 && !info.voters.contains_key(&own.id)
         })
@@ -148,7 +148,8 @@ fn names(info: &VoterInfo) -> String {
     Vec::from_iter(names).join(", ")
 }
 
-/// Returns the voters by id if this voter must initialize the log, or else what it is waiting for.
+/// Returns the voters by id if this voter must initialize the log. Otherwise, the error says what
+/// this voter is waiting for.
 fn next_step(
     name: &str,
     own: &VoterInfo,

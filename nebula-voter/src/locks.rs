@@ -21,7 +21,7 @@ const MAX_NODE_NAME_BYTES: usize = 255;
 /// Maximum number of free locks per response. They are sampled at random, so that nodes try
 /// different locks.
 const MAX_FREE_LOCKS: usize = 64;
-/// Delay before a long poll for free locks checks again, after an unrelated lock was released.
+/// Delay before rechecking when the release of an unrelated lock wakes a long poll for free locks.
 const FREE_LOCKS_RECHECK_DELAY: Duration = Duration::from_millis(100);
 
 /// The lock service of a voter.

@@ -40,7 +40,8 @@ impl VoterEngine {
         let mut changes = self.raft.server_metrics();
         let mut began = Instant::now();
         loop {
-            // Without heartbeats, the other voters elect a leader whose disk works.
+            // Suspend heartbeats while the disk is slow, so that the other voters elect a leader
+            // whose disk works.
             self.raft.runtime_config().heartbeat(!self.unsynced.is_slow());
             let mut role = self.current_role();
             if let VoterRole::Leader(leader) = role {
@@ -104,8 +105,8 @@ impl VoterEngine {
     /// without knowing the commit index; once this entry is applied, all earlier entries are too.
     async fn start_leading(&self) -> bool {
         let now = time_of_day();
-        // Greater than the fencing tokens issued by voters that have lost all or part of their
-        // files.
+        // The current time exceeds all earlier fencing tokens, even if the voters that issued them
+        // have lost all or part of their files.
         let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
         if !self.write_first(Command::Begin { token }).await {
             return false;

@@ -30,7 +30,7 @@ impl KeptRun {
     fn at(&self, time_of_day: u64, voter: u64, since: Duration, was_new: bool) -> JobRun {
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let passed = match was_new && self.by != voter && !cfg!(mutant = "clock_of_another_voter") {
-            // The clocks of two voters may differ.
+            // Use only the monotonic clock, because wall clocks may be skewed between voters.
             true => since,
             // This voter received the entry late, or its timers were paused while the machine was
             // suspended.
@@ -45,9 +45,9 @@ impl KeptRun {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTimes {
     times: BTreeMap<String, RunTime>,
-    /// A commit index that is not applied yet, and the time at which it was current.
+    /// A commit index that is not applied yet, and when it was observed.
     told: Option<(u64, Instant)>,
-    /// The latest commit index that is applied, and the time at which it was current.
+    /// The latest applied commit index, and when it was observed.
     up_to_date: Option<(u64, Instant)>,
 }
 

@@ -261,7 +261,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
         // A membership change alters the quorum, so it must be durable on every voter.
         let changes_voters =
             entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
-        // Hold the lock until the write order is fixed.
+        // Hold the lock until the write is queued, to preserve write order.
         let mut memory = self.memory.lock();
         let previous = memory.last();
         memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
@@ -298,7 +298,7 @@ impl TableStore {
     async fn store(&self, snapshot: Snapshot<VoterTypes>) -> Result<(), StoreError> {
         let stored = named("snapshot", &(&snapshot.meta, &*snapshot.snapshot))?;
         let written = {
-            // Hold the lock until the write order is fixed.
+            // Hold the lock until the write is queued, to preserve write order.
             let mut last = self.snapshot.lock();
             let is_older =
                 last.as_ref().is_some_and(|last| last.meta.last_log_id > snapshot.meta.last_log_id);

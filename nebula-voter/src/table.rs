@@ -67,8 +67,8 @@ pub(crate) enum Command {
         /// The session.
         session: SessionId,
     },
-    /// Expires a session that a leader has not heard from for too long. Has no effect in a log
-    /// entry of another leader or term, because that leader may have received a renewal.
+    /// Expires a session that a leader has not heard from for too long. A no-op unless the log
+    /// entry was written by `by`, because a leader of another term may have received a renewal.
     Expire {
         /// The session.
         session: SessionId,
@@ -161,8 +161,8 @@ pub(crate) struct LockTable {
     expelled: Vec<u64>,
 }
 
-/// Deserializes a field that older releases do not write and ignore when reading. Such fields must
-/// come last.
+/// Deserializes a field that is unknown to older releases: they omit it when writing, and ignore it
+/// when reading. Such fields must come last.
 fn missing_in_old_tables<'de, T, D>(bytes: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
@@ -219,7 +219,8 @@ impl LockTable {
         self.sessions.clear();
         self.locks.clear();
         self.token = self.token.max(now);
-        // Voters of all releases stop when they encounter an older group.
+        // Backdate this group, because voters of all releases stop when they encounter an older
+        // group.
         self.began = self.began.saturating_sub(1);
     }
 

@@ -24,7 +24,7 @@ const MAX_VOTERS: usize = 7;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for a voter's status response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-/// Timeouts of a membership change: for finding the leader, and (`CHANGE_TIMEOUT`) for all attempts
+/// Timeout for finding the leader during a membership change. `CHANGE_TIMEOUT` limits all attempts
 /// together.
 const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -302,7 +302,7 @@ impl RunningVoter {
     }
 
     async fn change(&self, change: VoterChange) -> Result<(), VoterError> {
-        // The change may remove this voter.
+        // Adopt the leader's view, because the change may have removed this voter.
         if let Some(info) = Voters::of(&self.engine.node).change(change).await? {
             self.engine.learn_voters(&info);
         }

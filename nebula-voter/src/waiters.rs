@@ -25,8 +25,8 @@ pub(crate) enum AwaitedChange {
 pub(crate) struct LockWaiters(Mutex<BTreeMap<AwaitedChange, Vec<oneshot::Sender<()>>>>);
 
 impl LockWaiters {
-    /// Returns a receiver that resolves on the next such change. Check the table after calling this
-    /// and before awaiting.
+    /// Returns a receiver that resolves on the next such change. To avoid a lost wakeup, check the
+    /// table after calling this and before awaiting.
     pub(crate) fn next(&self, change: AwaitedChange) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().entry(change).or_default().push(sender);

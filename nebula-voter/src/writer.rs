@@ -146,10 +146,10 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
 /// `openraft` replicates entries only after they are reported as written, so a lock would wait for
 /// two disk writes in sequence. A leader therefore reports its entries as written immediately.
 ///
-/// In exchange, such an entry must not be seen as committed until it is also durable locally,
-/// either by this voter's lock table ([`wait_for`](Self::wait_for)) or by the other voters
-/// ([`limit`](Self::limit)). If the process crashes, it loses the entry, and must not resume
-/// leadership in the same term, where it would reuse the index for a different entry.
+/// In exchange, neither this voter's lock table ([`wait_for`](Self::wait_for)) nor the other voters
+/// ([`limit`](Self::limit)) may see such an entry as committed until it is also durable locally. If
+/// the process crashes, it loses the entry, and must not resume leadership in the same term, where
+/// it would reuse the index for a different entry.
 #[derive(Debug, Default)]
 pub(crate) struct UnsyncedEntries(watch::Sender<UnsyncedBatches>);
 

@@ -59,7 +59,8 @@ impl Attempt {
         renewals: &mpsc::UnboundedSender<Renewal>,
     ) -> AttemptResult {
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.call), Format::Cbor);
-        // The application's interceptors and metrics recorder run in this task.
+        // Catch panics, because the application's interceptors and metrics recorder run in this
+        // task.
         let made = AssertUnwindSafe(async {
             metrics::taken(queue, self.late);
             match &call {
@@ -134,7 +135,7 @@ impl Attempt {
             match timeout_at(until, renewed).await {
                 Ok(Ok(true)) => (until, next) = (asked + safe_time(timeout), asked + timeout / 2),
                 Ok(Ok(false)) | Err(_) => return,
-                // Database error.
+                // Database error: retry the renewal.
                 Ok(Err(_)) => {}
             }
         }

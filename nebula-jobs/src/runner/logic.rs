@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use nebula::{CallError, Executed};
 
-/// How much longer a lease lasts than the timeout of its call. Half covers the claim statement, and
-/// half the call's transit to its handler.
+/// How much longer a lease lasts than the timeout of its call. Half of the margin covers the claim
+/// statement, and the other half covers the call's transit to its handler.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// Maximum backoff while no node accepts a call.
@@ -97,8 +97,9 @@ impl History {
         self.attempts > self.max_attempts
     }
 
-    /// Returns the backoff before the next attempt, if there is one. `random`, from 0 to 1,
-    /// subtracts up to 25% as jitter, so that jobs that failed together are not retried together.
+    /// Returns the backoff before the next attempt, if there is one. Jitter shortens it by up to
+    /// 25%, scaled by `random` (0 to 1), so that jobs that failed together are not retried
+    /// together.
     pub(crate) fn pause(
         &self,
         outcome: Outcome,
@@ -155,7 +156,8 @@ impl Window {
         self.used += jobs;
     }
 
-    /// Records that the results of `jobs` jobs were stored or dropped, the oldest after `waited`.
+    /// Records that a batch of `jobs` results was stored or dropped. `waited` is the age of its
+    /// oldest result.
     pub(crate) fn ended(&mut self, jobs: usize, waited: Duration) {
         self.used -= jobs;
         let size = if waited <= FAST_STORE_LATENCY { self.size + jobs } else { self.size / 2 };

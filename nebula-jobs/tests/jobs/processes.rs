@@ -77,7 +77,7 @@ async fn run_if_child_process() -> bool {
     let Ok(url) = std::env::var("JOBS_RUNNER_OF") else { return false };
     let (name, journal) = (format!("runner-{}", std::process::id()), Journal::open(Path::new(".")));
     let node = Node::builder(name).realm("jobs").serve(journal).start().await.unwrap();
-    // The enqueuing node is in another cluster, so its events do not arrive.
+    // Poll often: the enqueuing node is in another cluster, so its notifications do not arrive.
     let jobs = Jobs::connect(&node, url).poll_interval(Duration::from_millis(50));
     jobs.await.unwrap().run().await.unwrap();
     Journal::open(Path::new(".")).note("ready", std::process::id(), 0);
@@ -210,7 +210,8 @@ async fn runner_changes_nothing_when_it_resumes_after_a_10_s_freeze() {
     let (site, home) =
         (TestQueue::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
     let home = home.path();
-    // The longest lease that expires within 10 s, so that a busy machine has time to renew it.
+    // Use the longest lease that still expires within the 10 s freeze, so that a busy machine has
+    // time to renew it.
     let mail = MailClient::new(&site.node);
     let id = site.jobs.add(mail.send(1, HOUR).timeout(Duration::from_secs(9))).await.unwrap();
     let mut still = Runner::start(home, &site.url);

@@ -194,8 +194,8 @@ fn request_waits_while_the_node_does_not_reach_any_voter() {
 
 #[test]
 fn lock_is_kept_when_the_voters_were_reached_late() {
-    // A session's lease starts at the first attempt to open it, so little of it is left when the
-    // last attempt succeeds.
+    // A session's lease starts at the first attempt to open it, so the lease has nearly expired
+    // when the last attempt succeeds.
     for late in (0..6).map(|step| Duration::from_millis(3300 + 200 * step)) {
         run(13, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;

@@ -95,7 +95,7 @@ fn singleton_moves_when_its_node_is_drained_and_may_return_when_it_is_resumed() 
             sleep(10 * SECOND).await;
             assert_eq!(client.runner().await.unwrap().0, other.name());
         }
-        // A standby node does not take over.
+        // A drained standby does not take over.
         a.cluster().drain(a.id(), SECOND).await.unwrap();
         cluster.shutdown(&b).await.unwrap();
         assert!(client.runner().timeout(20 * SECOND).await.is_err());

@@ -280,8 +280,8 @@ impl NodeBuilder {
     /// [overload](crate::guide::overload). Enabled by default.
     ///
     /// `false` restores the behaviour of 0.1.0: services have only their fixed limits and FIFO
-    /// queues, calls never spill over from the local node, panics, method errors and rejections do
-    /// not affect load balancing, and all services share one retry budget.
+    /// queues, calls never spill over from the local node, load balancing ignores panics, method
+    /// errors and rejections, and all services share one retry budget.
     ///
     /// ```
     /// let builder = nebula::Node::builder("web").overload_protection(false);
