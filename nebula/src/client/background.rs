@@ -117,7 +117,7 @@ impl CastCounters {
     }
 }
 
-/// Counts one call, whatever its result. Without a node nothing is counted.
+/// Counts one call, regardless of its result. A no-op for a client without a node.
 pub(crate) struct CastCountGuard {
     counts: Option<Arc<CastCounters>>,
     method: CalledMethod,

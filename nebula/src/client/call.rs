@@ -74,10 +74,10 @@ impl<'a, M: Method> Call<'a, M> {
 
     /// Sends the call to the node that `choose` picks from the method's current providers.
     ///
-    /// [`NodeInfo::load`] is current, and includes this node's calls in flight. An unresponsive
-    /// node is found only by [`by_name`](Nodes::by_name), [`get`](Nodes::get),
-    /// [`with_tag`](Nodes::with_tag) or [`matching`](Nodes::matching), if no other node is, or if
-    /// all nodes are unresponsive. A node that was ejected for failed calls reports the highest
+    /// [`NodeInfo::load`] is current, and includes this node's calls in flight. Unless all nodes
+    /// are unresponsive, an unresponsive node is returned only by [`by_name`](Nodes::by_name),
+    /// [`get`](Nodes::get), [`with_tag`](Nodes::with_tag) or [`matching`](Nodes::matching), and
+    /// only if no other node matches. A node that was ejected for failed calls reports the highest
     /// load, CPU and memory usage.
     ///
     /// The closure runs once, so the call cannot fail over: see
@@ -91,9 +91,9 @@ impl<'a, M: Method> Call<'a, M> {
 
     /// Like [`pick`](Self::pick), but the closure may run several times.
     ///
-    /// It first gets the healthy providers. Only if it takes none of them does it also get those
-    /// that are unresponsive or ejected. If the attempt fails and the call may be retried, it picks
-    /// again from the providers that were not tried.
+    /// The closure is first called with the healthy providers. If it picks none, it is called again
+    /// with the unresponsive and ejected providers included. If the attempt fails and the call may
+    /// be retried, the closure picks again from the untried providers.
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -170,7 +170,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Sets the priority of the call. An [overloaded](crate::guide::overload) service rejects calls
-    /// of a lower priority first. Otherwise it has no effect, and nodes up to 0.1.0 ignore it.
+    /// of a lower priority first. Without overload the priority has no effect, and releases up to
+    /// 0.1.0 ignore it.
     ///
     /// The default is the priority of the calling handler, `Low` for a background job, or else
     /// `Normal`. It is sent in the header `nebula-priority`, unless the call's headers are full.

@@ -8,8 +8,9 @@ use crate::cluster::routing::{Score, Share};
 use crate::payload::method::Method;
 
 impl<M: Method, Targets> Call<'_, M, Targets> {
-    /// Prefers the nodes that match the selector. The call goes to another eligible node if those
-    /// are missing, unresponsive, ejected, rejecting calls or [falling behind](crate::guide::overload).
+    /// Prefers the nodes that match the selector. The call goes to another eligible node if the
+    /// preferred nodes are missing, unresponsive, ejected, rejecting calls or [falling
+    /// behind](crate::guide::overload).
     ///
     /// ```
     /// # use nebula::prelude::*;
@@ -25,8 +26,9 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
         self
     }
 
-    /// Sends a fraction of such calls to a group of nodes, such as a canary, and the rest to the
-    /// other nodes. Each side is the fallback of the other, as for [`prefer`](Self::prefer).
+    /// Splits traffic: sends a fraction of the calls to a group of nodes, such as a canary, and the
+    /// rest to the other nodes. Each side is the fallback of the other, as for
+    /// [`prefer`](Self::prefer).
     ///
     /// The side is random, unless the call has a [`share_key`](Self::share_key) or a
     /// [sticky](crate::Policy::sticky) policy.
@@ -46,9 +48,9 @@ impl<M: Method, Targets> Call<'_, M, Targets> {
         self
     }
 
-    /// Makes the side of a [`share`](Self::share) depend on this key, such as a user id. All callers
-    /// put a key on the same side, and it stays in the share when the fraction grows. The key is
-    /// hashed as for [`Policy::sticky`](crate::Policy::sticky).
+    /// Makes the side of a [`share`](Self::share) depend on this key, such as a user id. All
+    /// callers map a given key to the same side, and a key in the share stays there when the
+    /// fraction grows. The key is hashed as for [`Policy::sticky`](crate::Policy::sticky).
     pub fn share_key(mut self, key: impl Hash) -> Self {
         self.spec.options = self.spec.options.share_key(key);
         self

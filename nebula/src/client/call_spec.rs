@@ -45,7 +45,7 @@ pub(crate) struct CallSpec<'a> {
 }
 
 impl<'a> CallSpec<'a> {
-    /// Stores the error of a call that has failed before its first attempt, for operators.
+    /// Records a failure before the first attempt in the node's failed-call log, for operators.
     pub(crate) fn note_failure(&self, error: &CallError) {
         if let Some(own_node) = self.shared.place.node() {
             own_node.failed_calls.note(self.method.names(), error);
@@ -75,7 +75,7 @@ impl<'a> CallSpec<'a> {
         *self.defaults().types.get_or_init(|| payload.types())
     }
 
-    /// Returns the selector of the call, else of the client, else of the attributes.
+    /// Returns the call's selector, falling back to the client's and then to the attributes'.
     pub(crate) fn selector(&self) -> Option<&Selector> {
         self.options.selector().or(self.defaults().selector.as_ref())
     }

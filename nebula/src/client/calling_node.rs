@@ -77,7 +77,7 @@ pub(crate) struct CallingNode {
     pub(crate) stopped: AtomicBool,
 }
 
-/// The defaults of a node, for options that neither the call nor its client nor the attributes set.
+/// Node-wide defaults, used for options not set by the call, its client or the attributes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NodeCallDefaults {
     pub(crate) timeout: Option<Duration>,
@@ -86,8 +86,7 @@ pub(crate) struct NodeCallDefaults {
 }
 
 impl NodeRef {
-    /// The reference for the node that makes calls with `own_node`, or
-    /// [`in_process`](Self::in_process) without one.
+    /// Returns a reference to `own_node`, or [`in_process`](Self::in_process) if it is `None`.
     pub(crate) fn own(own_node: Option<&CallingNode>) -> Self {
         own_node.map_or_else(Self::in_process, CallingNode::node_ref)
     }
@@ -108,7 +107,8 @@ impl CallingNode {
         self.stopped.load(Ordering::SeqCst) || self.follower.is_finished()
     }
 
-    /// The node's current topology. It may change, so load it once if you need it twice.
+    /// The node's current topology. It may change at any time, so load it once for a consistent
+    /// snapshot.
     pub(crate) fn declared(&self) -> Option<Arc<DeclaredTopology>> {
         self.topology.load()
     }
@@ -154,7 +154,7 @@ pub(crate) fn spawn(task: BoxFuture<'static, ()>) {
     drop(tokio::spawn(task));
 }
 
-/// Runs `work`, and enters the runtime of the node whenever it is polled outside of one.
+/// Runs `work`, entering the node's runtime whenever `work` is polled outside a runtime.
 pub(crate) async fn in_runtime<T>(
     node: Option<Arc<CallingNode>>,
     work: impl Future<Output = T>,

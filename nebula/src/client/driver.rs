@@ -1,8 +1,8 @@
 //! Drives a unicast call: makes an attempt on the next candidate, then retries, fails over or
 //! finishes, depending on the result.
 //!
-//! The rule in [`retry`](crate::client::strategy::retry) decides. Dropping the driver cancels the
-//! attempts in flight.
+//! That decision is made in [`retry`](crate::client::strategy::retry). Dropping the driver cancels
+//! the attempts in flight.
 
 mod confirm;
 mod far;
@@ -55,7 +55,7 @@ pub(crate) struct CallDriver {
     running: Option<RunningAttempt>,
     /// The concurrent hedged attempt. Boxed, because few calls have one.
     hedged: Option<Box<RunningAttempt>>,
-    /// The timer after which a slow attempt is hedged; `None` once that was done.
+    /// The timer after which a slow attempt is hedged; `None` once it has fired.
     hedge: Option<Pin<Box<Sleep>>>,
     /// Whether to try the next candidate now.
     starts_next: bool,
@@ -65,7 +65,7 @@ pub(crate) struct CallDriver {
 
 /// The next step of a call with no attempt in flight.
 pub(crate) enum NextStep {
-    /// The reply is in the payload, or there is none.
+    /// The call has finished. On success, the reply is in the payload.
     End(Result<(), CallError>),
     /// Look up the candidates again after this backoff.
     StartOver(Duration),
@@ -114,8 +114,8 @@ impl CallDriver {
         driver
     }
 
-    /// Takes the candidates, or those of them that `pick` chooses, if there is nothing to wait for.
-    /// Returns false if the call must [search](Self::search) for them.
+    /// Adopts the candidates, filtered by `pick`, if they are already known. Returns `false` if the
+    /// call must [search](Self::search) for them.
     pub(crate) fn adopt_known(
         &mut self,
         pick: &mut Option<NodePicker<'_>>,
@@ -218,8 +218,8 @@ impl CallDriver {
         }
     }
 
-    /// Returns the call's retries to the budget, unless the reply is an error. That error may come
-    /// from a failing dependency, whose load must not multiply along a chain of calls.
+    /// Refunds the call's retries to the retry budget, unless the reply is an error. That error may
+    /// come from a failing dependency, whose load must not multiply along a chain of calls.
     #[cold]
     fn refund_retries(&self, payload: &mut dyn CallPayload) {
         if let Some(service) =
@@ -306,7 +306,7 @@ impl CallDriver {
         let (Some(own_node), Some(node)) = (own_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
-        // A node with two paths is as good as two nodes.
+        // A second, relayed path to the same node is also a failover target.
         let has_other = candidates.nodes.len() > 1
             || self.repick.as_ref().is_some_and(|pick| pick.has_others)
             || own_node.mesh.has_relayed_path(&node.id);
@@ -360,13 +360,12 @@ impl CallDriver {
     ) -> Option<NextStep> {
         self.plan.method.explain(&mut error.attempt.outcome);
         if is_input_taken {
-            // Only the handler reads the input.
+            // Only the handler reads the input, so the method must have run.
             error.attempt.executed = Executed::Yes;
         }
         let is_waiting = self.running.is_some() || self.hedged.is_some();
         if !is_waiting || error.term.deadline() > self.plan.term.deadline() {
-            // The deadline that the handler extended, and the extensions that it used, apply to the
-            // next attempt.
+            // The next attempt inherits the extended deadline and the count of extensions used.
             self.plan.term = error.term;
         }
         // The decision of the actor's node is final, because no other node would run the call.
@@ -440,7 +439,7 @@ impl CallDriver {
         (self.candidates, self.order) = (others, Some(order));
     }
 
-    /// Stores the error of a call that has failed, for operators.
+    /// Records a failure in the node's failed-call log, for operators.
     pub(crate) fn note_failure(&self, ended: &Result<(), CallError>) {
         if let (Err(error), Some(own_node)) = (ended, &self.own_node) {
             own_node.failed_calls.note(self.plan.method.names(), error);

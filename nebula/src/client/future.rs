@@ -136,7 +136,7 @@ impl<'a> UnicastState<'a> {
             return self.poll_started(payload, task);
         };
         // Calls that complete immediately may be made in a tight loop, which must not starve other
-        // tasks. Forgetting the guard keeps the coop budget spent.
+        // tasks. The guard is forgotten because dropping it would refund the coop budget.
         std::mem::forget(ready!(poll_proceed(task)));
         match begin(spec, payload, task) {
             ControlFlow::Break(ended) => {
@@ -201,9 +201,9 @@ impl<'a> UnicastState<'a> {
 
 /// Begins a call, and completes it if its handler is local and immediately ready; otherwise returns
 /// the next state. Nothing is merged, cloned or moved until the call turns out to need more polls.
-// `cold_path` here and in the functions that this one calls marks the branches that do not lead
-// straight to a handler. Without it the compiler considers that path, after many branches,
-// unlikely, and does not inline its calls.
+// `cold_path`, here and in the callees, marks every branch off the fast path to the handler.
+// Otherwise the compiler treats the fast path as unlikely, because it lies behind many branches,
+// and does not inline the calls on it.
 #[inline(always)]
 fn begin<'a>(
     spec: &mut CallSpec<'a>,
@@ -259,7 +259,7 @@ fn begin<'a>(
     }
 }
 
-/// Reports a local call that has returned a method error inline.
+/// Reports a method error from a local call that completed inline.
 #[cold]
 #[inline(never)]
 fn report_error(spec: &CallSpec<'_>, start: &CallStart) {
@@ -303,7 +303,7 @@ impl<'a> CallRoute<'a> {
     }
 }
 
-/// Whether this node runs the call if it serves the method, without comparing candidates.
+/// Whether the call can go straight to the local service, without comparing candidates.
 #[inline(always)]
 fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
     let is_plain =

@@ -67,8 +67,8 @@ pub(crate) struct MethodHistory {
 }
 
 impl MethodHistory {
-    /// Returns the encoding that `node` accepts, if it has rejected another. After the node
-    /// restarts, the default encoding is tried again.
+    /// Returns the encoding negotiated with `node`, if the node has rejected the default. After the
+    /// node restarts, the default encoding is tried again.
     #[inline]
     pub(crate) fn encoding(
         &self,

@@ -101,7 +101,7 @@ impl CallSpec<'_> {
         let ClientHome::Node { own_node, local } = &self.shared.place else { return None };
         let mut plan = CallPlan::new(self, CallStart::now(self).0, TypesKey::NeedNames);
         plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
-        // The query is for typed calls, even if the call is made by name.
+        // Match signatures as for a typed call, even if the call is made by name.
         plan.key = self.method.key();
         let declared = own_node.declared();
         let topology = declared.as_deref().map(|own| &*own.topology);

@@ -97,7 +97,7 @@ impl fmt::Write for KeyText {
     }
 }
 
-/// The type parameter of a client whose methods can be called.
+/// Implemented by the typestate of a client that has an actor key, and so can make calls.
 #[diagnostic::on_unimplemented(
     message = "a call to a `keyed` service needs an actor key",
     label = "this client has no key",

@@ -92,7 +92,7 @@ impl CallObservers {
 impl Drop for CallObservers {
     fn drop(&mut self) {
         self.span.record("attempts", self.attempts);
-        // The caller dropped the call.
+        // A missing outcome means that the caller dropped the call.
         let outcome = self.outcome.unwrap_or("dropped");
         self.span.record("outcome", outcome);
         if let Some(intercepted) = self.intercepted.take() {

@@ -143,8 +143,8 @@ impl Options {
     /// service on the local node.
     ///
     /// A service without a version, or with a version that does not have three numbers, is
-    /// excluded. The method's signature must still match the caller's. A majority is still computed
-    /// over nodes of other versions, just as it includes nodes that are down.
+    /// excluded. The method's signature must still match the caller's. Nodes with other versions
+    /// still count towards the size of a majority, just like nodes that are down.
     pub fn version(mut self, requirement: VersionRequirement) -> Self {
         self.extra().version = Some(requirement);
         self
@@ -188,7 +188,7 @@ impl Options {
         self
     }
 
-    /// The routing rules, if there is any.
+    /// The routing rules, if any.
     #[inline]
     pub(crate) fn routing(&self) -> Option<&Routing> {
         Some(&self.extra.as_ref()?.routing).filter(|routing| !routing.is_empty())
@@ -245,7 +245,7 @@ impl Options {
         self.extra.as_deref().map(|extra| &extra.headers)
     }
 
-    /// The value of this header in these options of a call, or else in those of its client.
+    /// Returns the header from the call's options (`self`), falling back to the client's.
     pub(crate) fn header_or<'o>(&'o self, client: &'o Self, key: &str) -> Option<&'o str> {
         [self, client].into_iter().find_map(|options| options.headers()?.headers.get(key))
     }

@@ -169,14 +169,14 @@ impl CallPlan {
         self.history.as_ref().map(|method| &*method.service)
     }
 
-    /// Whether any node could have got this call, so that its result can be compared across nodes.
+    /// Whether the call is not pinned to a node, so that its result can be compared across nodes.
     #[inline]
     pub(crate) fn is_comparable(&self) -> bool {
         !matches!(self.targets, TargetFilter::Node(_))
             && !matches!(self.policy, Policy::Sticky(_) | Policy::Keyed(_))
     }
 
-    /// Whether replies can report the load of the service. A bridge would report that of a node
+    /// Whether replies can report the load of the service. A bridge would report the load of a node
     /// behind it.
     pub(crate) fn gets_load_reports(&self) -> bool {
         self.streams.is_none() && self.bridged_id.is_none()
@@ -277,7 +277,7 @@ impl CallStart {
     /// error if the call must not start: its deadline has passed, it is cancelled, an interceptor
     /// has rejected it, or its headers cannot be sent.
     ///
-    /// The clock is read only here for most calls that stay in this process.
+    /// For most in-process calls, this is the only clock read.
     // Inlined into the function that begins a call, whose instructions are counted in the
     // benchmarks.
     #[inline(always)]

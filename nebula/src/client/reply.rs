@@ -252,7 +252,7 @@ pub(crate) struct ReplyMetadataSlot(Arc<OnceLock<(NodeRef, Headers)>>);
 impl ReplyMetadataSlot {
     /// Stores the reply headers of this node.
     pub(crate) fn put(&self, node: NodeRef, headers: Headers) {
-        // A call has one reply.
+        // A call has only one reply, so the slot cannot already be set.
         let _ = self.0.set((node, headers));
     }
 

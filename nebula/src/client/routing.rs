@@ -15,8 +15,8 @@ use crate::cluster::routing::{Routing, ShareGroup};
 use crate::contract::policy::Policy;
 use crate::contract::sticky_key::{StickyKey, mix};
 
-/// A node's routing rules by service. Names are compared without regard to case, because
-/// environment variables lose it.
+/// A node's routing rules by service. Names are compared case-insensitively, because environment
+/// variable names do not preserve case.
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
     rules: ArcSwap<Vec<(String, Routing)>>,
@@ -57,7 +57,7 @@ impl RoutingTable {
 pub(crate) struct CallRouting {
     service: Box<str>,
     rules: Routing,
-    /// Decides whether the call belongs to the share.
+    /// A key hash or a random number that decides whether the call belongs to the share.
     number: u64,
 }
 
@@ -94,7 +94,7 @@ impl CallRouting {
         Some(Arc::new(Self { service: spec.method.names().0.into(), rules, number }))
     }
 
-    /// The policy among equally preferred candidates. A score replaces the call's own.
+    /// The policy among equally preferred candidates. A score overrides the call's own policy.
     pub(crate) fn policy(&self, policy: Policy) -> Policy {
         if self.rules.score.is_some() { Policy::LeastLoaded } else { policy }
     }
@@ -110,8 +110,8 @@ impl CallRouting {
         }
     }
 
-    /// Returns 0 for a node that meets all rules. Missing the share weighs more than missing the
-    /// preference.
+    /// Returns 0 for a node that meets all rules. Being on the wrong side of the share ranks worse
+    /// than not being preferred.
     fn fallback_level(&self, node: &NodeRecord) -> u8 {
         let is_preferred =
             self.rules.prefer.as_ref().is_none_or(|it| it.matches(&node.name, &node.tags));

@@ -30,7 +30,7 @@ const RETRY_RESERVE: u32 = 1000;
 /// The histories of the services that a node calls.
 #[derive(Debug)]
 pub(crate) struct ServiceHistories {
-    /// By the hash of the name, since a call by name may use any string.
+    /// Keyed by the hash of the service name, since a call by name may use any string.
     by_service: Mutex<BTreeMap<u64, Arc<ServiceHistory>>>,
     /// Without overload protection, all services share this history.
     shared: Option<Arc<ServiceHistory>>,
@@ -186,7 +186,8 @@ impl ServiceHistory {
         })
     }
 
-    /// Stores the answer to a request for the load, before that attempt [ends](Self::end).
+    /// Stores the load report that an attempt requested. Call this before the attempt
+    /// [ends](Self::end).
     pub(crate) fn set_report(&self, node: &NodeId, report: Option<LoadReport>) {
         self.instances.lock().set_report(node, Instant::now(), report);
     }
@@ -201,8 +202,8 @@ impl ServiceHistory {
         self.instances.lock().in_flight(node)
     }
 
-    /// Marks the candidates as suspect that a `pick` closure should avoid: the ejected ones, and a
-    /// failing one whose peers have to be sampled.
+    /// Sets `suspect` on the candidates that a `pick` closure should avoid: ejected instances, and
+    /// a failing instance whose peers must be sampled for comparison.
     pub(crate) fn mark_failing(&self, candidates: &mut [Candidate], now: Instant) {
         self.outliers.mark_ejected(candidates, now, true);
         let mut instances = self.instances.lock();
@@ -230,7 +231,8 @@ impl ServiceHistory {
         }
     }
 
-    /// Whether calls that prefer the local instance must rank it like any other.
+    /// Whether local-first calls must skip the fast path and rank the local instance with the
+    /// others.
     #[inline]
     pub(crate) fn is_local_in_doubt(&self) -> bool {
         self.is_local_in_doubt.load(Relaxed)
@@ -260,7 +262,8 @@ impl ServiceHistory {
         self.begin(own, began, is_comparable, false)
     }
 
-    /// Whether the local instance fails so that calls should rank it.
+    /// Whether the local instance is failing, so that calls should rank it with the other
+    /// instances.
     pub(crate) fn is_local_failing(&self, own: &NodeId, now: Instant) -> bool {
         self.has_failed(own) || self.instances.lock().needs_exploration(own, now)
     }

@@ -15,15 +15,14 @@ use crate::payload::types::TypesKey;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlot;
 
-/// The data that all calls of a handle share.
+/// The state that all calls of a handle share.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientState {
     pub(crate) place: ClientHome,
     pub(crate) options: Options,
-    /// The contract under the name of the called service, if that differs from the contract's own
-    /// name.
+    /// The renamed contract, if the called service's name differs from the contract's own name.
     pub(crate) renamed: Option<&'static ServiceInfo>,
-    /// The context of the handler that makes the calls, if they are made in a task of its own.
+    /// The context of the handler that makes the calls, if it makes them from a separate task.
     pub(crate) within: Option<Context>,
     /// The defaults of each method, by [`CalledMethod::index`].
     methods: Arc<[MethodDefaults]>,
@@ -34,7 +33,7 @@ pub(crate) struct ClientState {
 pub(crate) enum ClientHome {
     /// A service in this process, without a node.
     Alone(Arc<ServedService>),
-    /// A node, and the slot of the service on it, if the node serves it itself.
+    /// A node, and the service's slot on that node, which is filled if the node serves it locally.
     Node { own_node: Arc<CallingNode>, local: Arc<ServiceSlot> },
 }
 
@@ -49,8 +48,8 @@ impl ClientHome {
 }
 
 impl ClientState {
-    /// Creates the data of a client without options for a service with this contract, which may be
-    /// renamed.
+    /// Creates the state of a client with default options. `renamed` is set if the service has a
+    /// different name than the contract `info`.
     pub(crate) fn new(
         info: &'static ServiceInfo,
         place: ClientHome,
@@ -61,18 +60,18 @@ impl ClientState {
         Self { place, options, renamed, within: None, methods }
     }
 
-    /// Returns the same data with other options.
+    /// Returns a copy with different options.
     pub(crate) fn with_options(&self, info: &'static ServiceInfo, options: Options) -> Self {
         let methods = methods(self.renamed.unwrap_or(info), &self.place, &options);
         Self { options, methods, ..self.clone() }
     }
 
-    /// Returns the same data for calls on behalf of the handler with this context.
+    /// Returns a copy for calls on behalf of the handler with this context.
     pub(crate) fn within(&self, cx: Context) -> Self {
         Self { within: Some(cx), ..self.clone() }
     }
 
-    /// Creates the data for calls of one method by name, through a node.
+    /// Creates the state for calling one method by name through `own_node`.
     pub(crate) fn by_name(own_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
         let local = own_node.slots.known(method.names().0).unwrap_or_default();
         let place = ClientHome::Node { own_node: Arc::clone(own_node), local };

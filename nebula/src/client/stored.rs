@@ -142,7 +142,8 @@ impl StoredCall {
         // A stored call starts with an empty bridge path, even if the enclosing call has crossed
         // bridges.
         trace.remove(VIA_HEADER);
-        // It runs in the background, however urgent the call that stores it.
+        // A stored call runs in the background, so it does not inherit the enclosing call's
+        // priority.
         trace.remove(PRIORITY_HEADER);
         let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
         fault.map_or(Ok(()), Err)?;
@@ -190,7 +191,7 @@ impl StoredCall {
         text_of(&self.args)
     }
 
-    /// Boxed, so that callers do not compile the call again.
+    /// Boxed, so that the future is compiled once and not in each calling crate.
     pub(crate) fn make_through<'a>(
         &'a self,
         node: &'a Arc<CallingNode>,
@@ -259,7 +260,7 @@ impl StoredSignature {
     /// Adds or leaves out optional arguments for a method of this process.
     pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
         match self.shorter_keys().position(|key| key == method.key()) {
-            // If such an argument has a value, decoding fails with its name.
+            // If a trailing argument is not `None`, it is kept, and the decoding error names it.
             Some(at) => Ok(leave_out(at + 1, &args).unwrap_or(args)),
             None => complete_args(method, self.key(), CallCodec::Cbor, args)
                 .map_err(|error| error.to_string()),

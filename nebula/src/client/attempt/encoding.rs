@@ -92,7 +92,7 @@ impl NegotiatedEncoding {
             return Ok((Self::Names(None), named));
         };
         match args.encode(payload, self.codec(), keep)? {
-            // `None` takes one byte.
+            // Postcard encodes each `None` as one byte.
             (CallCodec::Postcard, body) => {
                 Ok((self, body.slice(..body.len().saturating_sub(missing))))
             }
@@ -100,7 +100,8 @@ impl NegotiatedEncoding {
         }
     }
 
-    /// Returns the encoding of a body that this codec wrote. It may differ from the requested one.
+    /// Returns the actual encoding of a body written by `codec`, which may differ from the
+    /// requested encoding.
     fn for_body(self, codec: CallCodec) -> Self {
         match (self, codec) {
             (Self::SameTypes(_) | Self::OldRelease(_), CallCodec::Cbor) => Self::Names(None),
@@ -177,8 +178,9 @@ const UNKNOWN_ENCODING_PREFIX: &str = "they are in the form `cbor`";
 /// Checks, before the method runs, that this node can decode a remote node's replies, by decoding
 /// samples into the caller's types.
 ///
-/// Sample replies are requested once from a node with different types, and the local `Deserialize`
-/// decides. Value-dependent differences, such as a new variant, show up only in the real reply.
+/// Sample replies are requested once from a node with different types, and checked with the local
+/// `Deserialize` impl. Value-dependent differences, such as a new variant, show up only in the real
+/// reply.
 ///
 /// # Errors
 ///

@@ -77,7 +77,7 @@ fn consequences(
     use Failure::Rpc;
 
     let waits = asked.waits;
-    // If the method may run again, the call is retried: on another node only, or on any node.
+    // Where the call is retried, provided that the method is safe to run again.
     let other_node =
         RetryFacts { executed, again: false, busy: None, refused: false, waits, lost: false };
     let any_node = RetryFacts { again: true, ..other_node };

@@ -43,7 +43,7 @@ use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
 
-/// The caller of local calls in a gate's fair queue. Remote callers have a part of their node id.
+/// The caller id of local calls in a gate's fair queue. Remote callers use part of their node id.
 const LOCAL_CALLER: u64 = 0;
 
 /// The state from which an attempt resumes.
@@ -333,7 +333,7 @@ impl UnadmittedCall {
         let decision = match self.served.gate(self.position).admit(call) {
             Admission::Admitted(permit) => Ok(permit),
             Admission::Queued(turn) => tokio::select! {
-                // A permit that arrives just as the call expires or is cancelled is too late.
+                // If the permit races with expiry or cancellation, the permit loses.
                 biased;
                 failure = deadline.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
@@ -375,7 +375,7 @@ pub(crate) fn run_inline(
     task: &mut Task<'_>,
 ) -> Result<Headers, LocalStart> {
     // The work of plugins and of the handler belongs to the client span of the call, if it has one.
-    // A handler may need a runtime, which the attempt enters.
+    // A handler may also need a runtime, which only the slow path enters.
     let Some(values) = payload.values().filter(|_| !wanted() && is_in_runtime()) else {
         cold_path();
         return Err(LocalStart::New(None));

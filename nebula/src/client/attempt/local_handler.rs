@@ -49,7 +49,8 @@ pub(super) enum LocalOutcome {
 /// returns.
 pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
-    /// Cancelled when the caller of the handler that makes this call is gone.
+    /// The cancellation token of the handler that makes this call. Fires when that handler's own
+    /// caller is gone.
     pub(super) caller: Option<CancellationToken>,
     pub(super) own_node: Option<Arc<CallingNode>>,
     pub(super) began: Instant,
@@ -78,7 +79,8 @@ impl DeadlineWatch {
         }
     }
 
-    /// Runs a handler until the call expires or is aborted. A simultaneous reply wins.
+    /// Runs a handler until the call expires or is aborted. If the reply races with either, the
+    /// reply wins.
     pub(super) async fn watch(
         self,
         handler: impl Future<Output = LocalOutcome>,
@@ -86,7 +88,7 @@ impl DeadlineWatch {
     ) -> LocalOutcome {
         // A handler that exhausts the task's coop budget on every poll must not starve the
         // deadline. Unlike in `select!`, the handler is polled regardless of the remaining budget:
-        // a handler that was polled inline skips its next poll, which must be this one.
+        // after an inline poll, the handler's next poll is a no-op, and that no-op must happen now.
         let (mut handler, mut over) = (pin!(handler), pin!(unconstrained(self.over())));
         poll_fn(move |task| match handler.as_mut().poll(task) {
             Poll::Pending => {
@@ -166,7 +168,7 @@ struct UploadLimits {
     input: Arc<dyn InputSlot>,
     idle: IdleTimer,
     reply_timeout: Duration,
-    /// Runs once the handler has read all of its input.
+    /// The reply timer, started once the handler has read all of its input.
     reply: Option<Pin<Box<Sleep>>>,
 }
 

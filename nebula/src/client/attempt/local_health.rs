@@ -15,7 +15,8 @@ use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::service::served::ServedService;
 
-/// An attempt on a local instance that is in doubt or has failed, reported when it is dropped.
+/// A local attempt that reports its outcome on drop. Used only if the instance's health is in doubt
+/// or the attempt has failed.
 pub(super) struct TrackedAttempt {
     own_node: Arc<CallingNode>,
     history: Arc<MethodHistory>,
@@ -25,7 +26,8 @@ pub(super) struct TrackedAttempt {
 }
 
 impl TrackedAttempt {
-    /// Tracks a new attempt if the instance is in doubt, and puts it in doubt if it is congested.
+    /// Tracks a new attempt if the instance is in doubt, and marks a congested instance as in
+    /// doubt.
     #[inline]
     pub(super) fn if_in_doubt(
         own_node: Option<&Arc<CallingNode>>,
@@ -64,8 +66,8 @@ impl Drop for TrackedAttempt {
     }
 }
 
-/// Reports an untracked local call of `method` that did not succeed. `call` is its start and its
-/// deadline.
+/// Reports an untracked local call of `method` that did not succeed. `call` holds the start time
+/// and the deadline.
 #[cold]
 pub(crate) fn report_failure(
     own_node: &Arc<CallingNode>,
@@ -92,7 +94,7 @@ fn has_peers(own_node: &CallingNode, method: u64) -> bool {
     own_node.mesh.with_view(|view| view.providers(method).iter().any(|it| it.node != own))
 }
 
-/// Returns what a local failure shows about the instance.
+/// Classifies a local failure for the instance's health tracking.
 pub(super) fn outcome_of(failure: &Failure) -> AttemptOutcome {
     match failure {
         Failure::Rpc(RpcError::Panicked(_)) => AttemptOutcome::Panicked,

@@ -65,8 +65,8 @@ pub(crate) struct AttemptOptions<'t, 'w> {
     pub(crate) can_fail_over: bool,
     /// Shares the deadline extension with other tasks.
     pub(crate) moved: Option<DeadlineExtension>,
-    /// The task that sends the request immediately. If `None`, the request is sent on the first
-    /// poll.
+    /// The polling task's context, needed to send the request immediately. If `None`, the request
+    /// is sent on the first poll.
     pub(crate) task: Option<&'t Context<'w>>,
 }
 
@@ -170,7 +170,7 @@ impl RemoteAttempt {
     pub(crate) fn abandon(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
         let mut term = self.request.term;
         if let Some(deadline) = self.calling.deadline() {
-            // This fails if the handler has not extended the call.
+            // `extend` fails if the handler has not extended the deadline, which is fine.
             let _ = term.extend(deadline.saturating_duration_since(term.deadline()), self.began);
         }
         if term.deadline() <= Instant::now() {
@@ -278,7 +278,7 @@ impl RemoteAttempt {
         Err(self.failed(failure, plan))
     }
 
-    /// Returns what an error of the request means for the call.
+    /// Maps the request's `RpcError` to a `Failure` of the call.
     fn failure(&self, error: RpcError, has_replied: bool) -> Failure {
         match (error, self.request.encoding) {
             (RpcError::RequestTooLarge { limit }, _) if !has_replied => Failure::TooLarge { limit },
@@ -307,7 +307,7 @@ impl RemoteAttempt {
         }
     }
 
-    /// Gives the caller the items that the handler sends.
+    /// Hands the handler's reply stream to the caller.
     fn open_stream(&self, items: Box<ReplyItems>, plan: &CallPlan, payload: &mut dyn CallPayload) {
         let origin = StreamOrigin {
             own_node: Some(Arc::clone(&self.request.own_node)),
@@ -370,7 +370,8 @@ impl RemoteAttempt {
         failed
     }
 
-    /// Reports the end of the attempt to the history of the service. `None` if it was dropped.
+    /// Reports the end of the attempt to the service's history. `outcome` is `None` if the attempt
+    /// was dropped.
     fn report(&mut self, outcome: Option<AttemptOutcome>, deadline: Instant) {
         if let (Some(ticket), Some(history)) = (self.ticket.take(), &self.history) {
             let RemoteRequest { own_node, target, .. } = &self.request;
@@ -382,8 +383,8 @@ impl RemoteAttempt {
         self.report(Some(outcome), self.request.term.deadline());
     }
 
-    /// Adds the duration to the latency estimate of the method. An attempt without a reply counts
-    /// if it was slow; otherwise only the fast attempts would be counted.
+    /// Adds the duration to the latency estimate of the method. An attempt without a reply is
+    /// included if it exceeded the estimate, to avoid a bias towards fast attempts.
     fn measure(&self, has_replied: bool) {
         let Some(history) = &self.history else { return };
         // The clock was read when the reply arrived.

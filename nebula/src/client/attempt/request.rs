@@ -96,8 +96,8 @@ impl RemoteRequest {
     }
 }
 
-/// Returns what a failed request shows about the instance. Only a node that `has_replied` has
-/// rejected the call itself.
+/// Classifies a failed request for the instance's health tracking. `Overloaded` is a rejection by
+/// the remote node only if `has_replied`.
 pub(super) fn outcome_of(error: &RpcError, has_replied: bool) -> AttemptOutcome {
     match error {
         RpcError::Panicked(_) => AttemptOutcome::Panicked,
@@ -108,7 +108,7 @@ pub(super) fn outcome_of(error: &RpcError, has_replied: bool) -> AttemptOutcome 
     }
 }
 
-/// Returns what an error shows about the reliability of the node.
+/// Classifies an error for outlier detection.
 pub(crate) fn verdict(error: &RpcError) -> AttemptVerdict {
     match error {
         RpcError::Overran

@@ -1,5 +1,5 @@
-//! Round-trips the values of local calls through serialization, as for a remote call. Applies if
-//! the node is configured for it, as in builds with debug assertions.
+//! Round-trips the values of local calls through serialization, as for a remote call. This is a
+//! node setting, on by default in builds with debug assertions.
 //!
 //! A local handler otherwise receives its arguments unchanged, including fields that an attribute
 //! such as `#[serde(skip)]` would not send. The round trip exposes that in a service's first test,

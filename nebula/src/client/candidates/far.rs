@@ -26,7 +26,7 @@ pub(crate) fn has_bridges(view: &View) -> bool {
     view.provider_list(BRIDGE_METHOD_ID).is_some()
 }
 
-/// The service with this method and the clusters it is forwarded to, if it is bridged.
+/// Returns the bridged service that has `method`, if any, and the clusters that it forwards to.
 fn bridged_service(record: &NodeRecord, method: u64) -> Option<(&ServiceRecord, &str)> {
     record.services.iter().find_map(|service| {
         let clusters = service.metadata.get(CLUSTERS_METADATA)?;

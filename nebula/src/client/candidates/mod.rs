@@ -101,9 +101,8 @@ impl NoCandidates {
 }
 
 impl Candidates {
-    /// Finds the nodes for a call. Waits for changes until the deadline of the call at most, while
-    /// this node is joining the cluster, while records of nodes are missing, or while a provider
-    /// may appear.
+    /// Finds the nodes for a call. Waits while this node is joining the cluster, node records are
+    /// missing, or a provider may still appear, but never past the call's deadline.
     pub(crate) async fn find(
         own_node: &CallingNode,
         plan: &mut CallPlan,
@@ -303,8 +302,8 @@ impl Candidates {
     }
 }
 
-/// Whether a call may join the calls in flight to this node. With none in flight, the call would
-/// share no packets.
+/// Whether a call may be batched with the calls in flight to `node`. With none in flight, there are
+/// no packets to share.
 fn can_join(own_node: &CallingNode, node: &NodeId) -> bool {
     let peer = own_node.mesh.peer(node);
     peer.in_flight > 0 && !peer.suspect

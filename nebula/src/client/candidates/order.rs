@@ -25,12 +25,12 @@ use crate::contract::policy::Policy;
 use crate::contract::sticky_key::StickyKey;
 use crate::service::served::ServedService;
 
-/// Up to this many nodes, all are compared.
+/// Candidates are sampled only if there are more than this many.
 const SAMPLE_ABOVE: usize = 16;
 /// Added to the round-trip time of a relayed path, so that every directly connected node ranks
 /// closer.
 const RELAYED_PENALTY: Duration = Duration::from_secs(10);
-/// The number of nodes that are compared if there are more.
+/// The number of candidates in the random sample.
 const SAMPLE_SIZE: usize = 8;
 /// The number of responsive nodes that a keyed call tries before it restarts.
 const KEY_CANDIDATES: usize = 3;
@@ -70,7 +70,7 @@ pub(crate) struct CandidateRanking<'a> {
     pub(crate) history: &'a Option<Arc<MethodHistory>>,
     /// A call with routing rules compares all candidates at once.
     pub(crate) routing: Option<&'a CallRouting>,
-    /// Whether to compare the load of whole nodes instead of that of the service.
+    /// Whether to compare per-node load instead of per-service load.
     pub(crate) uses_node_load: bool,
 }
 
@@ -251,7 +251,8 @@ impl CandidateRanking<'_> {
         })
     }
 
-    /// Sorts these indices by the policy. Suspected nodes are left out or come last.
+    /// Sorts these indices by the policy. Suspected nodes come last if `suspects` is set, and are
+    /// omitted otherwise.
     fn order(
         &self,
         places: &[usize],

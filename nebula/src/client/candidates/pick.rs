@@ -26,9 +26,9 @@ pub(crate) enum NodePicker<'a> {
 /// A closure that picks one node, and picks again on failover.
 pub(crate) struct RepeatedPick {
     choose: Box<dyn FnMut(Nodes) -> Option<NodeInfo> + Send>,
-    /// The nodes that it has picked in this round.
+    /// The nodes that the closure has picked in this round.
     pub(crate) tried: Vec<NodeId>,
-    /// Whether the last pick left any candidate.
+    /// Whether untried candidates remain after the last pick.
     pub(crate) has_others: bool,
 }
 
@@ -66,9 +66,9 @@ enum Health {
     Unresponsive,
 }
 
-/// The snapshot for a closure that runs only once, and so cannot be asked about the healthy nodes
-/// first. Ejected nodes stay, because the closure may need one of them, but lose every comparison
-/// of load, CPU or memory. Unresponsive nodes are found only by lookups.
+/// Builds the snapshot for a one-shot closure, which cannot be offered the healthy nodes first.
+/// Ejected nodes stay in the snapshot, because the closure may need one of them, but lose every
+/// comparison of load, CPU or memory. Unresponsive nodes are found only by lookups.
 fn single_snapshot(offers: Vec<Offer>) -> Nodes {
     let (mut listed, mut unresponsive) = (Vec::new(), Vec::new());
     for Offer { info, health } in offers {
@@ -83,7 +83,7 @@ fn single_snapshot(offers: Vec<Offer>) -> Nodes {
 
 impl Candidates {
     /// Runs the pick closure of a multicast call, if any. It sees all candidates, because hiding
-    /// one would lower a majority.
+    /// one would lower the majority threshold.
     pub(crate) fn pick_targets(
         found: Result<Self, NoCandidates>,
         own_node: &CallingNode,

@@ -252,8 +252,7 @@ impl<'a> SameContractServices<'a> {
         describe(served.map(|served| served.info()).filter(same).map(ServiceInfo::service_name))
     }
 
-    /// Describes the services of the node with this record, which does not offer the method with
-    /// this wire id.
+    /// Describes what the node in `record` serves instead of `method` (a wire id).
     pub(crate) fn on_node(&self, record: &NodeRecord, method: u64) -> String {
         if self.own_node.live.has_served(&record.name, method) {
             return "served it earlier, but is not accepting calls to it now".to_owned();

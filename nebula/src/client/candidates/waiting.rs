@@ -25,7 +25,8 @@ const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 /// The maximum number of missing nodes listed in an error.
 const MAX_NAMED: usize = 3;
 
-/// Returns the deadline of a provider wait that started at `began`, if all live nodes are known.
+/// Returns the deadline of a provider wait that started at `began`, assuming that all live nodes
+/// are known.
 fn wait_deadline(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
     match plan.wait {
         ProviderWaitLimit::No => began,
@@ -68,7 +69,8 @@ fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> 
 }
 
 impl NoCandidates {
-    /// Whether the call waits for this condition to clear, if all live nodes are known.
+    /// Whether the call should wait for this condition to clear, assuming that all live nodes are
+    /// known.
     pub(crate) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
         match self {
             Self::Why(_) => wait != ProviderWaitLimit::No,

@@ -40,7 +40,7 @@ pub trait Returns<R> {
         R: 'a;
 }
 
-/// The shape of a value that is not a stream.
+/// The shape of a non-streaming return value.
 pub trait Unary<R>: Converts<R> {
     /// The shape of the converted value.
     type Shape;

@@ -1,4 +1,4 @@
-//! Runs a call's pick closure, and runs it again on failover if it allows that.
+//! Runs a call's pick closure, and runs it again on failover if the closure is repeatable.
 
 use super::CallDriver;
 use crate::client::candidates::order::CandidateOrder;
@@ -8,7 +8,7 @@ use crate::client::plan::TargetFilter;
 use crate::client::strategy::retry::{RetryFacts, may_retry};
 
 impl CallDriver {
-    /// Keeps the candidates that the closure picks, if there is one.
+    /// Narrows the candidates to those that the closure picks. A no-op without a closure.
     #[inline]
     pub(super) fn pick(
         &mut self,

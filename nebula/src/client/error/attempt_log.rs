@@ -12,8 +12,8 @@ pub(crate) const MAX_KEPT: usize = 64;
 /// The attempts behind a failed call, oldest first; empty when nothing was sent.
 ///
 /// One pointer wide, no allocation while empty, at most 64 attempts. `Display` writes one line per
-/// attempt, each preceded by a line break and an indent. Attempts that differ only in their duration
-/// share the line of the first one.
+/// attempt, each preceded by a line break and an indent. Attempts that differ only in their
+/// duration are collapsed into the first such line.
 ///
 /// Two logs are equal if their attempts are equal.
 #[derive(Clone, Default)]

@@ -42,7 +42,7 @@ struct CandidateReportInner {
     joining: ExcludedNodes,
     /// This node has joined although some addresses failed.
     joined: bool,
-    /// This node has never found a peer, which might have been a candidate.
+    /// This node has never found a peer, although a remote node could have served the call.
     alone: bool,
     /// A message that says how long the call waited and which nodes are missing.
     waited: Option<Box<str>>,
@@ -90,8 +90,8 @@ impl CandidateReport {
         self
     }
 
-    /// Suggests the method `name`, which has a similar name. No node is known to have the requested
-    /// one.
+    /// Suggests the method `name`, which has a similar name. No known node serves the requested
+    /// method.
     #[cfg(feature = "json")]
     pub(crate) fn suggestion(mut self, name: &str) -> Self {
         self.0.suggestion = Some(name.into());
@@ -264,8 +264,8 @@ impl ExcludedNodes {
         }
     }
 
-    /// Inserts a node in name order, so that the first names are the ones listed. Eligible nodes
-    /// come before all others.
+    /// Inserts a node in name order, so that truncation keeps the alphabetically first names.
+    /// Eligible nodes come before all others.
     fn add_by_name(&mut self, name: &str, reason: &str) {
         let place = (reason != ELIGIBLE_LABEL, name);
         let before =

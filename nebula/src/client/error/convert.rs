@@ -31,12 +31,12 @@ impl<E> CallError<E> {
 }
 
 impl CallError {
-    /// Finds the failure of a call in the error that a `transparent` client returned: an
+    /// Finds the `CallError` inside an error returned by a `transparent` client: an
     /// `anyhow::Error`, `eyre::Report`, boxed error, `io::Error` or [`nebula::Error`](Error), with
     /// any context around it.
     ///
-    /// Returns `None` for an application error, which means that the method ran. That includes the
-    /// failure of a nested call made by the handler, because only its message is forwarded.
+    /// Returns `None` for an application error, which means that the method ran. A failed nested
+    /// call in the handler is also an application error, because only its message is forwarded.
     ///
     /// Your own error type must return the `CallError` as its `source()`, which thiserror's
     /// `#[error(transparent)]` does not do.
@@ -55,7 +55,8 @@ impl CallError {
     }
 }
 
-/// The next error of a chain. `io::Error` and [`Error`] do not return what they wrap as their source.
+/// The next error of a chain. `io::Error` and [`Error`] do not expose the wrapped error through
+/// `source()`.
 fn inner<'e>(
     error: &'e (dyn std::error::Error + 'static),
 ) -> Option<&'e (dyn std::error::Error + 'static)> {

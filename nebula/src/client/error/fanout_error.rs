@@ -36,16 +36,16 @@ pub enum QuorumError<T, E = Infallible> {
     /// not declare. Rejected before any call, so nothing ran.
     NoTarget(CandidateReport),
     /// A [`majority`](crate::call::majority) was requested among nodes with different topologies.
-    /// Rejected before any call, so nothing ran, because two such majorities need not overlap.
-    /// `Display` names the hashes.
+    /// Rejected before any call, so nothing ran, because majorities computed from different
+    /// topologies need not overlap. `Display` names the hashes.
     ///
     /// During a rolling topology change, quorums fail with this error until all voters have the
     /// same topology.
     TopologyMismatch {
         /// This node's topology, if it has one.
         ours: Option<TopologyHash>,
-        /// The targets with another topology, by name; if this node has none, all targets that have
-        /// one.
+        /// The targets with a different topology, sorted by name. If this node has no topology,
+        /// this lists every target that has one.
         theirs: Vec<(NodeRef, TopologyHash)>,
     },
     /// Too many nodes failed for the rest to form a quorum. Some may have run the method: see their

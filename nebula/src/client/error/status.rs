@@ -49,8 +49,8 @@ impl IntoStatus for NoTarget {
     }
 }
 
-/// The status of the application error if every node that was called and awaited returned one with
-/// the same code; otherwise `service_not_available`.
+/// The application error's status if all nodes, except cancelled stragglers, returned application
+/// errors with the same code; otherwise `service_not_available`.
 impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_first(self) {
@@ -67,9 +67,9 @@ impl<T, E: IntoStatus + Display> IntoStatus for FirstError<T, E> {
     }
 }
 
-/// The status of the application error if every node that was called and awaited returned one with
-/// the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is an internal
-/// error.
+/// The application error's status if all nodes, except cancelled stragglers, returned application
+/// errors with the same code; otherwise `timeout` or `service_not_available`. A quorum of 0 is an
+/// internal error.
 impl<T, E: IntoStatus + Display> IntoStatus for QuorumError<T, E> {
     fn status(&self) -> Status {
         match unanimous_of_quorum(self) {
@@ -111,7 +111,7 @@ impl From<NoTarget> for Status {
     }
 }
 
-/// Returns the status of an error with the default message.
+/// Maps an error to a status that carries the code's default message.
 fn call_status<E>(error: &CallError<E>) -> Status {
     let internal = |code: &'static str| Status::new(code, 500, "").internal();
     let status = match error {

@@ -1,5 +1,5 @@
-//! Detects quorum members that use different topologies, because two such majorities need not
-//! overlap.
+//! Detects quorum members that use different topologies, because majorities computed from different
+//! topologies need not overlap.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -28,7 +28,7 @@ where
     M::Shape: SentToMany,
 {
     /// Sends the call to every target, and returns as soon as enough nodes have returned equal
-    /// values, or that has become impossible. Either way, the result lists who answered what.
+    /// values, or that has become impossible. Either way, the result lists each node's answer.
     ///
     /// The threshold works as for [`quorum`](Self::quorum). If it is half of the nodes or less,
     /// the first value that reaches it wins. Errors never agree, not even equal ones.
@@ -52,8 +52,8 @@ where
         Agreed::new(self.unsent().multicast(), equal, PartialEq::eq)
     }
 
-    /// Like [`agreed`](Self::agreed), but compares a key of each value, such as its version. A
-    /// value on which `key` panics equals no other.
+    /// Like [`agreed`](Self::agreed), but compares a key of each value, such as its version. If
+    /// `key` panics on a value, that value compares unequal to all others.
     pub fn agreed_by<K: PartialEq>(
         self,
         equal: impl Threshold<Targets>,

@@ -41,8 +41,8 @@ impl<'a, M: Method> All<'a, M> {
     /// The next node is called as soon as one finishes. The call's timeout applies to each node,
     /// from when that node is called. A node that timed out may still be running the method.
     ///
-    /// The targets are those at the start: a node that joins later is not called, and a node that
-    /// leaves or drains before its turn counts as a failure.
+    /// The targets are fixed when the call starts: a node that joins later is not called, and a
+    /// node that leaves or drains before its turn counts as a failure.
     ///
     /// ```
     /// # use nebula::prelude::*;

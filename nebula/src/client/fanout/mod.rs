@@ -84,7 +84,7 @@ pub(crate) struct FanoutCall {
 
 impl FanoutCall {
     /// Passes the next results to the machine. Returns whether the call continues.
-    // The predicate need not be `Sync`, so the judge is borrowed mutably over the await.
+    // The predicate need not be `Sync`, so `judge` is borrowed mutably to keep the future `Send`.
     async fn step<T, E>(
         &mut self,
         machine: &mut FanoutMachine<T, E>,
@@ -186,7 +186,7 @@ impl FanoutCall {
         if dropped || self.deadlines.next().is_none() {
             return;
         }
-        // Each attempt expires at its own deadline; the latest possible deadline is a safeguard.
+        // Each attempt expires at its own deadline, so this timeout is only a backstop.
         let rest = timeout_at(self.latest, self.results.for_each(|_| std::future::ready(())));
         let rest = async move { rest.await.unwrap_or_default() };
         match &self.own_node {

@@ -1,4 +1,5 @@
-//! The endings of a multicast call, whatever the source of its targets and arguments.
+//! The terminal methods of a multicast call (`all`, `first`, `quorum` and so on), independent of
+//! where its targets and arguments come from.
 
 use std::fmt;
 use std::sync::Arc;
@@ -49,7 +50,7 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     }
 
     /// Counts only values for which `success` returns true. Failures never count, and neither does
-    /// a value on which `success` panics. [`all`](Self::all) ignores it.
+    /// a value on which `success` panics. [`all`](Self::all) ignores the predicate.
     pub fn success(self, success: impl Fn(&T) -> bool + Send + 'a) -> Self {
         self.with_success(Some(Box::new(success)))
     }
@@ -89,8 +90,8 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
         })
     }
 
-    /// Returns as soon as enough nodes have succeeded. For a scatter, both majorities count the
-    /// listed nodes.
+    /// Returns as soon as enough nodes have succeeded. For a scatter, `majority` and
+    /// `available_majority` are both computed over the listed nodes.
     ///
     /// # Errors
     ///

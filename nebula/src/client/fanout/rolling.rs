@@ -143,7 +143,7 @@ impl<T, E> RollingCall<'_, T, E> {
         let (own_node, has_stopped) = (self.prepared.call.own_node.clone(), self.has_stopped());
         let Self { prepared, spans, batch, in_flight, next, .. } = self;
         let ended = async {
-            // A result that has arrived may stop the call, so it comes before any new attempt.
+            // A ready result may stop the call, so check for one before starting new attempts.
             if let Some(Some(ended)) = in_flight.next().now_or_never() {
                 return Some(ended);
             }

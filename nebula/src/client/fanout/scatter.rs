@@ -1,4 +1,4 @@
-//! Scatter and gather: one method on many nodes, with other arguments for each.
+//! Scatter-gather: calls one method on many nodes, with different arguments for each.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +17,10 @@ use crate::payload::values::CallValues;
 
 /// Calls each of `nodes` with its own arguments, and gathers the replies like any multicast call.
 ///
-/// `call` runs once per node, immediately and in order, and its call is sent to exactly that node,
-/// with its own options. A node that is listed twice is called once. A node that is gone, or does
-/// not serve the method, gets an entry with an error, so a missing shard is never overlooked.
+/// `call` runs once per node, immediately and in order, and the call that it returns is sent to
+/// exactly that node, with its own options. A node that is listed twice is called once. A node that
+/// is gone, or does not serve the method, gets an entry with an error, so a missing shard is never
+/// overlooked.
 ///
 /// ```
 /// use nebula::prelude::*;

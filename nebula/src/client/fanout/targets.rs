@@ -33,7 +33,8 @@ use crate::payload::values::CallPayload;
 /// A multicast call whose targets are known, and that has sent nothing yet.
 pub(crate) struct PreparedCall {
     pub(super) call: FanoutCall,
-    /// One request for all targets, or one for each. An error is the result of its targets.
+    /// Either one request shared by all targets, or one per target. An `Err` becomes the result of
+    /// the targets that it covers.
     requests: Vec<Result<Request, CallError>>,
     pub(super) spans: Vec<CallObservers>,
 }
@@ -49,8 +50,8 @@ struct Request {
 }
 
 impl PreparedCall {
-    /// Runs the interceptors, and finds the targets of a call of this `kind`. For a `quorum`, those
-    /// are only the nodes that count in the vote.
+    /// Runs the interceptors, and finds the targets of a call of this `kind`. For a `quorum`, only
+    /// voters are targets.
     pub(crate) async fn new(
         mut spec: CallSpec<'_>,
         mut payload: Box<dyn CallPayload>,
@@ -74,7 +75,7 @@ impl PreparedCall {
         self
     }
 
-    /// Combines calls that each target the one node beside it.
+    /// Merges single-target calls, each paired with its target node, into one call.
     pub(super) fn merge(parts: Vec<(NodeRef, Self)>, why: CandidateReport) -> Self {
         let stragglers = parts.first().map_or(Stragglers::Finish, |(_, it)| it.call.stragglers);
         let why =
@@ -103,7 +104,7 @@ impl PreparedCall {
         FanoutCall { deadlines: OpenDeadlines(deadlines), results: results.boxed(), ..self.call }
     }
 
-    /// Starts the attempt on one target, with the whole timeout of the call from now on.
+    /// Starts the attempt on one target, with the call's full timeout measured from now.
     pub(super) fn start_with_full_timeout(&mut self, index: usize) -> AttemptFuture {
         self.start(index, true).0
     }
@@ -156,8 +157,8 @@ impl PreparedCall {
 type AttemptFuture = BoxFuture<'static, FanoutAttemptResult>;
 
 impl FanoutCall {
-    /// Finds the call's targets; for a `vote`, only the nodes that count in the vote. Also returns
-    /// the plan, or the error if the call must not begin.
+    /// Finds the call's targets; if `vote` is set, only the voters. Also returns the plan, or the
+    /// error if the call must not begin.
     async fn find(
         mut spec: CallSpec<'_>,
         types: TypesKey,
@@ -176,7 +177,8 @@ impl FanoutCall {
             }
             ClientHome::Node { own_node, local } => {
                 plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
-                // The check, the targets and the configured number must use the same topology.
+                // The selector check, the targets and the configured node count must all use the
+                // same topology snapshot.
                 plan.topology = plan.topology.or_else(|| own_node.declared());
                 let found = match &may_begin {
                     Ok(()) => Candidates::find(own_node, &mut plan, WaitUntil::AllCandidates).await,

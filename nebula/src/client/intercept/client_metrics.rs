@@ -56,7 +56,7 @@ struct DurationSeries {
 }
 
 impl ClientMetrics {
-    /// Creates the interceptor for the recorder that is installed now.
+    /// Creates the interceptor for the currently installed recorder.
     pub fn new() -> Self {
         describe_histogram!(NAME, Unit::Seconds, "duration of this node's outgoing calls");
         Self { methods: RwLock::default() }

@@ -1,7 +1,7 @@
 //! Calls by name, with JSON arguments and results, for tools that do not know the types.
 //!
 //! These calls work like those of a generated client. The target node decodes the arguments into
-//! its own types for the method, whatever its signature is there.
+//! its own types for the method, regardless of the method's signature on that node.
 
 mod multicast;
 mod nearest;
@@ -203,7 +203,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         }
     }
 
-    /// Checks whether the arguments and the method can be called by name.
+    /// Checks that the arguments are well-formed and that the method can be called by name.
     fn check(&self, request: RawRequest) -> Result<(), CallError<V>> {
         if !self.is_complete {
             let advice = "the arguments must be a JSON array with one value per argument, as in \
@@ -294,7 +294,7 @@ impl<V: Wire> fmt::Debug for RawCall<'_, V> {
 struct JsonPayload<V: Wire> {
     args: Option<V>,
     reply: Option<Result<V, V>>,
-    /// The stream that the method has opened, if it has.
+    /// The stream that the method has opened, if any.
     stream: Option<OpenedStream>,
     /// The description of the service, if the node has sent it.
     description: Option<ServiceDescription>,

@@ -12,8 +12,8 @@ use crate::client::calling_node::CallingNode;
 /// The known method names, by service name.
 type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns a known name that differs by at most two letters: a method name, or a service name if
-/// the service is unknown.
+/// Returns the closest known name within edit distance 2: a method name, or a service name if the
+/// service is unknown.
 pub(super) fn nearest(own_node: &CallingNode, service: &str, method: &str) -> Option<String> {
     let mut known = KnownMethodNames::new();
     for info in own_node.contracts.all() {

@@ -161,7 +161,7 @@ pub(super) struct Attempt {
     pub(super) began: Time,
     /// The deadline in the request.
     pub(super) term: DeadlineBudget,
-    /// The lease at the server after the request has arrived, if the deadline can be extended.
+    /// The server-side lease. Set when the request arrives, if the deadline can be extended.
     pub(super) lease: Option<ServerLease>,
     /// Whether the attempt is still pending at the caller.
     pub(super) open: bool,

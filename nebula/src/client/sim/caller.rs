@@ -19,7 +19,7 @@ const LOAD_TTL: Time = 2 * SECOND;
 pub(super) struct KnownServer {
     /// Open attempts of this caller on the server.
     pub(super) in_flight: usize,
-    /// The last reported load of other callers, and its time.
+    /// The last reported load from other callers, and when it was reported.
     pub(super) foreign: Option<(u32, Time)>,
     /// The round-trip time, after it was measured.
     pub(super) trip: Option<Time>,

@@ -1,4 +1,4 @@
-//! Simulates the multicast calls of `client::driver`, and checks them against an independent tally
+//! Simulates the multicast calls of `client::fanout`, and checks them against an independent tally
 //! of the responses.
 
 use std::collections::BTreeMap;

@@ -55,7 +55,7 @@ pub(super) fn may_run(all: &Cluster, call: usize) -> Result<(), String> {
     if twice && !one.idempotent {
         return Err(format!("call {call} ran on {ran:?}, but must not run twice"));
     }
-    // A method that was reported as not executed must never run.
+    // A call that was reported as not executed must never run.
     if one.outcome.is_some_and(|outcome| outcome.executed == Executed::No) {
         return Err(format!("call {call} ran on {ran:?} after reporting `did not run`"));
     }

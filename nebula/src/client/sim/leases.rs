@@ -81,7 +81,7 @@ impl Cluster {
         }
     }
 
-    /// Ends an attempt whose lease has expired, unless it was extended.
+    /// Handles a lease timer: ends the attempt, unless the lease was extended in the meantime.
     pub(super) fn expires(&mut self, attempt: usize, life: u64) -> Result<(), String> {
         let server = self.server_of(attempt);
         let waits = server.waiting.iter().any(|(waiting, _)| *waiting == attempt);

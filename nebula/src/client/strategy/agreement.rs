@@ -18,7 +18,7 @@ use crate::error::Error;
 /// The maximum number of groups, and of nodes per group, in a one-line message.
 const MAX_NAMED: usize = 3;
 
-/// Who answered what in a call that needs [equal values](crate::Call::agreed).
+/// Each node's answer in a call that needs [equal values](crate::Call::agreed).
 #[derive(Clone, Debug)]
 pub struct Answers<T, E = Infallible> {
     groups: Vec<Vec<Reply<T>>>,
@@ -54,7 +54,7 @@ impl<T, E> Agreement<T, E> {
         &self.agreeing()[0].value
     }
 
-    /// Like [`value`](Self::value), by value.
+    /// Like [`value`](Self::value), but consumes `self`.
     pub fn into_value(mut self) -> T {
         self.0.groups.swap_remove(0).swap_remove(0).value
     }
@@ -69,8 +69,8 @@ impl<T, E> Agreement<T, E> {
         self.0.groups.iter().skip(1).flatten()
     }
 
-    /// All targets that are not known to have the agreed value, which are those to repair: they
-    /// dissented, failed, or had not replied yet.
+    /// The targets to repair, because they are not known to have the agreed value: they dissented,
+    /// failed, or had not replied yet.
     pub fn unconfirmed(&self) -> impl Iterator<Item = &NodeRef> {
         let failed = self.0.failures.iter().map(|entry| &entry.node);
         self.dissenting().map(|reply| &reply.node).chain(failed)
@@ -164,7 +164,8 @@ impl<T, E> AgreementMachine<T, E> {
         }
     }
 
-    /// Adds the result of a target, with whether it counts. Only its first result is used.
+    /// Adds a target's result, paired with whether it counts as a success. Later results from the
+    /// same target are ignored.
     pub(crate) fn add(
         &mut self,
         index: usize,

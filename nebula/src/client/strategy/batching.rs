@@ -2,8 +2,8 @@
 //!
 //! A call that shares its packets with fifteen others takes a fraction of the CPU time of a call
 //! sent alone. But the node runs a batch sequentially while other nodes are idle, so only calls of
-//! fast methods are batched. To find those, the caller periodically requests the method's run time
-//! from the node.
+//! fast methods are batched. To identify fast methods, the caller periodically requests the
+//! method's run time from the node.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;

@@ -198,8 +198,8 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
-    /// Returns the votes of a quorum, or else [the entries](Self::into_replies): as `Deadline` if
-    /// the nodes that timed out could have completed the quorum.
+    /// Returns the votes of a quorum, or else an error with [the entries](Self::into_replies). The
+    /// error is `Deadline` if the nodes that timed out could have completed the quorum.
     pub(crate) fn into_votes(
         self,
         elapsed: Duration,

@@ -13,9 +13,9 @@
 //!
 //! Failover to another node is immediate. A new round over the same nodes uses exponential backoff
 //! with full jitter (up to 10 ms, 20 ms and so on, capped at 500 ms), plus the delay that an
-//! overloaded node among them requested. A call with too little time left for that fails with its
-//! last error. So does a call that every node rejected as overloaded, because its caller should
-//! learn that immediately.
+//! overloaded node among them requested. A call whose backoff would pass its deadline fails with
+//! its last error. A call that every node rejected as overloaded also fails fast, so that its
+//! caller sees the overload immediately.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -87,7 +87,7 @@ pub(crate) struct FailoverMachine {
     lacks_budget: bool,
     /// The number of nodes that were lost while they may have run the call.
     lost: u32,
-    /// The retries that were taken from the budget, without hedged attempts.
+    /// The retries charged to the budget, excluding hedges.
     charged: u32,
 }
 
@@ -120,7 +120,7 @@ impl FailoverMachine {
         self.lacks_budget
     }
 
-    /// The number of retries that were taken from the budget, without hedged attempts.
+    /// The number of retries charged to the budget, excluding hedges.
     pub(crate) fn charged(&self) -> u32 {
         self.charged
     }
@@ -146,7 +146,7 @@ impl FailoverMachine {
         self.left > 0
     }
 
-    /// Takes the next candidate, and a retry from the budget, while another attempt is in flight.
+    /// Reserves the next candidate for a hedged attempt, and charges one retry to the budget.
     /// Returns false if no candidate is left, or a limit is reached.
     pub(crate) fn hedge(&mut self, budget: &RetryBudget) -> bool {
         let granted = || budget.withdraw() || cfg!(mutant = "hedge_is_free");
@@ -159,7 +159,7 @@ impl FailoverMachine {
         fine
     }
 
-    /// Records a failed attempt, whatever the next step.
+    /// Records a failed attempt, without deciding the next step.
     pub(crate) fn note(&mut self, failed: RetryFacts) {
         self.again |= failed.again;
         self.lost += u32::from(failed.lost);
@@ -283,12 +283,13 @@ impl RetryBudget {
         Self { tokens: AtomicU32::new(cap), deposit: permille.min(TOKEN), cap }
     }
 
-    /// Adds the share of a call that makes its first attempt.
+    /// Deposits a call's fraction of a token. Called once per call, on its first attempt.
     pub(crate) fn deposit(&self) {
         self.add(self.deposit);
     }
 
-    /// Returns the retries of a call that has succeeded. They put no load on a failing service.
+    /// Refunds the retries of a call that has succeeded, since they put no load on a failing
+    /// service.
     pub(crate) fn refund(&self, retries: u32) {
         self.add(retries.saturating_mul(TOKEN));
     }
@@ -300,7 +301,7 @@ impl RetryBudget {
         let _ = self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 
-    /// Takes one retry. Returns false if there is none.
+    /// Takes one retry. Returns false if the budget is exhausted.
     pub(crate) fn withdraw(&self) -> bool {
         let take = |tokens: u32| match tokens.checked_sub(TOKEN) {
             None if cfg!(mutant = "retry_budget_is_endless") => Some(0),

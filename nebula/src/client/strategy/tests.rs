@@ -13,8 +13,8 @@ use crate::client::error::attempt_log::AttemptLog;
 pub(crate) enum NodeResult {
     /// A value that the predicate accepts.
     Success,
-    /// A failure. For nodes with an even index it is a value that the predicate rejects, for the
-    /// others a failed call for which the predicate wrongly returns true.
+    /// A failure. For nodes with an even index it is a value that the predicate rejects, and for
+    /// the others it is a failed call for which the predicate wrongly returns true.
     Failure,
     /// No reply before the deadline.
     Nothing,

@@ -6,8 +6,8 @@
 /// More than half of the *configured* nodes, live or not.
 ///
 /// With a [`Topology`](crate::Topology), the configured nodes are the declared nodes whose declared
-/// tags match the selector. A live node that the topology does not declare, or not with these tags,
-/// is not called.
+/// tags match the selector. A live node is not called unless the topology declares it with matching
+/// tags.
 ///
 /// Any two majorities then overlap, even across a partition, provided that no two live processes
 /// have the same declared name. An orchestrator that starts a second `a` while the first is only
@@ -15,14 +15,13 @@
 /// [`identity`](crate::NodeBuilder::identity), and never start a replica twice.
 ///
 /// If this node and the targets do not all have the same topology (ignoring nodes without one), two
-/// majorities might not overlap. As far as this node knows the other nodes' topologies, it then
-/// rejects the quorum with
+/// majorities might not overlap. If this node knows of such a mismatch, it rejects the quorum with
 /// [`QuorumError::TopologyMismatch`](crate::call::QuorumError::TopologyMismatch). This also happens
 /// briefly during a rolling topology change, until all voters agree. [`at_least`] and
 /// [`available_majority`] are not rejected.
 ///
-/// Without a topology, the configured nodes are the nodes, by name, that *this node* has seen
-/// serving the method and matching the selector, and that have not left gracefully since. Nodes
+/// Without a topology, the configured nodes are the matching nodes that *this node* has seen
+/// serving the method, minus those that have since left gracefully. Each name counts once. Nodes
 /// that have seen different parts of the cluster count differently, so only a topology guarantees
 /// that two majorities overlap. A node computes a majority only once it has joined its cluster and
 /// knows the services of every live node. It waits two seconds for that, and then rejects the
@@ -39,7 +38,7 @@ pub const fn available_majority() -> AvailableMajority {
     AvailableMajority(())
 }
 
-/// At least `successes` nodes, whatever the number of nodes.
+/// At least `successes` nodes, regardless of the number of targets.
 ///
 /// A quorum of 0 would prove nothing, so it is rejected before any call, as
 /// [`QuorumError::Unreachable`](crate::call::QuorumError::Unreachable) with `required: 0`.

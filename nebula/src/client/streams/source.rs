@@ -167,8 +167,8 @@ fn poll_handler<F: ItemFormat>(
             return Poll::Ready(Ok(Some(item)));
         }
         if let MaybeDone::Done(ended) = handler {
-            // Remaining items come before the end of the stream. They may still be pending if the
-            // task has to yield.
+            // Remaining items come before the end of the stream. They may still be `Pending` if the
+            // task's coop budget is exhausted.
             ready!(item);
             return Poll::Ready(std::mem::replace(ended, Ok(())).map(|()| None));
         }

@@ -127,8 +127,8 @@ impl<T, E> fmt::Debug for Streaming<T, E> {
     }
 }
 
-/// The shape of a stream (`false`), or of a `Result` with one (`true`). Its items have the type `R` and
-/// the shape `S`. `C` is the [`ErrorCodec`] of the `Result`.
+/// The shape of a stream or, if `RESULT` is true, of a `Result` containing a stream. Its items have
+/// the type `R` and the shape `S`. `C` is the [`ErrorCodec`] of the `Result`.
 pub struct StreamShape<const RESULT: bool, S, R, C = PlainError>(PhantomData<fn(S, R, C)>);
 
 impl<const RESULT: bool, S, R, C> fmt::Debug for StreamShape<RESULT, S, R, C> {

@@ -136,7 +136,7 @@ fn poll_send(
         let is_full = buffer.is_full();
         ready!(writer.poll_flush(buffer, task)).map_err(|_| UploadError::Stopped)?;
         if !is_full {
-            // The next item may never come.
+            // The next item may never arrive, so also watch for the handler to stop reading.
             return writer.poll_done(task).map(|_| Err(UploadError::Stopped));
         }
     }

@@ -15,8 +15,9 @@ use crate::contract::policy::Policy;
 const FAULT_START: Time = SECOND;
 const FAULT_DURATION: Time = 5 * SECOND;
 const FAULT_END: Time = FAULT_START + FAULT_DURATION;
-/// The longest ejection after the fault. Each ejection lasts twice as long as the one before, ± 10
-/// %, so it is not longer than the time since the fault began plus the first ejection.
+/// The longest ejection after the fault. Ejections back off exponentially (doubling, with ± 10 %
+/// jitter), so the last one is at most as long as the time since the fault began plus the first
+/// ejection.
 const MAX_EJECTION_AFTER_FAULT: Time = FAULT_DURATION * 11 / 9 + 2200 * MS;
 /// Time for each caller to retry a given server out of four: the probability that 80 calls all miss
 /// it is 1 in 10^10.

@@ -39,7 +39,8 @@ fn random_spreads_calls_evenly() {
         let all = steady(seed, Plan::baseline(CallMode::Unicast(Policy::Random)), SECOND / 2)?;
         let firsts = all.firsts(0, Time::MAX, None);
         let most = at_most(all.call_states.len(), 0.25);
-        // If one server gets too few calls, the others get too many, so the bound limits both.
+        // If one server gets too few calls, the others get too many, so the upper bound also
+        // implies a lower bound.
         let least = (all.call_states.len() / 2).saturating_sub(most);
         if firsts.iter().any(|count| *count > most || *count < least) {
             return Err(format!("{firsts:?} of {}, {most} at most", all.call_states.len()));
@@ -91,7 +92,7 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
         let mut figures = [LoadSpread { calls: 0, sum: 0, p99: 0, longest: 0 }; 4];
         for (figure, policy) in figures.iter_mut().zip(policies) {
             let all = steady(seed, Plan::baseline(CallMode::Unicast(policy)), SECOND / 2)?;
-            // At first no loads are known.
+            // Skip the warm-up, during which no loads are known.
             let times = all.times(SECOND / 5, Time::MAX);
             let longest = all.longest;
             *figure = LoadSpread {

@@ -1,5 +1,5 @@
-//! Selectors on snapshots of nodes that join, leave, restart and change their tags, compared with
-//! plain set operations.
+//! Model-based tests of selectors: nodes join, leave, restart and change their tags, and the
+//! matches in each snapshot are compared with plain set operations.
 //!
 //! Selectors on fixed nodes are tested in their own module. These tests cover snapshots, which are
 //! rebuilt after each change, and look-ups in them.

@@ -334,7 +334,7 @@ proptest! {
 }
 
 /// Checks 20 000 random calls, with hedges, against a simple counting model: no node is tried twice
-/// in a round, the budget is charged for exactly the attempts beyond the first ones, and a call
+/// in a round, the budget is charged for exactly the attempts after each call's first, and a call
 /// whose method ran, or may have run and is not idempotent, makes no further attempt.
 #[test]
 fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {

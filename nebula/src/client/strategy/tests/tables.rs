@@ -104,13 +104,13 @@ fn describe(end: End, when: &str) -> String {
                 Kind::All => format!("all{when}"),
                 Kind::NoSuccess => format!("no success{when}"),
                 Kind::NotReached => format!("not reached{when}"),
-                // The deadline is part of the kind.
+                // Avoids the redundant "deadline at the deadline".
                 Kind::Deadline if when == " at the deadline" => "deadline".to_owned(),
                 Kind::Deadline => format!("deadline{when}"),
             };
             let shown = shown.into_iter().enumerate().map(|(index, shown)| {
                 let sign = match shown {
-                    // The strategy does not use the predicate.
+                    // `all` ignores the predicate.
                     FinalResult::Received(ReplyKind::TurnedDown, _) if kind.starts_with("all") => {
                         '+'
                     }
