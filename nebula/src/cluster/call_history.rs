@@ -1,4 +1,4 @@
-//! Samples the counts of the calls that this node serves.
+//! Samples this node's served-call counters.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 use super::logic::gauges::{GaugeValues, MAX_GAUGES, MAX_NAME_BYTES, is_valid};
 use crate::error::Error;
 
-/// Changes are sent after this time per member, so that a node sends at most 100 datagrams per
-/// second up to the upper bound.
+/// The publish interval grows by this much per cluster member, which limits a node to 100 datagrams
+/// per second until the interval reaches `MAX_INTERVAL`.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(10);
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_millis(1250);
@@ -50,7 +50,7 @@ impl Gauge {
     #[inline]
     pub fn add(&self, delta: f64) {
         let add = |bits| Some((finite(bits).unwrap_or(0.0) + delta).to_bits());
-        // The closure never declines.
+        // The closure always returns `Some`, so this cannot fail.
         let _ = self.0.fetch_update(Relaxed, Relaxed, add);
     }
 
@@ -124,7 +124,7 @@ impl GaugeRegistry {
         gauges.iter().filter_map(|(name, gauge)| Some((&**name, gauge.get()?))).collect()
     }
 
-    /// Publishes the gauges forever, from when the first one is created.
+    /// Waits until the first gauge is created, then publishes the gauges forever.
     pub(crate) async fn publish(&self, mesh: &Mesh) {
         self.created.notified().await;
         let mut last: Option<(GaugeValues, Instant)> = None;

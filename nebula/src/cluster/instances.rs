@@ -49,8 +49,8 @@ pub struct ServiceInstance {
     pub metadata: BTreeMap<String, String>,
     /// Whether the instance is on the local node.
     pub local: bool,
-    /// The instance's status, if it is local and has a [lifecycle](crate::Service). On other nodes,
-    /// only running instances are known.
+    /// The instance's status, if it is local and has a [lifecycle](crate::Service). Remote
+    /// instances are known only while they are running.
     pub status: Option<Arc<ServiceStatus>>,
 }
 

@@ -27,8 +27,8 @@ use crate::contract::by_name::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a refresh, per node in the cluster, or per service of a node if there are more
-/// of those. It is more than ten times the duration of the refresh.
+/// The pause after a refresh is this value times the node count or the largest per-node service
+/// count, whichever is greater. The pause is more than ten times as long as the refresh itself.
 const REFRESH_DELAY_PER_NODE: Duration = Duration::from_micros(20);
 /// The maximum number of remembered nodes.
 const MAX_REMEMBERED_NODES: usize = 16_384;
@@ -45,9 +45,9 @@ pub(crate) struct LiveCluster {
     #[cfg(feature = "testing")]
     pub(crate) refreshed: tokio::sync::watch::Sender<()>,
     seen: Mutex<BTreeMap<String, SeenProvider>>,
-    /// Names of several live nodes for which a warning was logged.
+    /// Duplicate names among live nodes that have already been warned about.
     shared_names: Mutex<BTreeSet<String>>,
-    /// Nodes with another topology for which a warning was logged.
+    /// Topology conflicts that have already been warned about.
     conflicts: Mutex<ConflictLog>,
     contract_conflicts: Mutex<ContractConflicts>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct LiveCluster {
 struct SeenProvider {
     record: Arc<NodeRecord>,
     methods: BTreeSet<u64>,
-    /// The methods that the node has served before, at most [`MAX_METHODS`].
+    /// The methods that the node served earlier but no longer serves, at most [`MAX_METHODS`].
     withdrawn: BTreeSet<u64>,
 }
 
@@ -100,8 +100,8 @@ impl LiveCluster {
         &self.served_calls
     }
 
-    /// Counts the nodes, by name, that match the selector, have served the method, and have not
-    /// left gracefully since: live and crashed ones.
+    /// Counts the distinct node names that match the selector and have served the method. Includes
+    /// crashed nodes, but not nodes that have left gracefully.
     pub(crate) fn seen_serving(&self, mesh: &Mesh, method: u64, selector: &Selector) -> usize {
         self.remember(mesh, &mesh.view());
         let seen = self.seen.lock();
@@ -118,8 +118,8 @@ impl LiveCluster {
             .is_some_and(|seen| seen.methods.contains(&method) || seen.withdrawn.contains(&method))
     }
 
-    /// The wire ids of the methods that each node has served, for names that `wanted` accepts: for
-    /// live nodes, and for those that have not left gracefully.
+    /// Maps each node name that `wanted` accepts to the wire ids of the methods that the node has
+    /// served. Includes crashed nodes, but not nodes that have left gracefully.
     pub(crate) fn seen(
         &self,
         mesh: &Mesh,
@@ -269,7 +269,8 @@ fn forget_departed(
 
 /// The parts of a node that [`follow`] keeps up to date.
 pub(crate) trait ClusterObserver {
-    /// Called each second with the sample of this node, to complete it before it is shared.
+    /// Called every second with this node's sample, so that the observer can fill in its fields
+    /// before the sample is shared.
     fn sampled(&mut self, mesh: &Mesh, sample: &mut Runtime);
 
     /// Called with each new snapshot.
@@ -329,8 +330,9 @@ fn delay_after_refresh(view: &View) -> Duration {
     REFRESH_DELAY_PER_NODE * u32::try_from(size).unwrap_or(u32::MAX)
 }
 
-/// The running and queued calls of another node, of which `own` are from this node. The rest comes
-/// from its last reply, or else from its sample: a node that hangs sends no replies.
+/// The running and queued calls of a remote node, including the `own` calls from this node. Other
+/// callers' load is taken from the node's last reply, or else from its sample, because a hung node
+/// sends no replies.
 pub(crate) fn remote_load(
     mesh: &Mesh,
     node: &NodeId,

@@ -16,11 +16,11 @@ use crate::cluster::logic::order::Candidate;
 
 /// A timeout shorter than this does not count as a failure of the node.
 const MIN_TIMEOUT: Duration = Duration::from_millis(10);
-/// A deadline that is noticed this late does not count either: this process was suspended or
+/// A timeout that is noticed this late is not the node's fault: the local process was suspended or
 /// overloaded.
 const MAX_DELAY: Duration = Duration::from_millis(500);
 
-/// A call by name may use any string as the name of the service.
+/// Caps the stored service name, because a call by name may use any string.
 const MAX_NAME_BYTES: usize = 256;
 
 /// Outlier detection for a node's calls of one service.
@@ -63,8 +63,8 @@ impl OutlierDetector {
         Self { service, ..Self::default() }
     }
 
-    /// Records the start of an attempt. Returns true if it probes an ejected node:
-    /// its end must be reported to [`ended`](Self::ended), whatever the result.
+    /// Records the start of an attempt. Returns true if the attempt probes an ejected node. A probe
+    /// must always be reported to [`ended`](Self::ended), regardless of its result.
     pub(crate) fn begins(&self, node: &NodeId, began: Instant) -> bool {
         self.any() && self.outliers.lock().begins(node, began)
     }
@@ -135,8 +135,8 @@ impl OutlierDetector {
         self.ended(choices, name, attempt, verdict);
     }
 
-    /// Marks the ejected nodes among the candidates of a call as suspect, those with a high error
-    /// rate only `with_errors`.
+    /// Marks a call's ejected candidates as suspect. Nodes ejected for their error rate are marked
+    /// only if `with_errors` is set.
     pub(crate) fn mark_ejected(
         &self,
         candidates: &mut [Candidate],

@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 use super::{IntoSelector, NodeInfo, Selector, VersionRequirement};
 use crate::error::Error;
 
-/// Which of its eligible nodes a unicast call should go to. Unlike a selector, these rules exclude
-/// no node: the others remain as a fallback.
+/// Rules that steer a unicast call towards some of its eligible nodes. Unlike a selector, these
+/// rules exclude no node: the others remain as a fallback.
 ///
 /// Set each rule on a [call](crate::Call::prefer) or a [client](crate::Options::prefer), or all of
 /// them for a service with [`Node::set_routing`](crate::Node::set_routing). The most specific
 /// setting of each rule applies. A share is applied first, then the preference, then the score or
 /// the policy. Multicast calls and keyed calls ignore the rules.
 ///
-/// The type can be a part of a configuration, except for the score:
+/// The rules, except the score, can be deserialized from a configuration file:
 ///
 /// ```
 /// use nebula::{Routing, Share, sel};
@@ -123,8 +123,8 @@ impl Share {
         }
     }
 
-    /// Whether a call with this uniformly distributed number belongs to the share. A larger
-    /// fraction keeps all numbers of a smaller one.
+    /// Whether a call with this uniformly distributed number belongs to the share. Monotonic:
+    /// raising the fraction never removes a number from the share.
     pub(crate) fn includes(&self, number: u64) -> bool {
         ((number >> 11) as f64) < self.fraction * (1_u64 << 53) as f64
     }
@@ -187,7 +187,8 @@ type ScoreFn = dyn Fn(&NodeInfo) -> Option<f64> + Send + Sync;
 
 impl Score {
     /// Prefers nodes for which `score` returns a higher number. A node ranks below all others if
-    /// the closure returns `None` or NaN, or panics. It runs for up to all eligible nodes per call.
+    /// the closure returns `None` or NaN, or panics. The closure may run once per eligible node on
+    /// every call.
     pub fn new(score: impl Fn(&NodeInfo) -> Option<f64> + Send + Sync + 'static) -> Self {
         Self(Arc::new(score))
     }

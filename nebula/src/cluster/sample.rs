@@ -43,8 +43,8 @@ impl UsageSampler {
             );
         }
         // Without the Windows performance counters, sysinfo reloads their registry for each
-        // reading, which is slow and crashes the process under Wine. Its first reading is then 0.
-        // With the counters it is 100, as there is no idle time yet.
+        // reading, which is slow and crashes the process under Wine. The first reading detects this
+        // case: it is 0 without the counters, and 100 with them, as there is no idle time yet.
         let lacks_counters = |system: &System| cfg!(windows) && system.global_cpu_usage() == 0.0;
         let measures_cpu = !system.as_ref().is_ok_and(lacks_counters);
         if !measures_cpu {

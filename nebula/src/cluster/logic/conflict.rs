@@ -60,7 +60,7 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
 pub(crate) struct ConflictLog(BTreeMap<NodeId, (TopologyHash, TopologyHash)>);
 
 impl ConflictLog {
-    /// Returns the entries of `conflicts`, the complete current list, that have not been logged
+    /// Given the full list of current `conflicts`, returns the entries that have not been logged
     /// yet. A node whose topology is not currently `known` stays remembered, so a flapping node is
     /// logged once. A node whose topology has since matched is forgotten.
     pub(crate) fn take_new<'a>(

@@ -35,7 +35,8 @@ pub(crate) fn add_module(metadata: &mut BTreeMap<String, String>, info: &Service
     }
 }
 
-/// The module by which a contract is compared. nebula's own modules may move between releases.
+/// The module by which a contract is compared. `None` for nebula's internal services, whose modules
+/// may move between releases.
 fn module_of(info: &ServiceInfo) -> Option<&'static str> {
     let module = info.module();
     let fits =

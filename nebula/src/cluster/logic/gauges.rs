@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) const MAX_GAUGES: usize = 16;
 /// The maximum length of a gauge's name, in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 32;
-/// Gauges expire when their node has not confirmed them for this long.
+/// Gauges expire when their node has not republished them for this long.
 const MAX_AGE: Duration = Duration::from_secs(15);
 
 /// The [gauges](crate::Node::gauge) of one node in a snapshot: see
@@ -42,8 +42,9 @@ impl GaugeValues {
         fresh.map(|(name, bits)| (&**name, f64::from_bits(*bits)))
     }
 
-    /// The time since the node last sent its gauges, when the snapshot was taken. `None` if it has
-    /// sent none. A running node repeats them every few seconds; after 15 s they are stale.
+    /// The age of the node's last gauge update at the time of the snapshot. `None` if the node has
+    /// sent none. A running node republishes its gauges every few seconds; after 15 s they are
+    /// stale.
     pub fn age(&self) -> Option<Duration> {
         self.age
     }

@@ -26,18 +26,20 @@ use self::error_rate::ErrorRate;
 use super::order::Candidate;
 use crate::contract::policy::Policy;
 
-/// An instance is asked for its load at most this often, and its report expires after the TTL. An
-/// older report would keep callers away, and so prevent any reply from refreshing it.
+/// An instance is asked for its load at most this often, and its report expires after the TTL.
+/// Without the TTL, a stale report of high load would keep callers away, so no reply would ever
+/// refresh it.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_TTL: Duration = Duration::from_secs(2);
 /// The longest time for which a rejection defers an instance.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// A preferred instance may have this many calls more than its bound.
+/// The slack, in calls, added to a preferred instance's load bound.
 const LOAD_MARGIN: u32 = 2;
-/// The duration of the slow start, and the share with which it begins.
+/// The duration of the slow start, and a new instance's initial fraction of its normal traffic.
 const SLOW_START: Duration = Duration::from_secs(10);
 const INITIAL_SHARE: f64 = 0.1;
-/// The most calls that leave a failing preferred instance to sample its peers, per interval.
+/// The maximum number of calls per interval that are diverted from a failing preferred instance to
+/// sample its peers.
 const MAX_EXPLORED: u32 = 16;
 const EXPLORATION_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of peers with which an instance's error rate is compared.
@@ -110,8 +112,8 @@ impl InstanceTable {
         asks
     }
 
-    /// Records the end of an attempt that started at `began`, and whether it was an error, if it
-    /// counts towards the error rate.
+    /// Records the end of an attempt that started at `began`. `is_error` is `None` if the attempt
+    /// does not count towards the error rate.
     pub(crate) fn end(&mut self, node: &NodeId, began: Instant, is_error: Option<bool>) {
         let Some(instance) = self.instances.get_mut(node) else { return };
         instance.in_flight = instance.in_flight.saturating_sub(1);
@@ -125,8 +127,8 @@ impl InstanceTable {
         self.entry(node, now).errors.add_successes(now, count);
     }
 
-    /// Stores the answer to a request for the load, before that attempt [ends](Self::end). `None`
-    /// means that the reply had no report.
+    /// Stores the load report that an attempt requested. Call this before the attempt
+    /// [ends](Self::end). `None` means that the reply had no report.
     pub(crate) fn set_report(&mut self, node: &NodeId, now: Instant, report: Option<LoadReport>) {
         let instance = self.entry(node, now);
         let foreign = |report: LoadReport| report.calls.saturating_sub(instance.in_flight);
@@ -143,7 +145,8 @@ impl InstanceTable {
         self.instances.get(node).map_or(0, |instance| instance.in_flight)
     }
 
-    /// Whether the instance's rate of method errors is far above that of its peers, beyond chance.
+    /// Whether the instance's method error rate exceeds its peers' by a large and statistically
+    /// significant margin.
     pub(crate) fn is_error_prone(&self, node: &NodeId, now: Instant) -> bool {
         let own = self.errors(node, now);
         own.may_be_outlier() && own.is_far_above(self.peer_errors(node, now))
@@ -225,13 +228,15 @@ impl InstanceTable {
         explores
     }
 
-    /// Defers remote candidates at random, the more often the newer they are than the oldest one.
+    /// Slow start: defers each remote candidate with a probability proportional to how much newer
+    /// it is than the oldest candidate.
     fn slow_start(&self, candidates: &mut [Candidate], now: Instant, rng: &mut impl Rng) {
         let age = |candidate: &Candidate| {
             let since = self.instances.get(&candidate.node).map_or(now, |it| it.first_seen);
             now.saturating_duration_since(since).min(SLOW_START)
         };
-        // Only the preferred candidates compete, so that no call leaves them for this reason.
+        // Only the preferred candidates compete, so that slow start never diverts a call to a
+        // fallback.
         let best = candidates.iter().filter(|it| it.is_available()).map(|it| it.fallback).min();
         let competes = |it: &Candidate| it.is_available() && Some(it.fallback) == best;
         let oldest = candidates.iter().filter(|it| competes(it)).map(age).max();

@@ -15,7 +15,8 @@ use crate::contract::policy::Policy;
 /// One in this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
 const EXPLORE_ONE_IN: u32 = 16;
 
-/// A node with a better score wins while its load is at most 1.25 times the other's plus this.
+/// The better-scored of two nodes wins as long as its load is at most 1.25 times the other's load
+/// plus this margin.
 const SCORE_LOAD_MARGIN: u32 = 2;
 
 impl Policy {
@@ -69,7 +70,7 @@ impl Policy {
                 two_choices_by(part, |a, b| candidates[a].beats(&candidates[b]), rng)
             }
             Self::Sticky(key) | Self::StickyBounded(key) | Self::Keyed(key) => {
-                // The highest weight comes first, and the lower id if two are equal.
+                // Rendezvous hashing: the highest weight comes first, and ties go to the lower id.
                 part.sort_by_cached_key(|at| {
                     let node = candidates[*at].node;
                     (std::cmp::Reverse(key.weight(&node)), node)
@@ -95,7 +96,8 @@ fn closest<R: Rng>(candidates: &[Candidate], part: Vec<usize>, rng: &mut R) -> V
     }
     measured.sort_unstable();
     let mut unmeasured = two_choices(unmeasured, load, rng).into_iter();
-    // If this node serves the method, no call is used to measure others.
+    // If this node serves the method, no calls are diverted to measure other nodes' round-trip
+    // times.
     let explores = order.is_empty() && !measured.is_empty() && unmeasured.len() > 0;
     if explores && rng.random_ratio(1, EXPLORE_ONE_IN) {
         order.extend(unmeasured.next());
@@ -147,8 +149,8 @@ impl Candidate {
         }
     }
 
-    /// Whether this node is the better of two choices. A score is up to seconds old, so all callers
-    /// would herd onto its best node; the live load bounds that.
+    /// Whether this node is the better of two choices. Scores can be seconds old, so on score alone
+    /// all callers would herd onto the best-scored node. Checking the live load limits the herding.
     fn beats(&self, other: &Self) -> bool {
         let exceeds =
             |a: &Self, b: &Self| a.load > b.load.saturating_add(b.load / 4 + SCORE_LOAD_MARGIN);

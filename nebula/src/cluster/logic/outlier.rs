@@ -4,13 +4,13 @@
 //! ejection lasts twice as long, up to a minute, ± 10 %. One call then probes the node, and no
 //! other call probes it while that probe is in flight, for at most a minute. If the probe succeeds,
 //! the node's failures are forgotten; if it fails, the node is ejected again. At most half of a
-//! call's candidates count as ejected, starting with those ejected most often, and a sole candidate
-//! never does.
+//! call's candidates count as ejected, starting with those ejected most often. A sole candidate is
+//! never treated as ejected.
 //!
 //! Only failures that the node may have caused count: it was unreachable, was unresponsive, was
 //! lost, panicked or exceeded the deadline. The caller of this module classifies failures, and may
-//! also eject a node at once for its rate of method errors. An ejected node can still be called,
-//! but only after the other candidates.
+//! also eject a node immediately for its rate of method errors. An ejected node can still be
+//! called, but only after the other candidates.
 //!
 //! Limits: there is an entry for each node with failures, until it succeeds or
 //! [`retain`](OutlierTable::retain) removes it.
@@ -52,7 +52,7 @@ struct NodeFailures {
 struct Ejection {
     at: Instant,
     until: Instant,
-    /// The start of the call that probes the node, if one does.
+    /// The start time of the probe in flight, if any.
     probe: Option<Instant>,
     /// Whether the cause is the node's rate of method errors.
     is_for_errors: bool,
@@ -60,7 +60,7 @@ struct Ejection {
 
 impl Ejection {
     fn is_active(&self, now: Instant) -> bool {
-        // A probe may run for hours, so it blocks others for a limited time.
+        // A probe may run for hours, so it blocks other probes for only a limited time.
         now < self.until
             || self.probe.is_some_and(|began| now < began + MAX_EJECTION)
             || cfg!(mutant = "outlier_never_returns")
@@ -78,7 +78,8 @@ impl OutlierTable {
     }
 
     /// Records the start of a call to the node. Returns true if the call probes an ejected node:
-    /// then [`probe_ended`](Self::probe_ended) must be called when it ends, whatever the result.
+    /// then [`probe_ended`](Self::probe_ended) must be called when the call ends, regardless of its
+    /// result.
     pub(crate) fn begins(&mut self, node: &NodeId, now: Instant) -> bool {
         let ejected = self.nodes.get_mut(node).and_then(|entry| entry.ejected.as_mut());
         let due = ejected.filter(|ejected| !ejected.is_active(now));
@@ -141,16 +142,16 @@ impl OutlierTable {
         Some(time)
     }
 
-    /// Whether the node is ejected for its error rate, and the call that started at `began` is no
-    /// probe. Such a node also has successes, which must not end its ejection.
+    /// Whether the node is ejected for its error rate, and the call that started at `began` is not
+    /// a probe. Such a node also has successes, which must not end its ejection.
     pub(crate) fn ignores_success(&self, node: &NodeId, began: Instant) -> bool {
         let ejected = self.nodes.get(node).and_then(|entry| entry.ejected.as_ref());
         ejected.is_some_and(|ejected| ejected.is_for_errors && began < ejected.until)
     }
 
-    /// Marks the ejected nodes among the candidates of a call as suspect, those with a high error
-    /// rate only `with_errors`. Candidates that are suspect already do not count against the limit
-    /// of one half.
+    /// Marks a call's ejected candidates as suspect. Nodes ejected for their error rate are marked
+    /// only if `with_errors` is set. Candidates that are suspect already do not count against the
+    /// limit of one half.
     pub(crate) fn mark_ejected(
         &self,
         candidates: &mut [Candidate],

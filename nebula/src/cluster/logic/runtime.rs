@@ -100,7 +100,7 @@ impl Runtime {
             self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
         );
         let version = if self.version.len() > MAX_VERSION { "" } else { &self.version };
-        // Older versions omit these fields: at most 3 and 33 bytes.
+        // These fields take at most 3 and 33 bytes. Older versions omit them.
         let tail = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let calls: CallMetricsWire = (
@@ -109,7 +109,7 @@ impl Runtime {
             micros(self.latency_p50),
             micros(self.latency_p99),
         );
-        // 0.1.0-beta omits these fields: at most 4 bytes.
+        // These fields take at most 4 bytes. 0.1.0-beta omits them.
         let operator = (self.is_drained, self.departures_digest);
         let fields = (wire, tail, calls, operator);
         // Writing integers and strings into a vector cannot fail.

@@ -48,8 +48,8 @@ impl Nodes {
         Self::with_fallback(nodes, Vec::new())
     }
 
-    /// Like `new`, with `fallback` nodes that are found by id, name, tag or selector if no other
-    /// node is. Without other nodes, they are listed normally.
+    /// Like `new`, but a lookup by id, name, tag or selector searches the `fallback` nodes if
+    /// nothing in `nodes` matches. If `nodes` is empty, the fallback nodes are listed normally.
     pub(crate) fn with_fallback(mut nodes: Vec<NodeInfo>, mut fallback: Vec<NodeInfo>) -> Self {
         if nodes.is_empty() {
             nodes.append(&mut fallback);
@@ -197,7 +197,7 @@ impl FusedIterator for NodesIter {}
 #[derive(Clone)]
 pub struct NodeInfo(Arc<NodeFacts>, LiveState);
 
-/// Values that are newer than the shared facts, in the snapshot that a `pick` closure gets.
+/// Live values that override the shared facts in the snapshot passed to a `pick` closure.
 #[derive(Clone, Copy, Default)]
 struct LiveState {
     load: Option<u16>,
@@ -264,7 +264,7 @@ impl NodeFacts {
 }
 
 impl NodeInfo {
-    /// The value for a node without a sample: higher than for any other node.
+    /// The sentinel for a node without a sample: higher than any real permille value.
     const UNKNOWN: u32 = 1001;
 
     /// Wraps these facts in a shared value.
@@ -337,7 +337,7 @@ impl NodeInfo {
         self.0.last_seen
     }
 
-    /// The last sample, whatever its age, or `None` if none has arrived.
+    /// The last sample, regardless of its age, or `None` if none has arrived.
     pub fn runtime(&self) -> Option<&Runtime> {
         self.0.runtime.as_ref()
     }

@@ -16,7 +16,8 @@ pub(crate) fn two_choices<R: Rng>(
     two_choices_by(open, |a, b| load(a) < load(b), rng)
 }
 
-/// Like [`two_choices`], where `beats` says whether the first of two indexes is the better one.
+/// Like [`two_choices`], but with a custom comparison: `beats(a, b)` is true if `a` is better than
+/// `b`.
 pub(crate) fn two_choices_by<R: Rng>(
     mut open: Vec<usize>,
     beats: impl Fn(usize, usize) -> bool,
@@ -60,7 +61,7 @@ mod tests {
     #[test]
     fn two_choices_prefers_less_loaded_nodes() {
         let counts = firsts(&[40, 0, 10, 30], 6000);
-        // Of the six pairs, the least loaded node wins three, the next one two, the third one.
+        // In order of increasing load, the nodes win 3, 2, 1 and 0 of the 6 possible pairs.
         assert_eq!(counts[0], 0);
         for (count, expected) in [(counts[1], 3000), (counts[2], 2000), (counts[3], 1000)] {
             assert!(count.abs_diff(expected) < 150, "{counts:?}");

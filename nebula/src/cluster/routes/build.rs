@@ -58,7 +58,7 @@ pub(crate) struct LiveNode {
     pub(crate) silent: bool,
 }
 
-/// Builds the map from configuration only, for the node with this name if there is one.
+/// Builds the map from configuration only. `node` is the local node's name, if any.
 pub(crate) fn configured(
     node: Option<&str>,
     topology: &Topology,

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Each call multiplies the weight of the earlier ones by this, which leaves a window of 32 calls.
+/// The exponential decay factor per call, which gives an effective window of 32 calls.
 const DECAY: f32 = 31.0 / 32.0;
 /// A rate without a new call for this long is discarded.
 const TTL: Duration = Duration::from_secs(30);
-/// The total weight from which a rate counts. Eight calls have slightly more.
+/// The minimum total weight for a rate to be significant. Eight calls just exceed it.
 const MIN_WEIGHT: f32 = 7.0;
 /// An outlier's rate exceeds that of its peers by this much, and by this many standard errors.
 const MIN_EXCESS: f32 = 0.2;

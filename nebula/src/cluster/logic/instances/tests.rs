@@ -53,7 +53,7 @@ fn load_is_own_calls_plus_the_last_report_until_it_expires() {
     table.set_report(&id(1), now, None);
     let mut loads =
         |now| adjusted(&mut table, candidates(&[400, 300], false), call(Policy::LeastLoaded), now);
-    assert_eq!(loads(now), [(11, false), (300, false)], "an old release keeps its node's load");
+    assert_eq!(loads(now), [(11, false), (300, false)], "an old release uses the per-node load");
     assert_eq!(loads(now + REPORT_TTL), [(1, false), (300, false)]);
 }
 
@@ -134,7 +134,7 @@ fn failing_local_instance_samples_its_peers_for_a_bounded_number_of_calls() {
     assert_eq!(explored(&mut table), MAX_EXPLORED as usize);
     table.explored = None;
     (0..8).for_each(|_| record(&mut table, 1, now, true));
-    assert_eq!(explored(&mut table), 0, "the peer fails alike");
+    assert_eq!(explored(&mut table), 0, "the peer fails equally");
     assert!(!table.is_error_prone(&id(0), now));
 }
 

@@ -64,7 +64,7 @@ fn ejection_time_doubles_up_to_a_minute() {
         now += time;
     }
     assert_eq!(times, [2, 4, 8, 16, 32, 60, 60]);
-    // A success clears that too.
+    // A success also resets the ejection backoff.
     assert!(outliers.succeeded(&id(1)));
     assert_eq!(fails(&mut outliers, 1, now), None);
     assert_eq!(fails(&mut outliers, 1, now), Some(2 * SECOND));
@@ -154,7 +154,8 @@ fn at_most_half_of_the_candidates_are_ejected() {
         assert_eq!(ejected_nodes(&outliers, &candidates(count), now).len(), most, "{count}");
     }
     assert_eq!(ejected_nodes(&outliers, &candidates(4), now), [0, 3]);
-    // This node is ejected like any other. A suspect candidate does not count against the limit.
+    // The local node is ejected like any other. A suspect candidate does not count against the
+    // limit.
     let mut all = candidates(4);
     all[3].itself = true;
     all[0].suspect = true;
@@ -174,8 +175,8 @@ fn retain_removes_nodes_that_have_left() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// Whatever happens, at most half of the candidates are ejected, and never for longer than the
-    /// limit.
+    /// For any sequence of events, at most half of the candidates are ejected, and never for longer
+    /// than the limit.
     #[test]
     fn ejections_never_exceed_half_of_the_nodes_or_a_minute(
         count in 1..8_u8,
