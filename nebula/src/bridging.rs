@@ -1,8 +1,8 @@
 //! Naming conventions shared by callers and bridges. You need them only to implement a bridge,
 //! which the `nebula-federation` crate already does.
 //!
-//! A bridge exposes the service `Stock` of the cluster `hq` as `Stock@hq`, and that of all its
-//! clusters together as `nebula.bridged.Stock`. Neither has the wire ids of `Stock`, so fan-outs,
+//! A bridge exposes the service `Stock` of the cluster `hq` as `Stock@hq`, and `Stock` in any of
+//! its clusters as `nebula.bridged.Stock`. Neither name has the wire ids of `Stock`, so fan-outs,
 //! quorums and older releases never mistake a bridge for a provider of `Stock`.
 //!
 //! ```

@@ -152,7 +152,7 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
         // The type does not round-trip exactly in either format.
         (Ok(_), _) => return Ok(()),
         (Err(error), Ok(_)) => (unreadable(error), true),
-        // This error has the name of the field.
+        // Prefer the CBOR error, which names the field.
         (Err(_), Err(error)) => (unreadable(error), false),
     };
     Err(CodecError { reason, needs_names, is_too_deep: false })

@@ -2,8 +2,8 @@
 //! made inside the handler inherit.
 //!
 //! Propagation is implicit. While a handler's future is polled, its deadline and cancellation are
-//! in a thread-local cell, which calls that start on this thread read. Spawned tasks do not inherit
-//! the cell; there, a client created with `within(cx)` propagates them.
+//! in a thread-local cell. Calls that start on this thread read that cell. Spawned tasks do not
+//! inherit the cell; there, a client created with `within(cx)` propagates them.
 //!
 //! An in-process call allocates its [`CallControl`] lazily. The control holds an extendable
 //! deadline and a cancellation token. Most handlers need neither: when the caller drops the call,
@@ -34,10 +34,11 @@ pub(crate) use extras::ReplyHeadersGuard;
 
 /// The call that a handler serves: its caller, its deadline, and whether it was cancelled.
 ///
-/// A method takes it as `cx: &Context`, first after `&self`. Clone it to move it into a task.
+/// A method takes it as `cx: &Context`, the first parameter after `&self`. Clone it to move it into
+/// a task.
 pub struct Context {
     caller: Option<Arc<Caller>>,
-    /// The deadline and the limits of its extensions when the call began.
+    /// The call's initial deadline and extension limits.
     term: DeadlineBudget,
     control: OnceLock<CallControl>,
     /// Whether this clone was made on a thread that does not run the handler. It then has a
@@ -191,8 +192,8 @@ impl Context {
         self.control().cancelled().clone()
     }
 
-    /// The control of the call, or a new one with the original deadline if this thread has no
-    /// access to it.
+    /// Returns the call's control. If this thread cannot access it, returns a detached control with
+    /// the original deadline.
     pub(crate) fn control(&self) -> CallControl {
         match self.shared_control() {
             Some(control) => control.clone(),
@@ -228,9 +229,9 @@ impl Context {
 }
 
 impl TraceContext {
-    /// The parent span of a call that is made here: inside a handler it is that of
-    /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in calls
-    /// without a trace.
+    /// The parent span for a call made from the current task. Inside a handler, this equals
+    /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in
+    /// calls without a trace.
     pub fn current() -> Option<Self> {
         OuterCall::now().and_then(|outer| trace::named(&outer.handed))
     }
@@ -312,7 +313,7 @@ pub(crate) fn with_current_call<R>(
     with_ambient(|ambient| look(ambient.service, &ambient.handed))
 }
 
-/// The state that a call inherits if it starts on this thread now.
+/// A snapshot of the state that a new call inherits from the handler running on this thread.
 #[derive(Clone, Debug)]
 pub(crate) struct OuterCall {
     /// The upper bound on the call's deadline.
@@ -368,8 +369,7 @@ impl HandlerScope {
     }
 
     /// Runs `poll` inside the scope and catches its panic. Restores the previous scope afterwards.
-    // Without inlining of this function and the next, calls within this process take 5 % more
-    // instructions.
+    // Unless this function and the next are inlined, in-process calls take 5 % more instructions.
     #[inline(always)]
     pub(crate) fn enter<R>(&mut self, poll: impl FnOnce() -> R) -> thread::Result<R> {
         self.exchange();
@@ -385,8 +385,8 @@ impl HandlerScope {
         let _ = AMBIENT.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
     }
 
-    /// Cancels the call after the handler was dropped: cancels its control, or marks one that is
-    /// requested later, during the drop, as cancelled.
+    /// Cancels the call after the handler was dropped. If the call has no control yet, a control
+    /// that is created later, during the drop, starts out cancelled.
     pub(crate) fn cancel(&mut self) {
         match &mut self.0 {
             Some(AmbientCall { control: Some(control), .. }) => control.cancel(),
@@ -497,7 +497,7 @@ mod tests {
         let cx = Context::detached(SECOND);
         let clone = cx.clone();
         let waiting = tokio::spawn(async move { clone.cancelled().await });
-        // It does not change the call in which it was made.
+        // Extending a detached context does not affect the enclosing call.
         let mut outer = HandlerScope::new(
             DeadlineBudget::new(start + SECOND, 9 * SECOND, 9),
             None,

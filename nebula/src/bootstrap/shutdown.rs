@@ -73,7 +73,7 @@ impl Node {
                 }
             };
             let over = Instant::now() + *grace;
-            // Running handlers may still start background calls, so these are awaited after them.
+            // Running handlers may still start background calls, so wait for the handlers first.
             let ended = tokio::time::timeout_at(over, idle).await;
             background.finish(over).await;
             if tokio::time::timeout_at(over + PLUGIN_STOP_TIMEOUT, stopping).await.is_err() {
@@ -122,8 +122,8 @@ impl Node {
     /// immediately, with status 130 (ctrl-c) or 143 (SIGTERM) and without running destructors. This
     /// method also returns if the node is shut down by other means.
     ///
-    /// A signal that arrives before this call terminates the process as usual. That does not apply
-    /// to PID 1 in a container, so there the node buffers signals for this call from
+    /// A signal that arrives before this call terminates the process as usual. PID 1 in a container
+    /// is not terminated, so in that case the node buffers signals for this call from
     /// [`start`](crate::NodeBuilder::start) onwards.
     ///
     /// On Windows, ctrl-break counts as ctrl-c. Closing the console counts as SIGTERM, but Windows
@@ -182,7 +182,7 @@ impl Node {
                 node,
                 "received a second signal ({name}); aborting in-flight calls"
             );
-            // The runtime would wait for handlers that block their threads.
+            // Exit directly: a runtime shutdown would wait for handlers that block their threads.
             std::process::exit(status)
         });
         Ok(())

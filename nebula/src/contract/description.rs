@@ -68,8 +68,8 @@ pub struct MethodDescription {
     pub takes_stream: bool,
     /// Whether the method returns a stream.
     pub returns_stream: bool,
-    /// The JSON schemas of its types. Needs the feature `json`. Nodes without it, nodes of 0.1.0-beta
-    /// and nebula's own services have none.
+    /// The JSON schemas of its types. Needs the feature `json`. `None` for nodes without that
+    /// feature, for nodes of 0.1.0-beta, and for nebula's own services.
     #[cfg(feature = "json")]
     #[serde(default)]
     pub schemas: Option<MethodSchemas>,

@@ -271,10 +271,10 @@ impl MethodInfo {
 /// An eight-byte hash of a method's signature: its name, its version, and the types of its
 /// arguments and its reply. Two nodes whose keys differ never decode each other's bytes.
 ///
-/// The hash covers the types as they are *written* in the trait: `User` stays `User` whatever its
-/// fields. If two nodes have the same key, but the types differ in their fields, they send values
-/// with field names, so that fields can be added and removed. To change the meaning of a method,
-/// change its version: `#[api(version = 2)]`.
+/// The hash covers the types as they are *written* in the trait: changing the fields of `User` does
+/// not change the hash. If two nodes have the same key, but the types differ in their fields, they
+/// send values with field names, so that fields can be added and removed. To change the meaning of
+/// a method, change its version: `#[api(version = 2)]`.
 ///
 /// `Display` and `Debug` write it as 16 lower-case hexadecimal digits.
 #[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]

@@ -338,7 +338,7 @@ impl ServiceInfo {
         self.methods.iter().find(|method| method.index == index).copied()
     }
 
-    /// Returns a property of the methods as a list, by method index.
+    /// Maps each method with `of`, and returns the results indexed by method index.
     pub(crate) fn by_index<T: Clone>(
         &self,
         of: impl Fn(&'static MethodInfo) -> Option<T>,

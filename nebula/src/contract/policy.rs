@@ -16,8 +16,9 @@ use super::sticky_key::StickyKey;
 /// calls in a row comes last. Multicast calls (`all`, `first`, `quorum`) go to all of the nodes, so
 /// the policy has no effect on them.
 ///
-/// With `LocalFirst` and `LeastLoaded`, up to 64 concurrent calls of a method that runs for at most
-/// 20 µs go to the same remote node within a millisecond, so that they share packets.
+/// `LocalFirst` and `LeastLoaded` batch calls of methods that run for at most 20 µs: up to 64
+/// concurrent calls that start within a millisecond go to the same remote node, so that they share
+/// packets.
 ///
 /// Load and health are tracked per service. A node whose rate of method errors is far above that
 /// of its peers also comes last, and a node that has rejected a call comes after the others until
@@ -27,14 +28,14 @@ use super::sticky_key::StickyKey;
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum Policy {
-    /// The local node if it serves the method and keeps up, then the less loaded of two random
-    /// nodes, and so on.
+    /// The local node if it serves the method and is not overloaded, then the less loaded of two
+    /// random nodes, and so on.
     #[default]
     LocalFirst,
     /// Each node in turn, by name, including this one. All calls of a method from this node with
-    /// the same selector share a counter, as do those without a selector. Calls that can go to one
-    /// node only do not advance it. There are counters for 4096 pairs of method and selector;
-    /// further selectors share the counter of the method.
+    /// the same selector share a counter, as do those without a selector. Calls with a single
+    /// candidate do not advance the counter. There are counters for 4096 pairs of method and
+    /// selector; further selectors share the counter of the method.
     RoundRobin,
     /// A random order of all nodes, including this one.
     Random,
@@ -45,8 +46,8 @@ pub enum Policy {
     Sticky(StickyKey),
     /// The local node if it serves the method, then by smoothed round-trip time (RTT). Nodes within
     /// 10 % plus half a millisecond of the closest node are ordered as by `LeastLoaded`. Nodes with
-    /// an unknown RTT come last, but one call in 16 tries one of them first, to measure it. Calls spill
-    /// over from a node that does not keep up.
+    /// an unknown RTT come last, but one call in 16 tries one of them first, to measure it. Calls
+    /// spill over from an overloaded node.
     Closest,
     /// The node that hosts the actor of a key. Set on a call together with its key.
     #[doc(hidden)]
@@ -84,11 +85,12 @@ impl Policy {
         Self::Sticky(StickyKey::of(&key))
     }
 
-    /// Like [`sticky`](Self::sticky), with bounded load: a call goes to the key's next node while
-    /// its own has rejected a call, or has 1.25 times the mean load plus two calls.
+    /// Like [`sticky`](Self::sticky), with bounded load: a call spills over to the key's next node
+    /// while the key's first node has recently rejected a call, or has 1.25 times the mean load
+    /// plus two calls.
     ///
-    /// Use it where affinity only helps, as for a cache. Calls with the same key may then run on
-    /// several nodes at once.
+    /// Use it where affinity is only an optimization, as for a cache. Calls with the same key may
+    /// then run on several nodes concurrently.
     ///
     /// ```
     /// use nebula::Policy;

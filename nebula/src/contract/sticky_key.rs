@@ -45,8 +45,8 @@ impl StickyKey {
         Self(mix(self.part() as u64))
     }
 
-    /// The weight of a node for this key. The key is assigned to the node with the highest weight, and to the lower id if
-    /// two are equal.
+    /// The weight of a node for this key. The key is assigned to the node with the highest weight,
+    /// and ties go to the lower id.
     pub fn weight(self, node: &NodeId) -> u64 {
         let (words, _) = node.as_bytes().as_chunks::<8>();
         words.iter().fold(self.0, |hash, word| mix(hash ^ u64::from_le_bytes(*word)))

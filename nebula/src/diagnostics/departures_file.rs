@@ -38,7 +38,7 @@ pub(super) fn departures_path(key: &Path) -> PathBuf {
     key.with_added_extension("departures")
 }
 
-/// Returns the departures with their ages at the time `now`. A node starts without them if they cannot be read.
+/// Returns the departures with their ages as of `now`, or an empty list if the file cannot be read.
 pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
     let mut bytes = Vec::new();
     let stored =

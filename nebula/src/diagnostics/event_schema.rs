@@ -17,7 +17,8 @@ pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
     if let Some(own) = event_schema(node, name).await {
         return Some(own);
     }
-    // Subscribers and worker groups know the type. A publisher may publish only other types.
+    // Subscribers and worker groups know the type. A publisher might not, since it may publish only
+    // other types.
     let is_receiver = |service: &String| {
         let rest = service.strip_prefix("event:").and_then(|it| it.strip_prefix(name));
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))

@@ -223,7 +223,7 @@ impl<'de> Deserialize<'de> for UntypedValue {
 
 struct UntypedVisitor;
 
-/// Methods of a visitor that put their argument into a variant.
+/// Generates visitor methods that wrap their argument in a variant.
 macro_rules! visit {
     ($($method:ident($type:ty) => $variant:ident,)*) => {$(
         fn $method<E>(self, value: $type) -> Result<UntypedValue, E> {

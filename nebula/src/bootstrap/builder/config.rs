@@ -72,7 +72,8 @@ enum ReachName {
     Direct,
 }
 
-/// Strings: an array, or one string separated by commas or white space, like `MACULA_SEEDS`.
+/// A list of strings, written as an array or as one comma- or whitespace-separated string, like
+/// `MACULA_SEEDS`.
 #[derive(Clone, Debug, Serialize)]
 struct StringList(Vec<String>);
 
@@ -156,15 +157,14 @@ impl<'de> Deserialize<'de> for HumanDuration {
 }
 
 impl NodeBuilder {
-    /// Reads the configuration from this TOML file, which must exist when the node starts. It
-    /// overrides the code, independent of the order of the builder calls. The keys are named like
-    /// the methods of this builder: `tags`, `realm`, `identity`, `listen`, `advertise`,
-    /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`, `seeds`, `seed_files`,
-    /// `local_discovery`, `lan` (with the feature of that name), `runtime_dir`, `topology` (a
-    /// file), `default_timeout`, `join_timeout`, `grace`, `overload_protection`, `routing` and `limits`.
-    /// The fields of
-    /// [`Limits`](crate::Limits) are the keys of that table. Durations are written as `500ms`,
-    /// `2s`, `5m` or `1h`.
+    /// Reads the configuration from this TOML file, which must exist when the node starts. Its
+    /// values override those set in code, regardless of the order of the builder calls. The keys
+    /// are named like the methods of this builder: `tags`, `realm`, `identity`, `listen`,
+    /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
+    /// `seeds`, `seed_files`, `local_discovery`, `lan` (with the feature of that name),
+    /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `grace`,
+    /// `overload_protection`, `routing` and `limits`. The keys of the `limits` table are the fields
+    /// of [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
     ///
     /// ```
     /// # async fn start() -> nebula::Result<()> {

@@ -195,8 +195,8 @@ impl NodeBuilder {
     /// Sets which roles this build includes: `.roles(nebula::roles![db, web])`.
     ///
     /// A node's roles are its tags and its short name. The node fails to start if the build omits
-    /// one of its roles, or if the build omits some roles and the node has none of the included
-    /// ones. Without this setting, the build is assumed to include everything.
+    /// one of its roles, or if the build omits some roles and includes none of the node's roles.
+    /// Without this setting, the build is assumed to include everything.
     ///
     /// ```
     /// # use nebula::{Node, Roles};

@@ -54,7 +54,7 @@ impl NodeBuilder {
     /// - a default timeout of zero or of more than 24 hours
     /// - an empty cluster secret
     /// - a seed that [`seed`](Self::seed) rejects, or an unreadable seed file
-    /// - a selector in an attribute with a name or tag that is not in the topology
+    /// - an attribute's selector that refers to a name or tag missing from the topology
     /// - an address that is in use
     /// - a key or cookie file that other users can read
     /// - a build that omits one of the node's [`roles`](Self::roles)
@@ -264,8 +264,8 @@ fn check_ids(info: &'static ServiceInfo) -> Result<()> {
 /// How long the announcement of started services may be delayed while the next service starts.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(50);
 
-/// Starts the services after the node has started. They are announced to other nodes together,
-/// unless one takes longer than [`ANNOUNCE_DELAY`] to start.
+/// Starts the services after the node has started. Their announcements to other nodes are batched,
+/// unless a service takes longer than [`ANNOUNCE_DELAY`] to start.
 pub(super) async fn start_services(
     services: Vec<Arc<ServedService>>,
     managed: Vec<Service>,

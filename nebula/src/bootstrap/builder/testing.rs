@@ -22,7 +22,7 @@ impl NodeBuilder {
         !self.settings.seeds.is_empty() || !self.settings.seed_files.is_empty()
     }
 
-    /// Uses this key instead of a key file. `life` counts the starts of the node.
+    /// Uses this key instead of a key file. `life` is the node's start count.
     pub(crate) fn key(mut self, key: SecretKey, life: u64) -> Self {
         self.settings.identity = None;
         self.settings.key = Some((key, life));

@@ -58,7 +58,7 @@ pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
 #[cold]
 #[inline(never)]
 pub(crate) fn propagate(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
-    // Bridges use the first header to detect loops, including loops through handlers.
+    // Bridges use `VIA_HEADER` to detect loops, including loops through handlers.
     for key in [VIA_HEADER, PRIORITY_HEADER] {
         if let Some(value) = outer.get(key).filter(|_| said.get(key).is_none()) {
             said.insert_optional(key, value);
@@ -80,7 +80,8 @@ pub(crate) fn propagate(mut said: Headers, outer: &Headers, own: Option<TraceCon
     said
 }
 
-/// The headers that nested calls inherit inside the span `own`, for a call with these headers.
+/// Given a call's `headers` and its server span `own`, returns the headers that nested calls
+/// inherit.
 #[cold]
 pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
     let mut handed = Headers::new();
