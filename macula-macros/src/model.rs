@@ -123,7 +123,7 @@ pub(crate) struct ServiceArgs {
 }
 
 impl ServiceArgs {
-    /// Whether the client implements the trait. With `keyed`, the option is an error.
+    /// Whether the client implements the trait. Combining `transparent` with `keyed` is an error.
     pub(crate) fn is_transparent(&self) -> bool {
         self.transparent && self.keyed.is_none()
     }

@@ -196,7 +196,7 @@ fn arm(
     Err(Error::new(last, format!("expected `{{ .. }}` after the selector; {FORM}")))
 }
 
-/// Parses items in braces, in modules and in `impl` blocks.
+/// Parses a braced list of items, as found in a module or an `impl` block.
 fn items(input: ParseStream<'_>) -> syn::Result<Vec<TokenStream>> {
     let braced;
     syn::braced!(braced in input);
@@ -215,7 +215,7 @@ mod tests {
     fn expanded(source: &str) -> String {
         let features = CargoFeatures::named(["db", "web", "web-1", "eu", "default"]);
         let tokens = expand_for(source.parse().unwrap(), &features).to_string();
-        // Parsed again, so that the expected text can have any formatting.
+        // Round-trip through the lexer to normalize white space for the comparison.
         tokens.parse::<TokenStream>().unwrap().to_string()
     }
 

@@ -8,7 +8,7 @@ use syn::{Attribute, ImplItem, Item, ItemImpl, parse_quote};
 use crate::recover::CompileErrors;
 use crate::{options, recover};
 
-/// The methods of `Plugin` that are hooks, and the constants of `Hooks` that name them.
+/// Maps each hook method of `Plugin` to its `Hooks` constant.
 const HOOKS: [(&str, &str); 9] = [
     ("before", "BEFORE"),
     ("around", "AROUND"),

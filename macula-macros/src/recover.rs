@@ -38,8 +38,8 @@ impl CompileErrors {
         other.all.into_iter().flatten().for_each(|error| self.push(error));
     }
 
-    /// Takes the first error, as the definition of the type `__Error`. The compiler suppresses
-    /// errors in code that uses this type.
+    /// Removes the first error and embeds it in the definition of the type `__Error`. The compiler
+    /// suppresses errors in code that uses this type.
     pub(crate) fn take_error_type(&mut self) -> Option<TokenStream> {
         let mut errors = std::mem::take(self).all.into_iter().flatten();
         let first = errors.next()?.to_compile_error();
@@ -171,7 +171,7 @@ pub(crate) fn api_outside_service(item: TokenStream) -> TokenStream {
          and use neither attribute in its `impl`",
     )
     .to_compile_error();
-    // Inside a trait or an impl, the error replaces an associated item.
+    // Inside a trait or an impl, `compile_error!` is valid in associated item position.
     quote!(#item #error)
 }
 

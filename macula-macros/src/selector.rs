@@ -161,8 +161,8 @@ pub(crate) fn flat(tokens: TokenStream) -> Vec<TokenTree> {
 
 /// Whether two tokens are adjacent in the source.
 ///
-/// Only tokens on the same line can be compared: others may come from a macro. Two adjacent words
-/// would be a single token.
+/// Positions are only compared within a line, because tokens on different lines may come from a
+/// macro. Two words are never adjacent, or they would have been lexed as a single token.
 fn are_adjacent(left: &TokenTree, right: &TokenTree) -> bool {
     let is_word = |token: &TokenTree| matches!(token, TokenTree::Ident(_) | TokenTree::Literal(_));
     if is_word(left) && is_word(right) {

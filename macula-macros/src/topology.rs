@@ -257,9 +257,7 @@ fn list<'a>(words: impl Iterator<Item = &'a String>) -> String {
 
 /// A constant for each name, sorted by constant.
 ///
-/// # Errors
-///
-/// A message for each pair of names that would share a constant.
+/// Also returns an error message for each pair of names that map to the same constant.
 pub(crate) fn constants<'a>(
     names: impl Iterator<Item = &'a str>,
 ) -> (BTreeMap<String, &'a str>, Vec<String>) {

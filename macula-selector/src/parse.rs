@@ -191,7 +191,7 @@ fn columns(c: &char) -> usize {
 /// The number of characters that `{:#}` shows on either side of the error.
 const EXCERPT_CHARS: usize = 40;
 
-/// An error carries its byte offset in the input.
+/// A result whose error includes the byte offset in the input.
 type ParseResult<T> = Result<T, (usize, SelectorFault)>;
 
 struct SelectorParser<'a> {

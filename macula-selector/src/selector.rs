@@ -31,8 +31,8 @@ pub fn tag(name: impl Into<String>) -> Selector {
 }
 
 /// Matches the nodes with a name; `@name` in the short form. A full name (`db-1@host`) matches
-/// exactly the node with that name, a short one (`db-1`, the part before the `@`) every node that
-/// shares it.
+/// exactly the node with that name. A short name (`db-1`, the part before the `@`) matches every
+/// node that shares it.
 pub fn node(name: impl Into<String>) -> Selector {
     Selector::from_expr(SelectorExpr::Node(name.into()))
 }
@@ -62,7 +62,7 @@ impl Selector {
     /// `excluded by !@backup`), or `None` if the selector matches.
     #[doc(hidden)]
     pub fn rejecting_clause(&self, name: &str, tags: &BTreeSet<String>) -> Option<String> {
-        // No clause of an `All` is an `All`, so one level is enough.
+        // Nested `All`s are flattened, so checking one level is enough.
         let clauses = match &*self.0 {
             SelectorExpr::All(clauses) => clauses,
             _ => std::slice::from_ref(self),
@@ -197,7 +197,7 @@ impl fmt::Debug for Selector {
 
 /// The outermost operator of a selector.
 ///
-/// An `All` never contains an `All`, an `Either` never an `Either`, and a `Not` never a `Not`.
+/// Expressions are flattened: an `All`, `Either` or `Not` never directly contains the same variant.
 /// `All` and `Either` have at least two clauses. So a long chain of one operator is not nested, and
 /// is printed without parentheses.
 #[derive(Debug, Eq, Hash, PartialEq)]

@@ -264,8 +264,8 @@ fn word_fault(word: &str) -> Option<&'static str> {
     None
 }
 
-// Characters that names cannot contain: a copy of the list in `macula::text`, which a macro cannot
-// use. A test of nebula compares the two.
+// The characters that names cannot contain are copied from `macula::text`, which a macro cannot
+// depend on. A test in nebula keeps the two lists in sync.
 
 /// Returns `text` with control and invisible characters escaped.
 pub(crate) fn safe(text: &str) -> String {

@@ -75,7 +75,7 @@ fn distance(a: &str, b: &str) -> Option<usize> {
     if a.chars().count().abs_diff(b.len()) > MAX_DISTANCE {
         return None;
     }
-    // `row` contains the distances between the part of `a` so far and each prefix of `b`.
+    // `row` contains the distances between the prefix of `a` read so far and each prefix of `b`.
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {
         let mut next = vec![i + 1];

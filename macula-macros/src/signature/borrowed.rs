@@ -91,8 +91,8 @@ enum Direction {
     Lend,
 }
 
-/// The expression that makes an owned copy of the variable `name` of the declared type. `None` if
-/// the type borrows inside an unknown container.
+/// The expression that makes an owned copy of the variable `name`, which has the declared type.
+/// `None` if the type borrows inside an unknown container.
 pub(super) fn copy(ty: &Type, name: &Ident) -> Option<TokenStream> {
     convert(ty, &quote!(&#name), Direction::Copy)
 }
@@ -122,7 +122,7 @@ fn reference_to_borrowed(ty: &Type) -> Option<&Type> {
     Some(&*reference.elem).filter(|inner| borrows(inner))
 }
 
-/// Converts the value to which the expression `value` refers.
+/// Generates the conversion of `*value`. The expression `value` must evaluate to a reference.
 fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<TokenStream> {
     if !borrows(ty) {
         return Some(quote!(::core::clone::Clone::clone(#value)));

@@ -19,8 +19,8 @@ pub(crate) fn item(ty: &Type) -> Option<&Type> {
     opaque_item(ty).or_else(|| boxed(ty, "Stream"))
 }
 
-/// The item of a reply that is an opaque or boxed stream, or that may be a `Result` alias
-/// containing one.
+/// The item type of an opaque or boxed stream in a reply. Also looks inside a wrapper type that may
+/// be a `Result` alias.
 pub(crate) fn reply_item(ty: &Type) -> Option<&Type> {
     let wrapper = last_segment(ty).filter(|last| last.ident != "Option" && last.ident != "Vec");
     item(ty).or_else(|| item(type_arguments(wrapper?).first()?))

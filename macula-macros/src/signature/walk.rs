@@ -70,7 +70,7 @@ pub(crate) fn any(ty: &Type, matches: impl Fn(&Type) -> bool) -> bool {
     found
 }
 
-/// Renames each lifetime but `'static`: to `_` or to `static`.
+/// Renames every lifetime except `'static` to `name`, which is `_` or `static`.
 pub(crate) fn with_lifetimes(ty: &Type, name: &str) -> Type {
     fn rename(tokens: TokenStream, name: &str) -> TokenStream {
         let mut follows_quote = false;
@@ -99,7 +99,7 @@ pub(crate) fn has_lifetimes(ty: &Type) -> bool {
     text("_") != text("static")
 }
 
-/// The bound with this trait's name.
+/// Finds the trait bound called `name`.
 pub(crate) fn bound<'b>(bounds: &'b Bounds, name: &str) -> Option<&'b PathSegment> {
     bounds.iter().find_map(|bound| match bound {
         TypeParamBound::Trait(bound) => {
