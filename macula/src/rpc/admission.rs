@@ -7,12 +7,12 @@
 //!
 //! [`Gate::admit`] adds fairness between [flows](Flow): under overload, the call that is rejected
 //! belongs to the lowest [`Priority`] and the heaviest method or caller. An
-//! [adaptive](Gate::adaptive) gate also finds a limit for each method by itself.
+//! [adaptive](Gate::adaptive) gate also tunes a limit for each method automatically.
 //!
 //! Limits: the slot hold time is estimated as the mean of recent samples. One call in sixteen is
 //! sampled, and more while the estimate causes rejections or is stale. `retry_after` is between one
-//! millisecond and ten seconds. A queued call that gets a slot starts, however little time it has
-//! left.
+//! millisecond and ten seconds. Once a queued call is granted a slot, it starts even if its
+//! deadline is about to expire.
 
 mod adaptive;
 mod fair_queue;
@@ -45,8 +45,8 @@ use crate::sync::Mutex;
 /// Upper bound for a gate's concurrency limit.
 pub const MAX_CONCURRENT: usize = 1 << 20;
 
-/// The last sixteen of every 256 calls are timed, starting at this index. Reading the clock costs
-/// about as much as entering the gate.
+/// The last sixteen of every 256 calls are timed, starting at this index. Calls are sampled because
+/// reading the clock costs about as much as entering the gate.
 const SAMPLED_FROM: u8 = 240;
 
 /// A concurrency limiter with a bounded wait queue.
@@ -87,9 +87,9 @@ impl Gate {
 
     /// Like [`new`](Self::new), and also gives each method an adaptive concurrency limit.
     ///
-    /// A method has no limit of its own until its calls miss their deadlines behind a queue inside
-    /// the handlers. The limit applies to calls that enter by [`admit`](Self::admit), and learns
-    /// from those that are [observed](Permit::observe). The gate keeps state for every method
+    /// A method has no limit of its own until queueing inside its handlers makes calls miss their
+    /// deadlines. The limit applies to calls that enter through [`admit`](Self::admit), and is
+    /// adjusted based on [observed](Permit::observe) calls. The gate keeps state for every method
     /// number that it sees.
     pub fn adaptive(max_concurrent: usize, queue: usize) -> Arc<Self> {
         let limits = Some(MethodLimits::new(max_concurrent.saturating_add(queue)));
@@ -129,11 +129,11 @@ impl Gate {
     ///
     /// `left` returns the remaining time, and is evaluated only if the call would have to queue.
     /// The call is rejected if the expected wait, plus a 25% margin on that wait, plus the mean
-    /// slot hold time exceeds `left`. If the mean hold time alone exceeds `left`, only the wait
-    /// counts, because the handler may extend the deadline, but only once it runs.
+    /// slot hold time exceeds `left`. If the mean hold time alone exceeds `left`, only the wait is
+    /// compared with `left`: the handler may extend the deadline, but not before it has started.
     ///
-    /// The estimate rejects no call while it has fewer than eight samples, nor a call with no time
-    /// left, which the caller must detect.
+    /// This check is skipped until there are eight samples. It is also skipped if `left` is zero,
+    /// so the caller must detect expired calls itself.
     pub fn enter_for(self: &Arc<Self>, left: impl Fn() -> Duration) -> Entry {
         match self.enter_slots(&|| Applicant { flow: None, left: left() }) {
             Admission::Admitted(permit) => Entry::Admitted(permit),
@@ -151,9 +151,9 @@ impl Gate {
     /// Like [`enter_for`](Self::enter_for), but with fair load shedding and adaptive limits. `call`
     /// returns the flow and the remaining time, and is evaluated only if the call may have to wait.
     ///
-    /// A call that would be rejected evicts queued calls of a lower priority instead. Once the gate
-    /// has rejected calls for a second, it also evicts calls of a method or a caller that has a
-    /// larger share of the queue.
+    /// Instead of being rejected, a new call evicts queued calls of a lower priority. Once the gate
+    /// has been shedding load for a second, a new call also evicts calls of a method or a caller
+    /// that has a larger share of the queue.
     ///
     /// ```
     /// use std::time::Duration;
@@ -181,7 +181,7 @@ impl Gate {
         })
     }
 
-    /// Passes the adaptive limit of the method, and then requests a slot.
+    /// Applies the method's adaptive limit, and then requests a slot.
     #[cold]
     fn enter_limited(
         self: &Arc<Self>,
@@ -324,7 +324,7 @@ impl Gate {
         self.limits.as_ref()?.limit(method)
     }
 
-    /// Whether the gate falls behind: more calls are queued than can run, or a method of an
+    /// Whether the gate is falling behind: more calls are queued than can run, or a method of an
     /// adaptive gate is limited or much slower than usual.
     #[inline]
     pub fn is_congested(&self) -> bool {
@@ -374,12 +374,13 @@ impl fmt::Debug for Entry {
     }
 }
 
-/// A gate's decision for a call that it may also reject later. The errors are `retry_after` delays.
+/// Like [`Entry`], but a queued call may still be rejected later. The errors are `retry_after`
+/// delays.
 pub enum Admission {
     /// The call may run for as long as it holds the permit.
     Admitted(Permit),
     /// The call is queued, and leaves the queue when the future is dropped. The future fails if the
-    /// call is evicted; it has not run then.
+    /// call is evicted, in which case the call has not run.
     Queued(BoxFuture<'static, Result<Permit, Duration>>),
     /// The call is rejected, and may be retried after this delay.
     Rejected(Duration),

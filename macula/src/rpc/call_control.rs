@@ -30,7 +30,7 @@ struct CallControlInner {
     has_items: AtomicBool,
     /// Created lazily, because most calls finish without any task waiting on the token.
     token: OnceLock<CancellationToken>,
-    /// Also cancelled when the call finishes. Created lazily.
+    /// Like `token`, but also cancelled when the call finishes. Created lazily.
     over: OnceLock<CancellationToken>,
     /// The caller's link, and the call id on that link.
     caller: Option<(Weak<PeerLink>, u64)>,
@@ -206,7 +206,7 @@ impl CallControl {
 
     /// Whether the deadline has been [removed](Self::lift_deadline).
     pub fn has_no_deadline(&self) -> bool {
-        // No deadline can be set that far ahead.
+        // A removed deadline is stored as a time further ahead than any real deadline.
         self.deadline().saturating_duration_since(Instant::now()) > 2 * MAX_TIME_LEFT
     }
 
@@ -273,7 +273,7 @@ impl CallControl {
     }
 
     /// Abandons the body while the call continues. The [body's headers](Self::reply_header_of_body)
-    /// are removed, so that the [other headers](Self::reply_header) apply again.
+    /// are removed, which restores any [other headers](Self::reply_header) that they replaced.
     pub fn give_up_body(&self) {
         self.0.state.lock().reply_headers.give_up_body();
     }

@@ -259,7 +259,7 @@ pub(super) struct SentRequest {
 }
 
 impl SentRequest {
-    /// Resolves when the request completes. The channel enforces that this happens by the deadline.
+    /// Resolves when the request completes, which the channel guarantees by the deadline.
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<EndedCall> {
         let ended = ready!(self.channel.calls().poll(self.id, cx.waker()));
         self.ended = true;

@@ -67,8 +67,8 @@ pub enum RpcError {
     Draining,
     /// The remote node has abandoned the connection that carried the call. Not executed.
     ///
-    /// Either another connection replaced it, or the remote node considered this node dead, which
-    /// it corrects as soon as it is dialled.
+    /// Either another connection replaced it, or the remote node considered this node dead. The
+    /// remote node corrects that as soon as this node dials it again.
     #[error("{}", parted(.held_for_dead))]
     Parted {
         /// The remote node considered this node dead.

@@ -111,7 +111,7 @@ impl RpcServer {
         self.rejections.note(status);
     }
 
-    /// The number of running and queued requests, which every reply contains.
+    /// The number of running and queued requests, as reported in every reply.
     fn load(&self) -> u16 {
         u16::try_from(self.serving.load(Ordering::Relaxed)).unwrap_or(u16::MAX)
     }

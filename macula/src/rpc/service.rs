@@ -207,8 +207,8 @@ pub trait Handler: Send + Sync + 'static {
     /// Starts a call and polls it once.
     ///
     /// A handler whose calls usually complete immediately can override this to avoid creating a
-    /// future. `key` is the signature hash that the caller sent: one of the method's own, or its
-    /// [types hash](Self::types_key).
+    /// future. `key` is the signature hash that the caller sent: one of the method's own hashes, or
+    /// its [types hash](Self::types_key).
     fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
         let _ = key;
         let mut running = self.handle(call);
@@ -232,8 +232,9 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Whether the handler forwards its calls to other nodes, which check the signature hashes.
     ///
-    /// Such a handler receives calls with any hash, and must finish each call by its deadline, as a
-    /// forwarded request with the same deadline does. This method must not block or panic.
+    /// Such a handler receives calls with any hash, and must enforce each call's deadline itself.
+    /// Forwarding the request with the same deadline is enough. This method must not block or
+    /// panic.
     fn passes_calls_on(&self) -> bool {
         false
     }

@@ -3,8 +3,8 @@
 //! Protocol: the request is an ordinary request. The caller sends input once the server has granted
 //! credit, which proves that the handler is reading. A streaming handler sends its first items in a
 //! separate message, and the rest on a stream. The end-of-stream marker completes the call. If the
-//! stream stops without that marker, an ordinary reply carries the reason. So a node whose release
-//! lacks streaming only ever receives a request, which it rejects.
+//! stream stops without that marker, an ordinary reply carries the reason. So an older node without
+//! streaming support receives only the request, and rejects it.
 
 use std::fmt;
 use std::future::poll_fn;

@@ -1,8 +1,8 @@
-//! A wait queue that tracks how many entries each flow holds, so that the heaviest flow pays for
-//! overload.
+//! A wait queue that tracks how many entries each flow holds, so that load is shed from the
+//! heaviest flow.
 //!
-//! Limits: choosing by fairness takes time linear in the number of flows with queued calls. All
-//! other operations are logarithmic in the length of the queue.
+//! Limits: fair selection takes time linear in the number of flows with queued calls. All other
+//! operations are logarithmic in the length of the queue.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -19,7 +19,7 @@ pub(super) enum Rivals {
     Any,
 }
 
-/// Queued calls, each under a number that grows with its arrival.
+/// Queued calls, keyed by a sequence number in arrival order.
 pub(super) struct FairQueue<T> {
     next: u64,
     entries: BTreeMap<u64, (Option<Flow>, T)>,
@@ -85,13 +85,13 @@ impl<T> FairQueue<T> {
     ///
     /// Victims come from lower priorities first, then from a method with a larger share of the
     /// queue, then from a caller of the same method with a larger share. Within a flow, the newest
-    /// entry goes first.
+    /// entry is evicted first.
     pub(super) fn victims(&self, flow: Flow, count: usize, scope: Rivals) -> Option<Vec<u64>> {
         let rivals = self.flows.iter().filter(|(other, _)| match scope {
             Rivals::LowerPriority => other.priority < flow.priority,
             Rivals::Any => other.priority <= flow.priority,
         });
-        // The usual rejection, of the only flow, allocates nothing.
+        // Fast path for the common case of a single flow: reject without allocating.
         rivals.clone().find(|(other, _)| **other != flow)?;
         let mut rivals: BTreeMap<_, _> =
             rivals.map(|(other, numbers)| (*other, numbers.iter())).collect();
@@ -104,7 +104,8 @@ impl<T> FairQueue<T> {
     }
 }
 
-/// Chooses the flow that gives up an entry to `flow`. `shares` are the queue lengths, by flow.
+/// Chooses the flow from which to evict an entry in favour of `flow`. `shares` are the queue
+/// lengths, by flow.
 fn heaviest_rival(flow: Flow, shares: &[(Flow, usize)]) -> Option<Flow> {
     let lowest = shares.iter().find(|(_, share)| *share > 0)?.0.priority;
     let methods =
@@ -115,7 +116,7 @@ fn heaviest_rival(flow: Flow, shares: &[(Flow, usize)]) -> Option<Flow> {
 
     let heavy_method = methods.clone().max_by_key(|callers| total(callers))?;
     let own_method = methods.find(|callers| callers[0].0.method == flow.method).unwrap_or(&[]);
-    // With a lead of only one, the two would just swap places.
+    // Require a lead of two entries. With a lead of one, the flows would just swap places.
     if lowest < flow.priority || total(heavy_method) >= total(own_method) + 2 {
         return Some(heaviest(heavy_method)?.0);
     }

@@ -16,7 +16,7 @@ const MIN_SAMPLES: u32 = 8;
 /// Moving average of recent slot hold times. The mean predicts a queue's drain time even if calls
 /// vary in duration.
 ///
-/// Limits: one of two racing samples is lost, which is acceptable for an estimate.
+/// Limits: if two samples race, one of them is lost, which is acceptable for an estimate.
 #[derive(Default)]
 pub(super) struct MeanHoldTime {
     /// In nanoseconds; zero before the first sample.

@@ -59,7 +59,7 @@ impl MethodLimits {
         self.limiters.lock().get(&method)?.limit()
     }
 
-    /// Measures a call that has started without asking its limiter.
+    /// Starts measuring a call that was admitted without going through its limiter.
     #[cold]
     pub(super) fn observe(self: &Arc<Self>, method: u64, deadline: Instant) -> Observation {
         let ticket = self.update(method, |limiter, now| {
@@ -83,7 +83,8 @@ impl MethodLimits {
         Observation { limits: Arc::clone(self), method, call: Some(Box::new((ticket, None))) }
     }
 
-    /// Applies a change to a method's limiter, and wakes the calls that it decides.
+    /// Applies a change to a method's limiter, and wakes the queued calls that are admitted or
+    /// rejected as a result.
     fn update<T>(
         self: &Arc<Self>,
         method: u64,
@@ -113,12 +114,12 @@ impl MethodLimits {
     }
 }
 
-/// A running call that its limiter counts, until this is ended or dropped.
+/// A guard that counts a running call in its limiter, until [`end`](Self::end) or drop.
 pub(super) struct Observation {
     limits: Arc<MethodLimits>,
     method: u64,
-    /// Boxed, because every permit has room for an observation. The control has the deadline with
-    /// any extensions.
+    /// Boxed to keep `Permit` small, because it embeds an observation. The `CallControl` provides
+    /// the current deadline, including extensions.
     call: Option<Box<(Ticket, Option<CallControl>)>>,
 }
 

@@ -12,8 +12,8 @@ use super::method_limits::Observation;
 use super::{Gate, SAMPLED_FROM};
 use crate::rpc::CallControl;
 
-/// With at least this many calls running, an adaptive gate observes every call that waits. Below
-/// it, only sampled calls are observed, because overload needs concurrency.
+/// With at least this many calls running, an adaptive gate observes every call whose handler waits.
+/// Below this threshold, only sampled calls are observed, because overload needs concurrency.
 const OBSERVE_ALL_FROM: usize = 4;
 
 /// A slot in a gate and in its outer gate, released on drop.
@@ -47,7 +47,7 @@ impl Permit {
     }
 
     /// Records that the handler has returned. Without this, an adaptive gate counts the call as
-    /// aborted.
+    /// cancelled.
     #[inline]
     pub fn complete(&mut self) {
         if let Some(observation) = &mut self.observation {

@@ -1,4 +1,4 @@
-//! Decides whether a call that finds no free slot may queue, and at whose expense.
+//! Decides whether a call that finds no free slot may queue, and which calls to evict for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ pub(super) const DEFAULT_HOLD_TIME: Duration = Duration::from_millis(50);
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(1);
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Overload is sustained when the gate has rejected calls for this long. Before that, it may be a
-/// burst, whose queued calls are not evicted for calls of the same priority.
+/// Overload is sustained when the gate has rejected calls for this long. Until then it may be only
+/// a burst, so queued calls are not evicted in favour of calls of the same priority.
 const SUSTAINED_AFTER: Duration = Duration::from_secs(1);
 /// Overload is over after this time without a rejection.
 const SUSTAINED_UNTIL: Duration = Duration::from_secs(10);
@@ -67,8 +67,9 @@ impl Gate {
         if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX, None) }
     }
 
-    /// Evicts as many calls of less important or heavier flows as it takes for a call of `flow` to
-    /// meet its deadline, or none. The order of the remaining calls does not change.
+    /// Evicts just enough calls of lower-priority or heavier flows for a call of `flow` to meet its
+    /// deadline. If that is not possible, evicts nothing. The order of the remaining calls does not
+    /// change.
     fn evict_for(&self, inner: Option<&Self>, flow: Flow, left: Duration) -> bool {
         let rivals = if self.note_shedding() { Rivals::Any } else { Rivals::LowerPriority };
         self.slots.evict_for(flow, rivals, |queued| {
@@ -86,7 +87,7 @@ impl Gate {
         last - first >= SUSTAINED_AFTER
     }
 
-    /// Whether a call would finish in time if it waited, or whether there are too few samples to
+    /// Whether a call would finish in time if it queued. Also true if there are too few samples to
     /// decide.
     fn meets_deadline(&self, inner: Option<&Self>, left: Duration) -> bool {
         if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {

@@ -71,8 +71,7 @@ impl<T> CallSlots<T> {
         self.take_counted().is_some()
     }
 
-    /// Takes a slot if one is free, and returns how many calls have [taken](Self::taken) one,
-    /// including this one.
+    /// Takes a slot if one is free, and returns the updated [acquisition count](Self::taken).
     #[inline]
     pub(super) fn take_counted(&self) -> Option<u8> {
         let take = |counts| (running(counts) < self.capacity).then(|| after_taking(counts));
@@ -102,8 +101,9 @@ impl<T> CallSlots<T> {
         QueueOutcome::Queued(queue.push(flow, give), turn)
     }
 
-    /// Evicts calls in favour of `flow`, until as few are queued as `allowed` returns for the
-    /// current length. Returns false, and evicts nothing, if there are too few fair victims.
+    /// Evicts calls in favour of `flow` until the queue has shrunk to a target length, which
+    /// `allowed` computes from the current length. Returns false, and evicts nothing, if there are
+    /// too few fair victims.
     pub(super) fn evict_for(
         &self,
         flow: Flow,
@@ -111,7 +111,8 @@ impl<T> CallSlots<T> {
         allowed: impl FnOnce(usize) -> Option<usize>,
     ) -> bool {
         let mut queue = self.queue.lock();
-        // Most rejected calls belong to the heaviest flow, and stop at the first step.
+        // Look for a single victim first: most rejected calls belong to the heaviest flow, so there
+        // is none.
         let victims = queue.victims(flow, 1, rivals).and_then(|_| {
             queue.victims(flow, queue.len().saturating_sub(allowed(queue.len())?), rivals)
         });

@@ -60,7 +60,7 @@ impl Channel {
     }
 
     /// Forgets unanswered requests once no caller can still be waiting for them. Until then, a
-    /// caller could mistake the connection's close for the reply.
+    /// waiting caller would take a graceful close to mean that its call has not run.
     pub(crate) fn forget_unanswered(&self) {
         let until = self.go_away.unanswered.load(Ordering::SeqCst);
         if until < self.link.age_ms() {
@@ -83,8 +83,8 @@ impl Channel {
         self.link.closed.cancelled().await;
     }
 
-    /// Closes a connection that is idle and rejects new requests: sends `Done`, and closes once the
-    /// peer has received everything.
+    /// Closes an idle connection that is already rejecting new requests: sends `Done`, and closes
+    /// once the peer has received everything.
     pub(crate) fn finish(&self) {
         let unanswered = self.go_away.unanswered.load(Ordering::SeqCst) != 0;
         if self.going_away().is_some() && self.is_idle() && !unanswered {
@@ -142,7 +142,7 @@ impl Channel {
     }
 
     /// Closes the channel to outgoing requests if it is idle in both directions, and returns
-    /// whether it is. Incoming requests may still start.
+    /// whether it was idle. Incoming requests may still start.
     pub(crate) fn shut_if_idle(&self) -> bool {
         self.is_quiet() && self.calls().close_if_empty()
     }

@@ -170,8 +170,8 @@ impl Channel {
     }
 
     /// The peer's last reported load, and the part that this node did not cause. A stale report is
-    /// ignored, because it would divert calls from the peer, so that no reply would ever refresh
-    /// it.
+    /// ignored, because otherwise it could keep calls away from the peer, and no reply would ever
+    /// refresh it.
     pub(crate) fn recent_load(&self) -> Option<(u16, u16)> {
         let PeerLoad { all, foreign, valid_until } = &self.load;
         (self.link.age_ms() < valid_until.load(Ordering::Relaxed))

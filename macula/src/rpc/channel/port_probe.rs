@@ -2,11 +2,12 @@
 //!
 //! A refused datagram means that no process listens on the port, unless a middlebox refuses probes
 //! while forwarding the connection's packets: a firewall, or a proxy that accepts only one peer. So
-//! a refusal counts only if an earlier probe was not refused, or if the peer is also unresponsive.
+//! a refusal is trusted only if an earlier probe was not refused, or if the peer is also
+//! unresponsive.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-/// Ticks without a refusal after a probe, before later refusals are trusted: 1 s.
+/// Refusals are trusted once the first probe has gone unrefused for this many ticks: 1 s.
 const TEST_TICKS: u32 = 20;
 
 /// What is known about a peer's port.

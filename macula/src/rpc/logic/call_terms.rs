@@ -128,7 +128,8 @@ fn micros(duration: Duration) -> u64 {
 
 pub(crate) struct ReplyHeaderCollector {
     all: Headers,
-    /// The headers not set by the body, tracked once the body sets its first header.
+    /// The headers to restore if the body is abandoned. `None` until the body sets its first
+    /// header.
     others: Option<Headers>,
     given_up: bool,
     /// The caller supports [long](Headers::is_long) headers.

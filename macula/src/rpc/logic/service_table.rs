@@ -20,7 +20,7 @@ pub(crate) struct ServiceTable {
 }
 
 impl ServiceTable {
-    /// Creates a table of these services. It never drops the last reference to one of them.
+    /// Creates a table of these services. Never drops the last reference to a service.
     pub(crate) fn new(services: &[Arc<Service>]) -> Result<Self, ServeError> {
         Self::default().with(services)
     }

@@ -14,7 +14,8 @@ use crate::{MemoryNetwork, Mesh};
 const MS: Duration = Duration::from_millis(1);
 const KEY: [u8; 8] = *b"a shape!";
 
-/// Extends its call by a minute shortly before the deadline, and notifies when it is stopped.
+/// Extends its call by a minute shortly before the deadline, and signals the `Notify` when the
+/// handler is dropped.
 struct Late(Arc<Notify>);
 
 struct Stopped(Arc<Notify>);

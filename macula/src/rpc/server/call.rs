@@ -152,7 +152,7 @@ impl IncomingCall {
     }
 
     async fn run(self, service: &Arc<Service>, incoming: Incoming, mut permit: Permit) {
-        // The task may have waited for a permit to block a thread.
+        // The call may have been cancelled while its task waited for permission to block a thread.
         if self.control.is_cancelled() {
             return self.dismiss();
         }
@@ -249,7 +249,7 @@ impl IncomingCall {
 
     /// Finishes a call with an unknown outcome for a caller whose release lacks that status.
     ///
-    /// Every status that the caller knows asserts that the method did or did not start, so no reply
+    /// Every status in that release states that the method either did or did not start. So no reply
     /// is sent, and the caller reports "may have run" at its deadline. A call that is already
     /// streaming has no deadline, but streaming proves that the method started.
     fn end_unknown_for_old_release(self) -> ReplyStatus {

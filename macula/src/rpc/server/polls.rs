@@ -19,7 +19,8 @@ use crate::rpc::{CallControl, Method, Service};
 
 /// The longest poll that does not count as blocking its thread.
 pub(super) const BLOCKING_THRESHOLD: Duration = Duration::from_millis(1);
-/// How many calls of a method are treated as blocking per millisecond that a poll blocked.
+/// For each millisecond that a poll blocks, this many subsequent calls of the method are treated as
+/// blocking.
 ///
 /// Short stalls often come from the OS on a busy machine, and treating a call as blocking costs CPU
 /// time, so a short stall must not affect many calls.
@@ -78,8 +79,8 @@ impl BlockingHistory {
     }
 }
 
-/// Runs the task of a call to the method at index `position`, moving other tasks off the thread if
-/// it is likely to block.
+/// Runs the task of a call to the method at index `position`, moving other tasks off the thread
+/// before any poll that is likely to block.
 ///
 /// `blocks_first` marks the first poll as likely to block, because calls that start before that
 /// poll may exhaust the `blocking_next` count.
@@ -133,8 +134,8 @@ pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Acquires a permit, then polls a future that may block while another thread takes over this
-/// thread's tasks.
+/// Acquires a permit, then polls a potentially blocking future in `block_in_place`, so that another
+/// thread takes over this thread's tasks.
 fn poll_blocking<T>(
     work: Pin<&mut impl Future<Output = T>>,
     permits: &mut PollSemaphore,
@@ -151,8 +152,8 @@ fn poll_blocking<T>(
     block_in_place(|| Handle::current().block_on(once))
 }
 
-/// Permits to block a thread. Each uses a thread of the runtime's blocking pool, which has 512 by
-/// default and needs some for other work.
+/// Permits to block a thread. Each permit uses a thread of the runtime's blocking pool, which has
+/// 512 threads by default and is shared with other work.
 fn permits() -> PollSemaphore {
     static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(256)));
     PollSemaphore::new(Arc::clone(&PERMITS))

@@ -1,44 +1,46 @@
 //! Gradient controller: sets the concurrency limit of an overloaded method.
 //!
-//! The controller works in rounds. A round samples the calls that start first under a limit, and
-//! waits for all of them, because the first completions alone would favour fast calls. By Little's
-//! law, `concurrency × unloaded latency / latency` of these calls were being worked on, and the
-//! rest were queued inside the handlers. The next limit is a multiple of that number.
+//! The controller works in rounds. A round samples the first calls to start under the current
+//! limit, and waits for all of them to finish, because using only the first completions would bias
+//! the sample towards fast calls. By Little's law, `concurrency × unloaded latency / latency` of
+//! these calls were in service, and the rest were queued inside the handlers. The next limit is a
+//! multiple of that number.
 //!
 //! Like Envoy's gradient controller and brpc's automatic limiter, it measures the unloaded latency
-//! by briefly lowering the limit. Unlike them, it starts with a trial, and gives up if less
-//! concurrency does not make calls faster.
+//! by briefly lowering the limit. Unlike them, it starts with a trial limit, and removes that limit
+//! if lower concurrency does not make calls faster.
 
 use std::time::Duration;
 
 use super::detector::Trial;
 use super::{Outcome, Tally, Ticket};
 
-/// The limit as a multiple of the calls that are being worked on. The excess keeps the bottleneck
-/// busy, and is also the factor by which latency grows.
+/// Ratio of the limit to the number of calls in service. The excess keeps the bottleneck busy.
+/// Latency grows by the same ratio.
 const GAIN: f64 = 1.75;
-/// A trial succeeds if it lowers the latency to this share.
+/// A trial succeeds if it lowers the latency below this fraction of its previous value.
 const REQUIRED_SPEEDUP: f64 = 0.85;
-/// The number of calls that a round samples, if they start soon enough, and the minimum.
+/// Target and minimum sample size of a round. The minimum applies if calls start too slowly.
 const ROUND_CALLS: u32 = 48;
 const MIN_ROUND_CALLS: u32 = 4;
-/// The number of rounds between probes doubles from the first to the second value.
+/// Initial and maximum number of rounds between probes. The interval grows by doubling.
 const MIN_PROBE_INTERVAL: u32 = 2;
 const MAX_PROBE_INTERVAL: u32 = 64;
-/// The number of rounds in which no call may succeed before a first trial is abandoned. A stalled
-/// dependency needs time, but handlers that wait for each other need the limit removed.
+/// A first trial is abandoned after this many rounds without a successful call. A stalled
+/// dependency needs time to recover, but handlers that wait for each other stay deadlocked until
+/// the limit is removed.
 const STALL_ROUNDS: u32 = 6;
-/// This many starved rounds count as one, because the work of cancelled calls, such as a
-/// `spawn_blocking` closure, has to drain first.
+/// This many starved rounds count as one stalled round, because the work of cancelled calls, such
+/// as a `spawn_blocking` closure, has to drain first.
 const STARVED_ROUNDS_PER_STALL: u32 = 8;
 
-/// While load is shed, the queue holds as many calls as the limit, plus this many.
+/// While load is shed, the queue capacity is the limit plus this headroom.
 const QUEUE_HEADROOM: usize = 16;
-/// The queue is this many times as long during a probe, and for a few rounds after it.
+/// The queue capacity is multiplied by this factor during a probe, and for a few rounds after it.
 const PROBE_QUEUE_FACTOR: usize = 6;
 const PROBE_RECOVERY_ROUNDS: u32 = 3;
 
-/// The limit is removed after this many timeouts in which no call was shed.
+/// The limit is removed once no call has been shed for this many timeout periods.
 const QUIET_TIMEOUTS: u32 = 6;
 
 /// Why the limit is removed.
@@ -52,8 +54,8 @@ pub(super) enum Verdict {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// Tests whether the limit helps. Counts the rounds in which no call succeeded, in units of a
-    /// starved round.
+    /// Tests whether the limit helps. `stalled_rounds` counts the rounds in which no call
+    /// succeeded: a starved round adds 1, and any other adds `STARVED_ROUNDS_PER_STALL`.
     Trial { stalled_rounds: u32 },
     /// Measures the unloaded latency at a limit below the capacity.
     Probe,
@@ -70,7 +72,7 @@ struct Round {
     pending: u32,
     is_full: bool,
     calls: Tally,
-    /// The sum of the concurrency that the tallied calls met.
+    /// Sum, over the tallied calls, of the number of calls in flight when each started.
     concurrency: usize,
 }
 
@@ -95,7 +97,7 @@ pub(super) struct Controller {
 }
 
 impl Controller {
-    /// Starts a trial, whose first round has this number.
+    /// Starts a trial, numbering its rounds from `round`.
     pub(super) fn new(now: Duration, trial: Trial, round: u64) -> Self {
         Self {
             limit: trial.limit,
@@ -131,7 +133,7 @@ impl Controller {
     }
 
     /// The number of calls that may wait. A probe causes a backlog even below capacity, and
-    /// rejecting that would start a retry storm.
+    /// rejecting those calls would start a retry storm.
     pub(super) fn queue_capacity(&self) -> usize {
         let short = self.limit + QUEUE_HEADROOM;
         match self.phase {
@@ -150,7 +152,8 @@ impl Controller {
         now.saturating_sub(self.last_shed) > self.trial.timeout * QUIET_TIMEOUTS
     }
 
-    /// Returns the number of the round if it samples a call that starts now.
+    /// Adds a starting call to the round's sample, and returns the round number, or `None` if the
+    /// sample is full.
     pub(super) fn sample(&mut self, now: Duration) -> Option<u64> {
         let round = &mut self.round;
         if round.is_full {
@@ -164,7 +167,8 @@ impl Controller {
         Some(round.number).inspect(|_| self.close_if_full(now))
     }
 
-    /// A fast method is sampled for a minimum time, and a slow one for a maximum time.
+    /// Closes the sample once it is large enough. Sampling has a minimum duration, which matters
+    /// for fast methods, and a maximum duration, which matters for slow ones.
     fn close_if_full(&mut self, now: Duration) {
         let Self { round, trial, .. } = self;
         let elapsed = now.saturating_sub(round.started);
@@ -235,7 +239,7 @@ impl Controller {
             }
             true if self.trial.is_starved => stalled_rounds + 1,
             true => stalled_rounds + STARVED_ROUNDS_PER_STALL,
-            // The round in which a stall ends is slow, whatever the load.
+            // The round in which a stall ends is slow regardless of the load.
             _ if stalled_rounds > 0 => 0,
             _ if calls.is_collapsed() && self.limit > self.trial.safe_limit => 0,
             _ => return Some(Verdict::NotOverloaded),
@@ -262,7 +266,8 @@ impl Controller {
         };
         self.unloaded_latency = Some(known.map_or(latency, |known| (known + latency) / 2));
         self.is_probed = true;
-        // The throughput that led to the trial saves the rounds of a slow start, once.
+        // After the first probe only, skip slow start by estimating the capacity from the
+        // throughput measured before the trial.
         let expected = std::mem::take(&mut self.trial.throughput) * latency.as_secs_f64();
         let capacity = if known.is_some() { self.peak_capacity } else { concurrency.max(expected) };
         self.peak_capacity = capacity;
@@ -273,12 +278,13 @@ impl Controller {
     fn adjust(&mut self, now: Duration, latency: Duration, concurrency: f64, rounds: u32) {
         let Some(unloaded) = self.unloaded_latency else { return };
         if latency < unloaded / 2 {
-            // The measurement was taken in a stall or behind a queue.
+            // The unloaded latency must have been measured during a stall or behind a queue.
             (self.unloaded_latency, self.probe_interval) = (Some(latency), MIN_PROBE_INTERVAL);
         }
         let gradient = unloaded.div_duration_f64(latency).min(1.0);
         if concurrency * 1.25 < self.limit as f64 {
-            // The limit did not bind, so the round says nothing about the capacity.
+            // Concurrency stayed well below the limit, so the round says nothing about the
+            // capacity.
             return;
         }
         let capacity = concurrency * gradient;
@@ -292,7 +298,7 @@ impl Controller {
             return;
         }
         (self.phase, self.is_saturated) = (Phase::Steady { rounds }, true);
-        // A probe costs throughput, so it is left out unless the overload persists.
+        // A probe costs throughput, so it is skipped unless the overload persists.
         let is_overloaded = now.saturating_sub(self.confirmed) > 2 * self.trial.timeout
             && now.saturating_sub(self.last_shed) < self.trial.timeout;
         let smoothed = (capacity + self.limit as f64 / GAIN) / 2.0;

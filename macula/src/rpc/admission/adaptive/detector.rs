@@ -1,10 +1,10 @@
 //! Detects overload of a method that has no limit.
 //!
-//! Missed deadlines alone are no evidence, because long polls miss theirs all the time. One of three
-//! more signs is needed:
+//! Missed deadlines alone are no evidence, because long polls miss theirs all the time. One of
+//! these three signals is also required:
 //!
-//! - **A standing queue**, as in `CoDel`: for a while, even the fastest successes took most of their
-//!   timeout, and much longer than this method can take.
+//! - **A standing queue**, as in `CoDel`: for a while, even the fastest successes took most of
+//!   their timeout, and much longer than the method's best latency.
 //! - **A pile-up**: a method that normally meets its deadlines wastes most of its time on calls
 //!   that miss them, and has many more calls in flight than usual. This catches a stalled
 //!   dependency, after which no call succeeds at all.
@@ -19,17 +19,18 @@ use super::{Outcome, Tally, Ticket};
 const MIN_MISSES: u32 = 3;
 /// The lowest limit of a trial. A method with fewer calls in flight is never limited.
 pub(super) const MIN_TRIAL_LIMIT: usize = 4;
-/// The number of successes whose mean is one sample of the best latency.
+/// The number of successful calls that are averaged into one sample of the best latency.
 const BATCH: u32 = 8;
 /// A period lasts one timeout, and at least this many calls.
 const MIN_PERIOD_CALLS: u32 = 16;
 /// The number of slow successes in a row that show a standing queue. A method that routinely misses
 /// deadlines needs three times as many, because its latencies are spread over the whole timeout.
 const STANDING_QUEUE: u32 = 8;
-/// The number of separate times at which calls must be starved, and the fewest calls in flight.
+/// Starvation is detected once calls were starved at this many distinct instants, with at least
+/// `MIN_STARVED_CONCURRENCY` calls in flight.
 const STARVED_INSTANTS: u32 = 3;
 const MIN_STARVED_CONCURRENCY: usize = 16;
-/// The number of timeouts without a trial after the first refuted one.
+/// Cooldown after the first refuted trial, in multiples of the timeout.
 const COOLDOWN_TIMEOUTS: u32 = 24;
 /// After this many refuted trials in a row, the cooldown stops doubling.
 const MAX_BACKOFF_STEPS: u32 = 4;
@@ -84,7 +85,8 @@ struct Streak {
     first: Duration,
     last: Duration,
     calls: Tally,
-    /// Counts simultaneous successes once, because one event can complete many long polls.
+    /// The number of distinct completion times. Simultaneous successes count once, because one
+    /// event can complete many long polls.
     instants: u32,
 }
 
@@ -118,7 +120,7 @@ impl Streak {
 }
 
 impl Detector {
-    /// Whether the latest calls were all much slower than the method can be.
+    /// Whether the latest calls were all much slower than the method's best latency.
     pub(super) fn is_slow(&self) -> bool {
         self.slow_calls >= STANDING_QUEUE
     }
@@ -177,7 +179,8 @@ impl Detector {
 
     fn missed(&mut self, now: Duration, ticket: Ticket, in_flight: usize) -> Option<Trial> {
         if self.best_latency.is_none() && self.batch.completed == 0 && !self.misses_are_routine {
-            // No call has ever succeeded, so only growth from now on counts, as retries cause it.
+            // No call has ever succeeded, so use the current concurrency as the baseline. Retries
+            // will push the concurrency above it.
             self.usual_concurrency.get_or_insert(in_flight);
         }
         let calls = self.period.calls;
@@ -197,7 +200,7 @@ impl Detector {
             let mild = self.late.concurrency_at(latency).min(in_flight) * 7 / 10;
             let safe = self.late.concurrency_at(self.best_latency?).min(mild);
             // If most calls can still succeed, the method may merely have become slower, and a mild
-            // cut costs less.
+            // reduction of the limit costs less.
             (if in_flight < feasible * 3 / 2 { mild } else { safe }, safe, latency)
         } else {
             let usual = self.usual_concurrency?;
@@ -223,7 +226,7 @@ impl Detector {
         let next = Period { started: Some(now), peak: in_flight, calls: Tally::default() };
         let Period { peak, calls, .. } = std::mem::replace(&mut self.period, next);
         if calls.missed == 0 {
-            // It rises slowly, so that a growing queue does not become the norm.
+            // The baseline may only rise slowly, so that a growing queue does not become the norm.
             let drifted = self.usual_concurrency.map_or(peak, |usual| usual + usual / 10 + 1);
             self.usual_concurrency = Some(peak.min(drifted));
             self.misses_are_routine = false;
@@ -235,7 +238,7 @@ impl Detector {
         }
     }
 
-    /// Resumes detection after a limit that was either useful or inconclusive.
+    /// Resumes detection after a limit is removed. `was_useful` is false if its trial failed.
     pub(super) fn restart(&mut self, now: Duration, was_useful: bool) {
         self.failures = if was_useful { 0 } else { (self.failures + 1).min(MAX_BACKOFF_STEPS) };
         self.period = Period { started: Some(now), ..Period::default() };

@@ -32,10 +32,11 @@ use super::flow::Flow;
 /// While load is shed, a call waits for at most this many times the unloaded latency.
 const MAX_WAIT_FACTOR: u32 = 16;
 
-/// A call is starved if it ends this long, and a tenth of its timeout, after its deadline.
+/// A call is starved if it overruns its deadline by more than this, and by more than a tenth of its
+/// timeout.
 const MIN_STARVATION: Duration = Duration::from_millis(100);
 
-/// Longer timeouts count as this, so that no arithmetic overflows.
+/// Timeouts are capped at this value, so that no arithmetic overflows.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The record of a running call, which must be passed to [`Limiter::end`].
@@ -52,9 +53,10 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Returns the outcome of a call that ends now: `outcome`, unless it has run until its deadline,
-    /// which may have been `extended`. The caller's cancellation, or the timeout of a nested call,
-    /// can come slightly earlier.
+    /// Classifies a call that ends now. Returns `outcome`, unless the call has reached its
+    /// deadline, which may have been `extended`. Ending just before the deadline also counts as a
+    /// miss, because the caller's cancellation or the timeout of a nested call can fire slightly
+    /// early.
     pub(super) fn outcome(
         &self,
         now: Duration,
@@ -86,7 +88,7 @@ pub(super) enum Outcome {
 /// The decision for a call that arrives.
 pub(super) enum Arrival {
     Start(Ticket),
-    /// The call waits under this number, until [`Limiter::decided`] returns its waiter.
+    /// The call is queued with this sequence number until [`Limiter::decided`] returns its waiter.
     Queued(u64),
     Rejected {
         retry_after: Duration,
@@ -105,7 +107,8 @@ pub(super) struct Limiter<T> {
     detector: Detector,
     /// `None` while the method has no limit.
     controller: Option<Controller>,
-    /// Numbers the rounds of all controllers, so that a ticket of an earlier one never matches.
+    /// Round counter shared by successive controllers, so that a ticket from an earlier controller
+    /// never matches the current round.
     rounds: u64,
     queue: FairQueue<Waiting<T>>,
     /// The queue's capacity while no load is shed.
@@ -160,7 +163,8 @@ impl<T> Limiter<T> {
         }
     }
 
-    /// Decides on a call that has `timeout` left. Call [`decided`](Self::decided) afterwards.
+    /// Starts, queues or rejects a call that has `timeout` left. Call [`decided`](Self::decided)
+    /// afterwards.
     pub(super) fn arrive(
         &mut self,
         now: Duration,
@@ -244,14 +248,14 @@ impl<T> Limiter<T> {
         self.queue.pop_oldest().map(|waiting| waiting.waiter)
     }
 
-    /// The running calls are done after about this time.
+    /// Estimates the time until the running calls have finished.
     fn retry_after(&self) -> Duration {
         let latency = self.controller.as_ref().and_then(Controller::unloaded_latency);
         latency.unwrap_or(Duration::from_secs(1))
     }
 }
 
-/// Counts calls by outcome, with the time that they ran.
+/// Call counts and total run times, by outcome.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     completed: u32,

@@ -9,7 +9,8 @@ use crate::rpc::{CallControl, DeadlineBudget};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Offers twice the capacity of a pool to method 1. The calls that are left keep running.
+/// Loads method 1 at twice the capacity of its pool. Unfinished calls keep running in the returned
+/// set.
 async fn overload(gate: &Arc<Gate>) -> JoinSet<()> {
     let (pool, mut calls) = (Arc::new(Semaphore::new(4)), JoinSet::new());
     for _ in 0..3000 {

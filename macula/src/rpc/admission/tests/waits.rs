@@ -136,8 +136,8 @@ async fn nested_gates_add_their_expected_waits() {
 }
 
 /// Runs 100 000 steps in which calls of equal duration arrive with varying deadlines. Calls queued
-/// for the single slot finish in time. Rejected calls would not have, apart from the 25% margin on
-/// the wait. A call that finds a free slot is admitted without a check.
+/// for the single slot finish in time. Rejected calls would have missed their deadlines, given the
+/// 25% margin on the wait. A call that finds a free slot is admitted without a check.
 #[tokio::test(start_paused = true)]
 async fn queued_calls_finish_in_time_and_only_late_or_excess_calls_are_rejected() {
     const HELD: Duration = MS.saturating_mul(10);

@@ -53,10 +53,10 @@ pub(super) struct Scenario<'a> {
     pub(super) duration: f64,
     pub(super) timeout: f64,
     pub(super) pool: usize,
-    /// The flows, each with its requests per second at a given time.
+    /// The flows, each with its request rate (per second) as a function of time.
     pub(super) load: &'a [(Flow, &'a dyn Fn(f64) -> f64)],
     pub(super) work: Work<'a>,
-    /// The number of times that the application tries a request.
+    /// Maximum number of attempts per request.
     pub(super) tries: u32,
     /// The pool makes no progress during this time.
     pub(super) stall: Range<f64>,

@@ -1,4 +1,5 @@
-//! The guarantees of the adaptive limit, each over many shapes of service time, pool and timeout.
+//! Tests each guarantee of the adaptive limit across many service time distributions, pool sizes
+//! and timeouts.
 
 use std::fmt::Debug;
 
@@ -25,7 +26,8 @@ impl Service {
         self.pool as f64 / self.service_time
     }
 
-    /// Runs the service for this many timeouts, with a load per flow as a share of its capacity.
+    /// Runs the service for `timeouts` timeout periods. Each flow's load is a fraction of the
+    /// service's capacity.
     fn run(
         &self,
         timeouts: f64,
@@ -221,12 +223,12 @@ fn trial_is_abandoned_when_a_dependency_is_slow_but_not_saturated() {
 #[test]
 fn cache_hits_do_not_hide_overload() {
     assert_all(0..seeds(), |seed| {
-        // The pool completes 50 misses per second, and gets 100 from the 20th second on.
+        // The pool can serve 50 cache misses per second. After 20 s, it receives 100 per second.
         let work = |at, rng: &mut StdRng| {
             rng.random_ratio(if at < 20.0 { 1 } else { 4 }, 20).then_some(0.2)
         };
         let steady = Summary::new(&run_method(*seed, (10, 500.0), &work, true), 50.0..120.0);
-        // Shedding cannot tell hits from misses, so half of all calls fit.
+        // Shedding cannot tell hits from misses, so only about half of all calls can succeed.
         (steady.success >= 0.45, steady)
     });
 }
