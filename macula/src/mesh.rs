@@ -154,7 +154,7 @@ impl Mesh {
         self.0.is_hidden
     }
 
-    /// Whether another node in this process has the same realm name or cluster secret.
+    /// Whether `other`, a node in this process, has the same realm name or cluster secret.
     pub fn shares_realm_or_cookie(&self, other: &Self) -> bool {
         self.0.realm.shares_name_or_cookie(&other.0.realm)
     }
@@ -199,7 +199,8 @@ impl Mesh {
         self.0.events.subscribe()
     }
 
-    /// Returns whether the node is part of a cluster, and its failed attempts to join.
+    /// Subscribes to the join status: whether the node is part of a cluster, and which join
+    /// attempts have failed.
     pub fn joining(&self) -> watch::Receiver<Joining> {
         self.0.joining.subscribe()
     }
@@ -300,7 +301,8 @@ impl MeshInner {
         self.pool().all().cloned().collect()
     }
 
-    /// Returns the number of suppressed log lines if a line about `who` may be written now.
+    /// Rate-limits log lines about `who`. Returns `Some` with the number of suppressed lines if a
+    /// line may be written now.
     pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject) -> Option<u64> {
         self.log.may_log(kind, who, Instant::now())
     }
@@ -314,7 +316,8 @@ pub(crate) struct ClusterState {
     pub(crate) broadcasts: LoadReportTable,
     /// The live members other than this node.
     pub(crate) alive: BTreeMap<NodeId, Member>,
-    /// Nodes whose changes are not in the view yet, and the events to send when they are.
+    /// Nodes whose changes are not in the view yet, and the events to send once that view is
+    /// published.
     pub(crate) stale: BTreeSet<NodeId>,
     pub(crate) events: Vec<MemberEvent>,
     /// The time of the last change of a record.

@@ -2,9 +2,9 @@
 //!
 //! All members are equal, so any member may send any claim about any node. A node's claim about
 //! itself is accepted immediately. Local knowledge takes precedence over a third-party claim: a
-//! claim that a live node is dead, or has a new generation, is first verified by pinging the node
-//! in question or against that node's signed record. No other node can claim a later generation of
-//! this node.
+//! claim that a live node is dead, or has a new generation, is first verified, either by pinging
+//! that node or by checking its signed record. No other node can claim a later generation of this
+//! node.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -145,8 +145,8 @@ impl ClaimFilter {
         self.unconfirmed.remove(node)
     }
 
-    /// Returns whether this node may take a new generation because others claim that it is dead. If
-    /// so, the caller must do it.
+    /// Rate-limits generation changes caused by claims that this node is dead. If it returns true,
+    /// the caller must start a new generation.
     pub(super) fn may_renew(&mut self, now: Instant) -> bool {
         let may =
             self.renewed_at.is_none_or(|at| now.saturating_duration_since(at) >= RENEWAL_INTERVAL);
@@ -366,8 +366,8 @@ mod tests {
                 verdict,
                 "{generation} {state:?}"
             );
-            // All these claims are accepted about the sender itself, and most about an unknown
-            // node.
+            // All of these claims are accepted if they are about the sender, and most of them if
+            // they are about an unknown node.
             assert_eq!(verdict_for(1, generation, incarnation, state), Accept);
             let unknown = if verdict == Drop { Drop } else { Accept };
             assert_eq!(verdict_for(3, generation, incarnation, state), unknown);

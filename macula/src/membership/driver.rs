@@ -57,7 +57,7 @@ impl MembershipHandle {
     }
 }
 
-/// Passes this input to the machine of a node that knows one member, for the fuzzer.
+/// Fuzzer entry point: passes `input` to a new state machine whose only known member is `known`.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn feed(known: super::Member, me: super::Member, input: MembershipInput) {
     let (mut machine, now) = (MembershipMachine::new(me, 7, 64), Instant::now());

@@ -124,7 +124,7 @@ impl MembershipMachine {
     }
 
     /// Contacts a down member when no member is alive. In that state foca sends nothing, so other
-    /// nodes would not learn of an identity that this node has taken since.
+    /// nodes would never learn that this node has since changed its identity.
     fn contact_when_alone(&mut self, sought: Option<Member>, timer: Timer<Member>, now: Instant) {
         if let Some(sought) = sought
             && let Err(error) = self.foca.announce(sought, &mut self.outputs)
@@ -169,8 +169,8 @@ impl MembershipMachine {
         }
     }
 
-    /// Evicts down nodes if there are too many, so that they do not take capacity from live nodes.
-    /// Those closest to removal go first, which are the nodes that left.
+    /// Evicts down nodes if there are too many, so that they do not crowd out live nodes. They are
+    /// evicted in order of expiry, so nodes that left are evicted first.
     fn evict_surplus(&mut self) {
         let most = self.max_members.saturating_mul(2);
         let mut surplus = (self.foca.iter_membership_state().len() + 1).saturating_sub(most);
@@ -372,8 +372,8 @@ impl MembershipMachine {
         self.deferred.drain(..).for_each(news);
     }
 
-    /// Adapts the configuration to the size of the cluster, in powers of two, because suspicion and
-    /// dissemination times grow with the logarithm of the size.
+    /// Adapts the configuration to the cluster size, rounded up to a power of two, because
+    /// suspicion and dissemination times grow with the logarithm of the size.
     fn resize(&mut self) {
         let size = u32::try_from(self.foca.num_members() + 1).unwrap_or(u32::MAX);
         let size = size.checked_next_power_of_two().unwrap_or(size);

@@ -37,7 +37,7 @@ pub(crate) enum MembershipInput {
     Alive(Member),
     /// This peer sent a goodbye message, or its process has exited.
     Left(Member),
-    /// This member is unreachable, and unknown to another member.
+    /// This member is unreachable, and is missing from another member's directory.
     Dead(Member),
     /// The member table of this peer, through which this node joined.
     Table(NodeId, Bytes),
@@ -46,14 +46,15 @@ pub(crate) enum MembershipInput {
     Settled(Member, bool),
     /// This node must continue in this generation or a higher one.
     RaiseGeneration(u64),
-    /// This node has a new address, and changes its identity. The sender is notified when that is
-    /// done.
+    /// This node has a new address, and changes its identity. Completion is signalled on the
+    /// oneshot channel.
     ChangeAddr(SocketAddr, oneshot::Sender<()>),
     /// Return the member table.
     GetTable(oneshot::Sender<Bytes>),
     /// The record of this node has a new version.
     Announce(RecordVersionHint),
-    /// Leave the cluster. The sender is notified once the resulting events have been emitted.
+    /// Leave the cluster. The oneshot channel is signalled once the resulting events have been
+    /// emitted.
     Leave(oneshot::Sender<()>),
 }
 
@@ -98,8 +99,9 @@ pub(crate) const SUSPECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a node has to answer after other members claim that it is dead, or six round trips if
 /// that is longer.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_millis(400);
-/// The share of SWIM's suspicion timeout reserved for pings: by the suspecting node, and then by
-/// the nodes that receive and forward its claim. Most nodes learn of a death from the latter.
+/// The share of SWIM's suspicion timeout reserved for pings: first the suspecting node pings, then
+/// the nodes that receive and forward its claim. Most nodes learn of a death from a forwarded
+/// claim.
 const PING_TIME: Duration = SUSPECT_TIMEOUT.saturating_add(CLAIM_TIMEOUT.saturating_mul(2));
 /// Interval between requests for a random node's member list.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);

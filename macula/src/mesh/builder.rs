@@ -176,9 +176,9 @@ impl MeshBuilder {
     /// | form | what is dialled |
     /// |---|---|
     /// | `10.0.0.1:9443`, `[::1]:9443` | that address; without a port, at [`DEFAULT_PORT`] |
-    /// | `host:port` | the addresses of the host, of both families |
+    /// | `host:port` | the IPv4 and IPv6 addresses of the host |
     /// | `host` | the hosts and ports of the DNS records `_macula._udp.host` (SRV); if there are none, the host at [`DEFAULT_PORT`] |
-    /// | `name@host` | the same by the records `_name._udp.host` |
+    /// | `name@host` | like `host`, but uses the SRV records `_name._udp.host` |
     ///
     /// Names are resolved at each attempt. For as long as the node runs, it retries every seed that
     /// does not resolve to a known member. SRV records are used only with the feature `dns`.
@@ -196,7 +196,7 @@ impl MeshBuilder {
     /// reloaded every five seconds, so it may change while the node runs. If a reload finds it
     /// invalid, the previous seeds are kept and a warning is logged. Unless the
     /// [listen](Self::listen) address is configured, a node with a seed file listens on all
-    /// addresses, whatever the file contains at startup.
+    /// addresses, regardless of what the file contains at startup.
     pub fn seed_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.seed_files.push(path.into());
         self

@@ -20,8 +20,8 @@ use crate::rpc::{CallCounts, Request, ResponseFuture, RpcError, StartInput};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
-/// Extra time for the remaining nodes to answer a ping after the first answer, on top of that
-/// answer's latency.
+/// After the first node answers a ping, the others have this long to answer, plus the latency of
+/// that first answer.
 const PING_GRACE_PERIOD: Duration = Duration::from_millis(50);
 
 /// Metrics of the remote calls that a method has finished: see [`Mesh::served_calls`].
@@ -56,7 +56,7 @@ impl Mesh {
         ResponseFuture::sent(&self.0, node, request, now, waker)
     }
 
-    /// Calls a streaming method on one node: one with an input stream or a stream of reply items.
+    /// Calls a streaming method, which has an input stream or a stream of reply items, on one node.
     /// The future resolves with an empty result when the handler starts sending items, and then
     /// [provides them](ResponseFuture::take_items). `input` is called when the request is sent.
     pub fn open_to(
@@ -136,7 +136,7 @@ impl Mesh {
         methods.collect()
     }
 
-    /// Returns total counts of remote calls to the services that `is_counted` accepts by name, plus
+    /// Returns total counts of remote calls to the services whose names `is_counted` accepts, plus
     /// calls to unknown methods. Rejected calls also count as `ended` and `failed`. Cheaper than
     /// summing [`served_calls`](Self::served_calls).
     pub fn all_served_calls(&self, is_counted: impl Fn(&str) -> bool) -> CallCounts {
@@ -217,7 +217,8 @@ impl Mesh {
     }
 
     /// The load that other nodes put on a peer, if it has replied in the last two seconds. Unlike
-    /// [`PeerState::foreign_load`], this tells an idle peer from one without a report.
+    /// [`PeerState::foreign_load`], this distinguishes an idle peer from a peer without a recent
+    /// report.
     pub fn reported_foreign_load(&self, node: &NodeId) -> Option<u16> {
         let channel = self.0.pool().channel(node).cloned()?;
         channel.recent_load().map(|(_, foreign)| foreign)

@@ -168,8 +168,8 @@ impl MeshInner {
         outcome_of(dial).await
     }
 
-    /// Dials a peer in the background. Calls to it wait for the result, unless it has a responsive
-    /// connection.
+    /// Dials a peer in the background. Calls to the peer wait for the result, unless there is a
+    /// responsive connection to it.
     pub(super) fn begin_dial(
         self: &Arc<Self>,
         pool: &mut ConnectionPool,
@@ -181,7 +181,7 @@ impl MeshInner {
         let (inner, own) = (self.clone(), dial.clone());
         self.spawn(async move {
             let outcome = inner.dial(addr, Some(peer)).await;
-            // The peer may have dialled this node in the meantime, whatever the result of this dial.
+            // The peer may have dialled this node in the meantime, even if this dial failed.
             let other = inner.channel(&peer);
             match &outcome {
                 Err(error) if other.as_ref().is_none_or(|other| other.is_silent()) => {

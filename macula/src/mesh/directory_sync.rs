@@ -38,8 +38,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 const UNSETTLED_ROUNDS: u32 = 8;
 /// The per-message overhead on the lane: the length, the kind and the fields other than the body.
 const HEADER_BYTES: usize = 8;
-/// Delay before dialling a node whose record has arrived but that membership gossip has not
-/// reported alive. Gossip misses a few nodes if many start concurrently.
+/// Delay before dialling a missed node: its record has arrived, but membership gossip has not
+/// reported it alive. Gossip misses a few nodes if many start concurrently.
 const MISSED_NODE_DIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of missed nodes dialled per round.
 const MAX_MISSED: usize = 4;
@@ -48,8 +48,8 @@ const MAX_PULL: usize = 1024;
 
 impl MeshInner {
     /// Sends a new peer the local record, and a summary that makes it compare directories. Both are
-    /// skipped if the peer must already have them: neither side is `joining`, and no record has
-    /// changed for a while.
+    /// skipped if the peer is certain to be up to date: neither side is `joining`, and no record
+    /// has changed for a while.
     pub(crate) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
         let (own, summary) = {
             let state = self.state();
@@ -256,7 +256,8 @@ impl MeshInner {
         }
     }
 
-    /// Runs once per round: removes departed nodes, and maintains unused connections.
+    /// Runs once per round: removes departed nodes, closes surplus connections and sends
+    /// keep-alives.
     pub(super) fn run_maintenance(&self) {
         self.pool().sweep(Instant::now());
         self.close_unused();
@@ -269,7 +270,8 @@ impl MeshInner {
         broadcasts.retain(lives);
     }
 
-    /// Runs once per round: compares with one peer, sends facts, and removes dead nodes.
+    /// Runs once per round: compares directories with one peer, sends facts, and removes dead
+    /// nodes.
     pub(crate) async fn run_directory_sync(self: Arc<Self>) {
         let mut rounds = tokio::time::interval(SYNC_INTERVAL);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

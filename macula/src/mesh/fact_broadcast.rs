@@ -1,6 +1,6 @@
 //! Broadcast facts: one small blob per node, such as application gauges, that is sent directly to
 //! every member. Unlike a gossiped fact, it arrives within one network hop, and costs nothing on
-//! nodes that have none.
+//! nodes that do not broadcast.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::transport::link::PeerLink;
 pub(crate) const BROADCAST: u8 = 3;
 /// Maximum size of a broadcast fact, in bytes.
 pub(super) const MAX_BROADCAST_BYTES: usize = 768;
-/// Maximum total size of the facts that a hidden node gets per poll. It is a burst of datagrams.
+/// Maximum total size of the facts sent to a hidden node per poll, in one burst of datagrams.
 const MAX_POLLED_BYTES: usize = 128 << 10;
 
 impl Mesh {
@@ -27,7 +27,8 @@ impl Mesh {
     /// ignore it. Must be called within a Tokio runtime.
     ///
     /// In a cluster with more members than [`Limits::kept_connections`](crate::Limits), only
-    /// connected nodes get it directly, and each datagram also forwards the facts of other nodes.
+    /// connected nodes receive the fact directly, and each datagram also forwards the facts of
+    /// other nodes.
     ///
     /// # Errors
     ///
@@ -50,7 +51,7 @@ impl Mesh {
                 Some(channel) => inner.send_broadcast(&channel.link, datagram.clone()),
                 None if reaches_all && !inner.pool().is_failing(&member.id) => {
                     let (node, datagram) = (Arc::clone(inner), datagram.clone());
-                    // A failed dial is logged, and counts against the member, where it happens.
+                    // The dial task already logs a failure and records it for the member's backoff.
                     inner.spawn(async move {
                         if let Ok(channel) = node.channel_to(member.id, member.addr).await {
                             node.send_broadcast(&channel.link, datagram);
@@ -86,7 +87,7 @@ impl MeshInner {
         }
     }
 
-    /// Sends all known broadcast facts to a hidden node. They go in datagrams, because older
+    /// Sends all known broadcast facts to a hidden node. They are sent as datagrams, because older
     /// releases ignore unknown datagrams but not unknown messages.
     pub(super) fn send_broadcasts(&self, link: &PeerLink) {
         let now = Instant::now().into_std();

@@ -1,9 +1,9 @@
 //! Hidden nodes, which observe and call the cluster without being members.
 //!
-//! A hidden node has one *contact*: a member whose view of the cluster it polls and adopts once a
-//! second. The hidden node announces nothing about itself, and connects to other members only to
-//! call them. A member that the contact does not list stays in the view as long as it responds on
-//! such a connection.
+//! A hidden node has one *contact*: a member that it polls once a second, and whose view of the
+//! cluster it adopts. The hidden node announces nothing about itself, and connects to other members
+//! only to call them. A member that the contact does not list stays in the view as long as it
+//! responds on such a connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -196,7 +196,7 @@ impl MeshInner {
             let now = Instant::now().into_std();
             let reports = inner.state().facts.batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
             let reports = encode_batch(&reports).unwrap_or_default();
-            // First, so that they have usually arrived when the load reports do.
+            // Send the broadcast facts first, so that they usually arrive before the load reports.
             inner.send_broadcasts(&link);
             // If the link closes in the meantime, these messages are not needed.
             let _ = link.send(Message::Members(table));

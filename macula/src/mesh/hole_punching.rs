@@ -1,9 +1,9 @@
 //! UDP hole punching: finds a direct path between two nodes that are connected through a relay.
 //!
 //! The nodes exchange candidate addresses and probe each other's candidates. A NAT admits inbound
-//! packets from addresses that have been sent outbound packets, so each side's probes open the path
-//! for the other. The node with the smaller id then dials the address that responded. The relayed
-//! connection is used until then, and again if the direct one becomes unresponsive.
+//! packets from an address once it has seen outbound packets to that address, so each side's probes
+//! open the path for the other. The node with the smaller id then dials the address that responded.
+//! The relayed connection is used until then, and again if the direct one becomes unresponsive.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

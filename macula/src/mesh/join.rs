@@ -98,7 +98,7 @@ struct JoinTask {
     seeds: Vec<Seed>,
     /// The time at which the files were last read.
     read: Instant,
-    /// The errors in the files at that time.
+    /// The errors from the last read of the seed files.
     errors: Vec<String>,
     attempts: BTreeMap<JoinTarget, JoinRetries>,
     /// A member has joined or left.
@@ -295,8 +295,8 @@ impl JoinTask {
             // A local node that does not answer is ignored.
             JoinTarget::LocalNode(_) => attempts.outcome().is_some(),
         });
-        // Once the node has joined, the error of a call that finds no node also lists in-flight
-        // attempts, not only failed ones.
+        // Once the node has joined, list in-flight attempts as well as failed ones. The list
+        // appears in the error of a call that finds no node.
         let (was_joined, live_nodes) = (self.inner.joining.borrow().joined, self.live_nodes());
         let failed = self.attempts.values().filter_map(|attempts| {
             let outcome = match was_joined {

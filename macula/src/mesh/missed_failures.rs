@@ -1,8 +1,8 @@
 //! Removes dead members whose failure this node missed.
 //!
-//! Gossip occasionally misses a node, and a node hardly ever probes a member to which it is not
-//! connected, so it could keep a dead member for hours. Its directory then differs from those of
-//! its peers, which reveals the miss.
+//! Gossip occasionally fails to reach a node. Nodes rarely probe unconnected members, so that node
+//! could keep a dead member for hours. Its directory then differs from those of its peers, which
+//! reveals the miss.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -77,8 +77,8 @@ impl MeshInner {
         }
     }
 
-    /// Retries dialling a node through relays. The attempt that finishes after `last` is cancelled
-    /// is the final one.
+    /// Retries dialling a node through relays. Once `last` is cancelled, the current or next
+    /// attempt is the final one.
     ///
     /// Does not wait for the node's record to list its relays: right after startup, that update
     /// takes seconds, and the node may not be connected to a relay yet.
@@ -131,7 +131,7 @@ impl MeshInner {
 
     /// Dials a node through relays, preferring those that it lists. If no relay responds, the node
     /// may be on the same local network.
-    // Boxed, because it dials the relay first.
+    // Boxed because it is recursive: it dials the relay first.
     fn dial_through_relays(
         self: &Arc<Self>,
         node: NodeIdPrefix,
@@ -228,7 +228,7 @@ impl MeshInner {
         (relays, in_own_network.take(OWN_ADDRS).collect())
     }
 
-    /// Redials a peer that is unresponsive on its current path, if there is another: through a
+    /// Redials a peer that is unresponsive on its current path, if there is another path: through a
     /// relay, or to a relay over TCP. Does nothing if such a dial is in flight or has just failed.
     pub(super) fn try_another_path(self: &Arc<Self>, silent: &Arc<Channel>) {
         let peer = silent.link.peer;

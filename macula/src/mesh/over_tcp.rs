@@ -49,7 +49,7 @@ impl MeshInner {
 
     /// Returns the TCP ports to try in case a seed is a relay: the HTTPS port and the seed's port.
     /// Empty if a relay is reachable over UDP. `name` is the seed's host name, and `addr` is `None`
-    /// if that did not resolve.
+    /// if the name did not resolve.
     pub(super) fn seed_targets(
         &self,
         name: Option<&str>,
@@ -105,8 +105,8 @@ impl MeshInner {
         self.channel(node).is_some_and(|channel| is_udp(&channel) && !channel.is_silent())
     }
 
-    /// Returns the result of `udp`, the dial of `addr`. If that is slow or fails, races it against
-    /// the TCP targets.
+    /// Awaits `udp`, the UDP dial of `addr`. If that dial is slow or fails, races it against the
+    /// TCP targets.
     ///
     /// The slower handshake is completed in the background, since the peer may already prefer that connection.
     pub(super) async fn dial_udp_or_tcp(

@@ -90,9 +90,9 @@ impl MeshInner {
         self.membership.send_detached(MembershipInput::Announce(hint));
     }
 
-    /// Handles a record from an earlier run of this node, or the final record of this run, that
-    /// appears newer than the current record, for example after the clock was set back. The node
-    /// continues with a higher incarnation.
+    /// Handles a received record of this node that appears newer than the current record, for
+    /// example after the clock was set back. It may be from an earlier run, or be the final record
+    /// of this run. The node continues with a higher incarnation.
     pub(super) fn raise_incarnation(&self, theirs: &NodeRecord) {
         let ours = self.state().own.record().clone();
         if theirs.stamp() > ours.stamp() {
@@ -228,7 +228,7 @@ impl MeshInner {
             replace();
             return Ok(());
         }
-        // The service is available before it is published.
+        // Install the service before publishing it.
         self.try_update_record_then(Some(records), |_| (), replace)?;
         Ok(())
     }
@@ -244,7 +244,7 @@ impl MeshInner {
         }
         let records = services.iter().map(|service| service.record()).collect();
         let mut record = self.state().own.record().with_services(records);
-        // This is the longest encoded version.
+        // Assume the worst case: the version with the longest encoding.
         record.version = u64::MAX;
         record.encode()?;
         Ok(())

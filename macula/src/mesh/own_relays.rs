@@ -40,8 +40,8 @@ const REBINDING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REBINDING_CHECK_DELAY: Duration = Duration::from_millis(2);
 
 impl MeshInner {
-    /// Asks a node that is being dialled for this node's observed address, unless this node already
-    /// knows that it needs relays.
+    /// Requests this node's observed address from the peer that is being dialled, unless this node
+    /// already knows that it needs relays.
     pub(super) fn request_observed_addr(
         &self,
         of: SocketAddr,
@@ -236,8 +236,8 @@ impl MeshInner {
         None
     }
 
-    /// The nodes whose connections must stay open even without calls: the relays and, on a relay,
-    /// its clients, which it cannot dial.
+    /// The nodes whose connections must stay open even without calls: the relays and, if this node
+    /// is a relay, its clients, because a relay cannot dial them.
     pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
         let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: Vec<_> = self.known_relays().into_keys().collect();

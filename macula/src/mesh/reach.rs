@@ -140,7 +140,7 @@ impl Reachability {
     }
 
     /// Returns the addresses for this node's record: its dial address, its local-network addresses
-    /// if they differ, and the addresses that encode its relays and its TCP port.
+    /// if they differ, and pseudo-addresses that encode its relays and its TCP port.
     pub(crate) fn addrs(&self, me: &Member) -> Vec<SocketAddr> {
         let relays = self.relays();
         let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
@@ -227,7 +227,7 @@ impl MeshInner {
     }
 }
 
-/// Returns the default listen address. This is loopback, unless a seed is remote, a remote seed may
+/// Returns the default listen address. This is loopback unless a seed is remote, a remote seed may
 /// be added later (as with a seed file), or `looks_further` says that the node has remote peers
 /// other than its seeds.
 pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {

@@ -1,8 +1,8 @@
 //! On-demand refresh of a node's view of its cluster.
 //!
 //! A node immediately sends each new version of its record on its connections, which preserve
-//! order. A ping therefore acts as a barrier: when the peer's answer arrives, so has the record
-//! that the peer had when it received the ping.
+//! order. A ping therefore acts as a barrier: by the time the pong arrives, this node has the
+//! record that was current when the peer received the ping.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,10 +44,11 @@ impl Mesh {
     /// record.
     ///
     /// Returns the members that did not answer within the timeout. For a member that is dead but
-    /// not yet detected, it waits half a second, or until a dial fails if there was no connection.
-    /// If this node has not joined its cluster in time, the result contains the node itself.
+    /// not yet detected, the refresh waits half a second, or until a dial fails if there was no
+    /// connection. If this node has not joined its cluster in time, the result contains the node
+    /// itself.
     ///
-    /// It pings each member, and dials unconnected members, 64 at a time: see
+    /// A refresh pings each member, and dials unconnected members, 64 at a time: see
     /// [`kept_connections`](crate::Limits::kept_connections) for the cost. Concurrent refreshes are
     /// coalesced. Must be called within a Tokio runtime.
     pub async fn refresh(&self, within: Duration) -> Vec<NodeId> {

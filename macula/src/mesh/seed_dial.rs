@@ -162,8 +162,7 @@ fn join_reasons(reasons: Vec<String>) -> Option<String> {
 }
 
 impl MeshInner {
-    /// Filters the known addresses, and the ids of the nodes that answered there, down to current
-    /// members.
+    /// Returns the subset of the known addresses and node ids that belongs to current members.
     pub(crate) fn live_nodes<'a>(
         &self,
         known_addrs: impl IntoIterator<Item = (&'a SocketAddr, &'a Option<NodeId>)>,

@@ -34,8 +34,8 @@ impl Mesh {
     }
 
     /// Shuts the node down gracefully: drains it, waits up to `grace` for running calls from other
-    /// nodes, sends a goodbye message to the peers and closes all connections. A second call waits
-    /// for the first.
+    /// nodes, sends a goodbye message to the peers and closes all connections. A second call to
+    /// `shutdown` waits for the first to finish.
     pub async fn shutdown(&self, grace: Duration) {
         self.shutdown_boxed(grace).await;
     }

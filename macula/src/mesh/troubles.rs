@@ -44,8 +44,9 @@ impl Mesh {
 
     /// Records an [incident](Self::incidents).
     ///
-    /// If an incident of this kind and subject occurred in the last minute, it is extended. For an
-    /// ongoing condition, call this every second. Strings are truncated to 512 bytes.
+    /// If an incident of this kind and subject occurred in the last minute, that incident is
+    /// extended instead. For an ongoing condition, call this every second. Strings are truncated to
+    /// 512 bytes.
     pub fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
         self.0.note_incident(kind, subject, detail);
     }

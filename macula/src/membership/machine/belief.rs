@@ -50,9 +50,9 @@ impl MembershipMachine {
         let count = read.claims.len();
         let from = read.from.id;
         // The sender claims that it is leaving. The claim's incarnation is replaced with the
-        // departure marker, so that nodes to which this node forwards the claim see a departure
-        // too. A node sends the same claim about its former identity when it switches to another
-        // generation.
+        // departure marker, so that the claim is still recognized as a departure after this node
+        // forwards it. A node sends the same claim about its former identity when it switches to
+        // another generation.
         let leaves =
             |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;
         let leave_claim = read.claims.iter_mut().find(leaves);
@@ -153,8 +153,8 @@ impl MembershipMachine {
         }
     }
 
-    /// Discards a later generation of `member` that is known only from third-party claims, because
-    /// the member itself has just used the given generation.
+    /// Called on direct contact with `member`: discards any later generation of that node that is
+    /// known only from third-party claims.
     pub(super) fn forget_unconfirmed_generation(&mut self, member: &Member) {
         if !self.claims.confirm(&member.id) {
             return;
@@ -210,7 +210,7 @@ impl MembershipMachine {
         self.foca.apply_many(claim.into_iter(), true, &mut self.outputs)
     }
 
-    /// Returns whether the same suspicion has a later timer.
+    /// Returns whether another timer is pending for the same suspicion.
     fn is_pending(&self, timer: &Timer<Member>) -> bool {
         self.timers.values().any(|other| suspected(other) == suspected(timer))
     }

@@ -17,9 +17,9 @@ const MAX_SKIPPED_MEMBERS: usize = 256;
 
 impl MembershipMachine {
     /// Probes the next member for which `is_preferred` returns true, if there is one. In a large
-    /// cluster this node is connected to few members, and a new connection costs more than several
-    /// seconds of all other packets. Connections link random nodes, so each member is still probed
-    /// once a second by one of its connected peers.
+    /// cluster this node is connected to few members, and opening a connection costs more than
+    /// several seconds' worth of all other traffic. Connections link random nodes, so each member
+    /// is still probed once a second by one of its connected peers.
     pub(super) fn probe(&mut self, timer: &Timer<Member>, is_preferred: &dyn Fn(&NodeId) -> bool) {
         self.probes = self.probes.wrapping_add(1);
         let most = match self.probes % ANY_MEMBER_INTERVAL {

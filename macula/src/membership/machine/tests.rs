@@ -79,7 +79,7 @@ fn node_declared_dead_continues_under_a_new_identity_when_its_first_packets_are_
     assert!(back.iter().any(up));
 }
 
-/// Updates are sent with probes, so they must not be lost with a probe that is not sent.
+/// Updates are piggybacked on probes, and must not be lost when a probe is skipped.
 #[test]
 fn non_preferred_members_are_probed_rarely_and_still_get_all_updates() {
     let (mut now, mut one) = (start(), machine(1));
@@ -110,7 +110,8 @@ fn non_preferred_members_are_probed_rarely_and_still_get_all_updates() {
     assert!(gossip > 0);
 }
 
-/// Returns a machine that suspects node 2 after its own probes failed, the time, and node 2.
+/// Runs a machine until its failed probes make it suspect node 2. Returns the machine, the current
+/// time and node 2.
 fn suspicious() -> (MembershipMachine, Instant, Member) {
     let (mut now, mut one) = (start(), machine(1));
     run(&mut one, Some(MembershipInput::Alive(member(2))), now, now);
@@ -189,7 +190,7 @@ fn asks_for(news: &MembershipOutput, member: &Member) -> bool {
     )
 }
 
-/// Failed probes alone do not get a node declared dead. A node that answers a ping on its
+/// Failed probes alone are not enough to declare a node dead. A node that answers a ping on its
 /// connection remains a member, and is pinged again as long as the probes fail.
 #[test]
 fn suspect_is_pinged_before_it_is_declared_dead() {
@@ -315,7 +316,7 @@ fn departed_member_is_not_contacted_after_another_sends_many_down_claims() {
 }
 
 /// A member that answers pings but no probes is pinged at a constant rate. Each failed probe starts
-/// one timer, and no timer starts others.
+/// one timer, and the timers do not multiply.
 #[test]
 fn member_that_answers_no_probes_is_pinged_at_a_constant_rate() {
     let (mut one, mut now, two) = suspicious();

@@ -102,8 +102,8 @@ impl ControlMessageHandler for PeerMessageHandler {
 }
 
 /// With this many connections, a node gossips only on existing ones. With fewer, it dials the
-/// packets' random targets, so that the connection graph stays connected whichever seeds the nodes
-/// joined through.
+/// packets' random targets, so that the connection graph stays connected regardless of which seeds
+/// the nodes joined through.
 const MIN_CONNECTIONS: usize = 16;
 /// Like [`MIN_CONNECTIONS`], for targets behind a relay. Such a connection costs the relay about 6
 /// KB, and relays link all nodes anyway.
@@ -111,9 +111,9 @@ const MIN_CONNECTIONS_FOR_RELAYED_TARGETS: usize = 4;
 
 impl MeshInner {
     /// Whether this peer is a preferred probe target: it is connected, or a new connection would be
-    /// kept. If the cluster exceeds the connection limit, the latter holds only up to half the
-    /// limit, because other nodes open connections too, and each connection above the limit would
-    /// evict another.
+    /// kept. If the cluster exceeds the connection limit, unconnected peers are preferred only
+    /// until half the limit is reached, because other nodes open connections too, and each
+    /// connection above the limit would evict another.
     pub(crate) fn is_preferred(&self, peer: &NodeId) -> bool {
         let kept = self.limits.kept_connections;
         if self.state().alive.len() <= kept {

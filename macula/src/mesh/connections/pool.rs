@@ -153,7 +153,7 @@ impl ConnectionPool {
         self.peers.values().filter_map(|peer| peer.channel.as_ref())
     }
 
-    /// Returns at most `most` channels, to the peers that follow `after`, wrapping around.
+    /// Returns up to `most` channels, in peer id order starting after `after` and wrapping around.
     pub(crate) fn next_channels(&self, after: &NodeId, most: usize) -> Vec<Arc<Channel>> {
         let later = self.peers.range((Bound::Excluded(after), Bound::Unbounded));
         let circle = later.chain(self.peers.range(..=after));
@@ -171,14 +171,15 @@ impl ConnectionPool {
 
     /// Evicts and returns the channels above the limit `kept`, which the caller must close. These
     /// are the least recently used, and have had no calls for at least `unused`. This node starts
-    /// no further calls on them. Channels to `needed` nodes are kept, and do not count.
+    /// no further calls on them. Channels to `needed` nodes are never evicted, and do not count
+    /// towards the limit.
     pub(crate) fn surplus(
         &mut self,
         kept: usize,
         unused: Duration,
         needed: &BTreeSet<NodeId>,
     ) -> Vec<Arc<Channel>> {
-        // A younger channel may still be compared with one from a simultaneous dial.
+        // A younger channel may still be needed for the tie-break with a simultaneous dial.
         let unused = unused.max(SIMULTANEOUS_DIAL_WINDOW);
         // `unused` is called for all channels, because it also updates their time of last use.
         let mut channels: Vec<_> =

@@ -88,7 +88,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
     for round in 0..40_u32 {
         let length = if round % 2 == 0 { 10 } else { 50_000 };
         let first = [0, 0, 30, 200][round as usize / 2 % 4];
-        // The new connection differs from the former one.
+        // Wait until a new connection has replaced the previous one.
         while let Err(failure) = call_echo(&client, server.id(), vec![0; 10]).await {
             assert_eq!(failure.executed(), Executed::No, "{round}: {failure}");
             tokio::time::sleep(MS).await;

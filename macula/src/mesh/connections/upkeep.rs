@@ -1,5 +1,5 @@
-//! Connection maintenance: pools connections, health-checks their peers, and closes those that are
-//! unused or replaced, or whose peer has left.
+//! Connection maintenance: pools connections, health-checks their peers, and closes connections
+//! that are unused or replaced, or whose peer has left.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,7 +75,7 @@ impl MeshInner {
 
 /// The number of ticks between two checks for unused buffers: 200 ms.
 const TRIM_TICKS: u64 = 4;
-/// Grace period for reading the last packets of a process that has exited.
+/// Grace period for reading the last packets from a peer process that has exited.
 const LAST_PACKETS_TIME: Duration = Duration::from_millis(10);
 
 impl MeshInner {
