@@ -102,7 +102,7 @@ incident_kinds! {
     VoterStopped = "voter_stopped",
     /// This node's Raft voter is temporarily blocked from granting locks.
     VoterWaits = "voter_waits",
-    /// This node's bridge cannot offer the named import, such as `Stock@hq`, or export.
+    /// This node's bridge cannot offer the named import (such as `Stock@hq`) or export.
     MissingImport = "missing_import",
     /// A kind introduced by a later release.
     Other = "other",
@@ -182,7 +182,8 @@ impl IncidentLog {
     }
 
     /// Evicts an incident of this kind if necessary, and returns whether there is capacity. Ongoing
-    /// overloads are not evicted, because with many overloads none would then show as ongoing.
+    /// overloads are not evicted. Otherwise many concurrent overloads would keep evicting each
+    /// other, and none would show as ongoing.
     fn ensure_capacity(&mut self, kind: IncidentKind, now: Instant) -> bool {
         let most = if kind.is_about_members() { MAX_PER_MEMBERSHIP_KIND } else { MAX_PER_KIND };
         if self.0.iter().filter(|known| known.kind == kind).count() >= most

@@ -23,14 +23,14 @@ pub struct Limits {
     /// The number of connections kept open even without calls: 128.
     ///
     /// A connection takes about 70 KiB. Opening one costs about 10 KiB on the wire and 2 ms of CPU
-    /// time. In a cluster larger than this limit, membership opens connections up to half the
-    /// limit, and then one per half minute. Above the limit, the connections that have gone longest
-    /// without calls are closed once that time reaches
+    /// time. In a cluster larger than this limit, the membership protocol opens connections freely
+    /// up to half the limit, and then one every 30 s. Above the limit, the least recently used
+    /// connections are closed once they have had no calls for
     /// [`unused_connection_time`](Self::unused_connection_time), and are reopened on demand.
     /// Connections with calls count towards the limit, but are never closed because of it.
     pub kept_connections: usize,
     /// Time without calls in either direction after which a surplus connection may be closed: 20 s,
-    /// and at least 3 s. With a value below the SWIM suspicion timeout, about ten seconds, the
+    /// and at least 3 s. If the value is below the SWIM suspicion timeout (about ten seconds), the
     /// connection to a wrongly suspected node closes before that node can be pinged on it.
     pub unused_connection_time: Duration,
     /// Maximum number of running or queued calls from one peer: 8192.
@@ -74,7 +74,7 @@ pub(crate) const TUNNEL_HEAD: usize = 8 << 10;
 
 /// A body of up to this length is always sent on the lane, the connection's shared stream: 32 KiB.
 pub(crate) const LANE_THRESHOLD: usize = 32 << 10;
-/// A longer body is always sent on its own stream, to avoid head-of-line blocking: 96 KiB.
+/// A body longer than this always uses its own stream, to avoid head-of-line blocking: 96 KiB.
 pub(crate) const LANE_BODY: usize = 96 << 10;
 /// Maximum size of a frame received on a lane: 128 KiB. Lanes also carry directory records, which
 /// can be larger than any call on a lane.
@@ -92,8 +92,8 @@ pub(crate) const LANE_HIGH_WATER: usize = 1 << 20;
 pub(crate) const LANE_CAPACITY: usize = 64 << 20;
 /// Maximum number of in-flight body streams per peer: 64.
 pub(crate) const BODY_STREAMS: u32 = 64;
-/// The number of body streams that a peer may open until its first one arrives: 4. QUIC reserves
-/// memory for each stream that it allows.
+/// Initial limit on a peer's body streams, which is raised when its first stream arrives: 4. QUIC
+/// reserves memory for each stream that it allows.
 pub(crate) const FIRST_BODY_STREAMS: u32 = 4;
 /// Maximum number of concurrent streaming calls from one node to another: 512.
 pub const STREAMING_CALLS: u32 = 512;

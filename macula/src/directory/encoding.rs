@@ -72,7 +72,7 @@ impl MetadataBuilder {
     }
 }
 
-/// If a key occurs several times, the last pair is used.
+/// For duplicate keys, the last pair wins.
 impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
         let pairs: Vec<(K, V)> = pairs.into_iter().collect();

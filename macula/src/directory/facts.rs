@@ -3,9 +3,10 @@
 //!
 //! Each node periodically sends a batch to a random peer: its own fact first, then the freshest
 //! facts it knows. Each fact carries its age, to which every forwarding node adds the time it held
-//! the fact, so clocks are never compared. The age omits only network transit time. Of two facts of
-//! a node, the greater `(incarnation, seq)` wins. A fact older than [`MAX_AGE`] is neither sent nor
-//! accepted, and any fresher fact replaces it, so a forged sequence number does no lasting harm.
+//! the fact, so clocks are never compared. The age omits only network transit time. For each node,
+//! the fact with the highest `(incarnation, seq)` wins. A fact older than [`MAX_AGE`] is neither
+//! sent nor accepted, and any fresher fact replaces it, so a forged sequence number does no lasting
+//! harm.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -79,7 +80,7 @@ impl LoadReportTable {
         Self { node, incarnation, max_bytes: MAX_FACT_BYTES, own: None, others: BTreeMap::new() }
     }
 
-    /// Sets another limit than [`MAX_FACT_BYTES`].
+    /// Overrides the default size limit, [`MAX_FACT_BYTES`].
     pub(crate) fn with_max_bytes(self, max_bytes: usize) -> Self {
         Self { max_bytes, ..self }
     }
@@ -241,7 +242,8 @@ pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Vec<LoadReportBatchEntry>, Li
     decode_list(bytes, MIN_ENTRY_BYTES, MAX_BATCH_ENTRIES)
 }
 
-/// Like [`decode_batch`], for broadcast facts, whose size only the table limits.
+/// Like [`decode_batch`], but for broadcast facts. Their size is not checked here, but by the
+/// table.
 ///
 /// # Errors
 /// The bytes are not a batch, or it has too many entries.

@@ -51,8 +51,8 @@ const SIGNATURE_BYTES: usize = 64;
 
 /// The record of a node: its addresses, its status and its services.
 ///
-/// Only the node itself writes its record. Of two records of a node, the greater
-/// `(incarnation, version)` wins. A node never uses the same pair for two different records.
+/// Only the node itself writes its record. The record with the highest `(incarnation, version)`
+/// wins. A node never uses the same pair for two different records.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeRecord {
     /// The public key that verifies this record. It is the first field on the wire, so it is known
@@ -183,7 +183,7 @@ impl ServiceRecord {
     }
 }
 
-/// A record and its signed encoding. Cheap to clone, and within every limit.
+/// A record and its signed encoding. Cheap to clone. Always satisfies the limits of this module.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct SignedRecord {
     record: Arc<NodeRecord>,
@@ -191,8 +191,8 @@ pub(crate) struct SignedRecord {
 }
 
 impl SignedRecord {
-    /// Encodes `record` and signs it for the realm with that tag. `sign` must use the secret key of
-    /// `record.node`.
+    /// Encodes `record` and signs it for the realm whose tag is `realm`. `sign` must use the secret
+    /// key of `record.node`.
     ///
     /// # Errors
     /// The record exceeds a limit of this module. In that case `sign` is not called.

@@ -4,8 +4,8 @@
 //! idempotent: replicas that received the same records are equal.
 //!
 //! A removed record leaves a tombstone for [`TOMBSTONE_TIME`], so that a late copy cannot resurrect
-//! it. Only a newer record can, or [`DirectoryReplica::readmit`] for a member that was unreachable
-//! and has no newer record.
+//! it. The tombstone is cleared early only by a newer record, or by [`DirectoryReplica::readmit`]
+//! when an unreachable member returns with an unchanged record.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -72,10 +72,10 @@ pub(crate) struct NodeRecordVersion {
 /// The records that two replicas must exchange to converge.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ReplicaDiff {
-    /// Nodes whose records to request, because the other replica has a newer one or the only one.
-    /// Sorted.
+    /// Nodes whose records to request, because they are missing or outdated here. Sorted.
     pub(crate) wanted: Vec<NodeId>,
-    /// Nodes whose records to send, because this replica has a newer one or the only one. Sorted.
+    /// Nodes whose records to send, because they are missing or outdated in the other replica.
+    /// Sorted.
     pub(crate) newer_here: Vec<NodeId>,
 }
 
@@ -210,8 +210,8 @@ impl DirectoryReplica {
         summary
     }
 
-    /// Returns the records to request from the node with the digest `theirs`, and those to send to
-    /// it.
+    /// Compares this replica with a peer's digest, `theirs`, and returns which records to request
+    /// and which to send.
     ///
     /// `theirs` may be unsorted and contain a node several times, in which case the newest entry
     /// wins. Records that [`DirectoryReplica::insert`] would reject are not requested: tombstoned
@@ -546,8 +546,8 @@ mod tests {
         })
     }
 
-    /// Runs one round: each replica requests the newer records of the other, and receives those
-    /// that it lacks.
+    /// Runs one round: each replica receives the other's records that it lacks or has in an older
+    /// version.
     fn exchange(left: &mut DirectoryReplica, right: &mut DirectoryReplica, now: Instant) {
         let comparison = left.compare(&right.digest());
         for node in &comparison.wanted {

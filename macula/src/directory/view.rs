@@ -42,8 +42,8 @@ pub struct Provider {
 }
 
 impl View {
-    /// Returns a new view with these changes. It copies the list of nodes, and the lists of those
-    /// methods that the changed nodes serve or served. All other lists are shared.
+    /// Returns a new view with these changes. It copies the node list, and the provider list of
+    /// each method that a changed node serves or used to serve. All other lists are shared.
     pub fn after(&self, changes: Changes) -> Self {
         let mut touched: BTreeMap<u64, Vec<Provider>> = BTreeMap::new();
         for (id, after) in &changes {
@@ -99,8 +99,8 @@ impl View {
         Self { nodes, providers, lacking }
     }
 
-    /// Creates a view of these nodes, for tests of code that reads views. If an id occurs several
-    /// times, the last node is used.
+    /// Creates a view of these nodes, for tests of code that reads views. For duplicate ids, the
+    /// last node wins.
     pub fn of(nodes: impl IntoIterator<Item = NodeView>) -> Self {
         Self::default().after(nodes.into_iter().map(|node| (node.id, Some(node))).collect())
     }
@@ -135,7 +135,8 @@ impl View {
     }
 }
 
-/// Returns the methods of a node that accepts calls, by wire id, with the hashes of their types.
+/// Returns the wire id and type hash of each method in `record`, or nothing if the node does not
+/// accept calls.
 fn served(record: &NodeRecord) -> impl Iterator<Item = (u64, [u8; 8])> {
     let serving = record.status == NodeStatus::Serving;
     let services = record.services.iter().filter(move |_| serving);

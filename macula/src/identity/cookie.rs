@@ -12,8 +12,8 @@ use super::realm::{RealmNameError, check_name};
 /// The cluster secret shared by the nodes of a realm: 1 to 4096 bytes.
 ///
 /// The secret never leaves the node, is zeroized on drop and is never printed. Prefer
-/// [`Cookie::generate`]: any node that this node connects to can test guesses, so a human-chosen
-/// secret can be brute-forced.
+/// [`Cookie::generate`]: any peer that this node connects to can run an offline guessing attack, so
+/// a human-chosen secret can be brute-forced.
 #[derive(Clone)]
 pub struct Cookie(Zeroizing<Vec<u8>>);
 

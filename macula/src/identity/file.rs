@@ -110,8 +110,8 @@ impl<'a> PrivateFile<'a> {
         }
     }
 
-    /// Renames the temporary file into place unless the target exists, for volumes without hard
-    /// links. A file lock serializes processes, if the volume supports locks.
+    /// Fallback for volumes without hard links: renames the temporary file into place unless the
+    /// target exists. A file lock serializes processes, if the volume supports locks.
     fn place_under_lock(self, temporary: &Path) -> io::Result<()> {
         let mut name = std::ffi::OsString::from(".");
         name.push(self.path.file_name().unwrap_or_default());

@@ -87,7 +87,7 @@ impl SecretKey {
     }
 
     /// Creates the key with this seed (the "private key" of RFC 8032). Any 32 bytes are valid, but
-    /// only random ones are secret.
+    /// the key is only secure if they are random.
     pub fn from_bytes(seed: [u8; 32]) -> Self {
         let seed = Zeroizing::new(seed);
         let id = crypto::public_key_of(&*crypto::signing_key(&seed));

@@ -88,8 +88,8 @@ impl Realm {
         blake3::keyed_hash(&key, &text).to_hex()[..16].to_owned()
     }
 
-    /// Returns the proof that `prover`, in `role`, sends to `verifier` on the connection from which
-    /// `exporter` was exported.
+    /// Returns the proof that `prover`, in `role`, sends to `verifier` on the connection whose TLS
+    /// exporter secret is `exporter`.
     pub(crate) fn prove(
         &self,
         role: ConnectionRole,
@@ -100,7 +100,7 @@ impl Realm {
         self.proof(role, exporter, prover, verifier).into()
     }
 
-    /// Returns whether `proof` is the valid proof of `prover` in `role`. Takes constant time.
+    /// Returns whether `proof` is the valid proof of `prover` in `role`. Runs in constant time.
     pub(crate) fn verify(
         &self,
         role: ConnectionRole,

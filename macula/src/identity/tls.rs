@@ -34,7 +34,7 @@ use super::{NodeId, SecretKey};
 const ALPN: &[u8] = b"macula/1";
 /// The ALPN protocol between a member and a hidden node. Nodes of 0.1.0-alpha do not support it.
 const HIDDEN_ALPN: &[u8] = b"macula-hidden/1";
-/// The domain of every server name, and the label that matches any node.
+/// The domain suffix of every server name, and the wildcard label that matches any node.
 const DOMAIN: &str = "macula";
 const ANY: &str = "any";
 
@@ -83,7 +83,8 @@ impl TlsIdentity {
         Ok(config.try_into()?)
     }
 
-    /// Returns the configuration for outgoing connections, each with a name from [`server_name`].
+    /// Returns the configuration for outgoing connections, which must use a name from
+    /// [`server_name`].
     pub(crate) fn client(&self) -> Result<QuicClientConfig, TlsError> {
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?

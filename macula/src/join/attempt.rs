@@ -13,7 +13,8 @@ use crate::identity::NodeId;
 
 /// Initial and maximum backoff for a seed that is not a known member.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
-/// Minimum interval for re-resolving a name with a known member and dialling its other addresses.
+/// Interval for re-resolving a seed name and dialling its other addresses, once a member is known
+/// there. Jitter shortens it by up to half.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The addresses of one seed or local node, with the node that last answered at each.
@@ -161,9 +162,9 @@ impl JoinRetries {
         self.in_progress = true;
     }
 
-    /// Records the result of an attempt. `jitter` in 0..1 spreads the next attempts. Returns true
-    /// if the failure should be logged. That happens once: for the first failure, or for the second
-    /// one if a member was known there before.
+    /// Records the result of an attempt. `jitter`, in 0..1, randomizes the delay before the next
+    /// attempt. Returns true if the failure should be logged. That happens once: for the first
+    /// failure, or for the second one if a member was known there before.
     pub(crate) fn finish(
         &mut self,
         result: JoinAttemptResult,
@@ -204,7 +205,8 @@ impl JoinRetries {
         should_log && !std::mem::replace(&mut self.is_logged, true)
     }
 
-    /// If all the addresses belong to this node, there is no other node to find.
+    /// Returns how many of the addresses have a known member. Returns `All` if every address
+    /// belongs to this node, because there is no other node to find.
     fn coverage(&self, live_nodes: &KnownMembers) -> MemberCoverage {
         if let Some(node) = &self.expected {
             return if live_nodes.knows(node) { MemberCoverage::All } else { MemberCoverage::None };

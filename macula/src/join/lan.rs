@@ -37,7 +37,7 @@ pub(crate) struct LanDiscovery {
 }
 
 impl LanDiscovery {
-    /// Announces the node that listens on this port.
+    /// Announces this node, which listens on `port`.
     ///
     /// # Errors
     /// The reason why multicast DNS cannot be used here.

@@ -1,5 +1,5 @@
-//! Reads a node's seeds from code, the environment and files. The files are reloaded while the node
-//! runs.
+//! Reads a node's seeds from code, the environment and seed files. The files are reloaded while the
+//! node runs.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};

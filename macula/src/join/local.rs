@@ -1,7 +1,7 @@
 //! Local discovery: finds the nodes of a realm that one user runs on one machine.
 //!
 //! Each node writes its address to a file in a directory private to the user, and holds a file lock
-//! while it runs. The kernel releases the lock however the process exits, so an unlocked file
+//! while it runs. The kernel releases the lock even if the process crashes, so an unlocked file
 //! belongs to a dead node, and any reader removes it.
 //!
 //! Files are named `<node id>.<random>.<address>.addr`, with `_` for each `:`. Names are never
@@ -33,7 +33,8 @@ use crate::sync::Mutex;
 const ENTRY_LIMIT: usize = 4096;
 /// The longest address, with a ten-digit IPv6 scope id, has 59 characters.
 const FILE_LIMIT: u64 = 64;
-/// The number of attempts to create a file, because readers may remove it before it is locked.
+/// Maximum number of attempts to create a file. Creation races with readers, which may remove the
+/// file before it is locked.
 const ATTEMPTS: usize = 16;
 
 /// The directory with the address files of one realm.
@@ -216,15 +217,15 @@ impl Drop for AddressFile {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct RuntimeDir {
     path: PathBuf,
-    /// Whether this crate chose the directory, rather than an operator, who is responsible for its
-    /// permissions.
+    /// Whether this crate chose the directory. If an operator chose it, the operator is responsible
+    /// for its permissions.
     is_automatic: bool,
 }
 
 impl RuntimeDir {
     /// Returns the directory `given`, else `MACULA_RUNTIME_DIR`, else both `macula` in
     /// `XDG_RUNTIME_DIR` and `macula-<user id>` in the temporary directory. System services and
-    /// jobs have no `XDG_RUNTIME_DIR`, and a login session's is removed when the session ends.
+    /// jobs have no `XDG_RUNTIME_DIR`, and in a login session that directory is removed at logout.
     ///
     /// On Windows it is `macula\run` in `LOCALAPPDATA`, which is private to the user, because
     /// shells and remote sessions each have their own temporary directory.

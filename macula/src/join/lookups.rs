@@ -22,7 +22,7 @@ use crate::sync::Mutex;
 /// How long an unclaimed result is cached. Exceeds a seed's backoff, and the time spent resolving
 /// the preceding seeds.
 const RESULT_LIFETIME: Duration = Duration::from_secs(60);
-/// A result is cached only if there are at most this many hosts.
+/// Cache capacity: results are not cached while more hosts than this are tracked.
 const MAX_HOSTS: usize = 1024;
 
 /// In-flight lookups and cached results.

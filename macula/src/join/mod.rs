@@ -9,12 +9,12 @@
 //! # Protocol
 //! - **Names** are resolved at each attempt. `host:port` is dialled at the host's addresses.
 //!   `name@host` is dialled at the hosts and ports in the SRV records `_name._udp.host`, in RFC
-//!   2782 order, and a bare `host` at those in `_macula._udp.host`. Without such records, the
-//!   host's addresses are used with port 9443. While a name cannot be resolved, its previous
+//!   2782 order, and a bare `host` uses the SRV records `_macula._udp.host`. Without such records,
+//!   the host's addresses are used with port 9443. While a name cannot be resolved, its previous
 //!   addresses are used.
 //! - **Addresses** of one seed are dialled with staggered starts: each dial starts 250 ms after the
-//!   previous one, or as soon as that one fails. The attempt finishes when a node answers that was
-//!   not a member when the attempt began.
+//!   previous one, or as soon as that one fails. The attempt finishes at the first answer from a
+//!   node that was not already a member when the attempt began.
 //! - **Retries**: a seed at which no member is known is retried with backoff of up to 15 s. If
 //!   members are known at some of its addresses, the others are dialled every 15 to 30 s. Delays
 //!   are jittered, so that nodes do not dial in lockstep.
@@ -24,10 +24,10 @@
 //! local nodes concurrently. A lookup times out after five seconds. Up to eight targets per SRV
 //! lookup are resolved concurrently, and 64 in total. A host lookup is not retried until the system
 //! resolver has answered, and all seeds of that host share the answer. An answer that arrives after
-//! all of them have timed out is reused if the next lookup starts within a minute. Seed files are
-//! at most 256 KiB, and are reloaded every five seconds. SRV records are used only with the feature
-//! `dns`. If neither side of a partition has a seed on the other, they try to contact their lost
-//! members for a day, and do not find each other after that.
+//! all those seeds have timed out is reused if the next lookup starts within a minute. Seed files
+//! are at most 256 KiB, and are reloaded every five seconds. SRV records are used only with the
+//! feature `dns`. If neither side of a partition has a seed on the other, both sides try to contact
+//! their lost members for a day. After that, the partition no longer heals by itself.
 
 pub(crate) mod attempt;
 #[cfg(feature = "dns")]

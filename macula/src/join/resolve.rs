@@ -36,7 +36,7 @@ pub(crate) type ResolveFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>
 
 /// Resolves names. Tests use a table instead of DNS.
 pub(crate) trait NameResolver: fmt::Debug + Send + Sync {
-    /// Returns the addresses of a host, of both families, best first.
+    /// Returns the IPv4 and IPv6 addresses of a host, best first.
     fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>>;
 
     /// Returns the SRV records of a service such as `_macula._udp.example`. Returns an empty list

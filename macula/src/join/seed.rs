@@ -14,8 +14,8 @@ use crate::text::Safe;
 
 /// The port used for a seed that has neither a port nor an SRV record.
 ///
-/// Nodes do not listen on this port by default. A node that is to be found by its host name alone
-/// must be configured to do so ([`MeshBuilder::listen`](crate::MeshBuilder::listen)).
+/// Nodes do not listen on this port by default. To be reachable by its host name alone, a node must
+/// be configured to listen on it ([`MeshBuilder::listen`](crate::MeshBuilder::listen)).
 pub const DEFAULT_PORT: u16 = 9443;
 
 /// The SRV service name for a seed that is a bare host.
@@ -205,8 +205,8 @@ fn parse_bare_ip(host: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, DEFAULT_PORT))
 }
 
-/// Parses a host name. A string that ends in a numeric label is not a name, although resolvers
-/// accept `10.1` as an address.
+/// Parses a host name. A string that ends in a numeric label, such as `10.1`, is rejected, although
+/// resolvers accept it as an address.
 pub(crate) fn parse_host_name(host: &str) -> Option<String> {
     let labels = host.strip_suffix('.').unwrap_or(host);
     let last = labels.rsplit('.').next()?;

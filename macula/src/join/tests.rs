@@ -200,8 +200,8 @@ async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
     assert_eq!(targets, ["10.0.0.99:9443", "nowhere"], "{tried:?}");
 }
 
-/// CL-4: two halves of a cluster that do not know each other, as after a partition that outlasted
-/// the retention of lost members, merge through a name that resolves to members of both.
+/// CL-4: two halves of a cluster merge when a seed name resolves to members of both. The halves do
+/// not know each other, as after a partition that outlasted the retention of lost members.
 #[tokio::test(start_paused = true)]
 async fn partitions_without_shared_members_merge_through_a_name() {
     let all = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
@@ -236,8 +236,8 @@ async fn join_attempt_continues_to_the_next_address_when_a_known_member_answers(
     assert!(took < 10 * SECOND, "{took:?}");
 }
 
-/// CL-4 and its limit: nodes that do not know each other and have no seeds remain alone until they
-/// get seeds.
+/// CL-4 and its limit: nodes that do not know each other and have no seeds remain alone until seeds
+/// are added.
 #[tokio::test(start_paused = true)]
 async fn seed_file_changes_apply_while_the_node_runs() {
     let dir = tempfile::tempdir().unwrap();

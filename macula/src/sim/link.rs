@@ -157,7 +157,8 @@ impl Network {
         let mean_good = mean_bad * (1000 - share) / share;
         let (until, bad) = self.bursts.entry(path).or_insert((0, true));
         if now > *until + 20 * (mean_good + mean_bad) {
-            // The period ended long ago, so its state does not matter.
+            // The last period ended long ago, so draw a new state instead of simulating the periods
+            // in between.
             *bad = chance(rng, bursts.share);
             *until = now + rng.random_range(0..=if *bad { bursts.longest } else { 2 * mean_good });
         }

@@ -22,10 +22,12 @@ use crate::identity::tls::peer_id;
 use crate::limits;
 use crate::wire::{Hello, Introduction, VERSIONS, Welcome, WireError, common_version, put_frame};
 
-/// The QUIC error codes of a node that is closing, and of a node that accepts no connections.
+/// The QUIC error codes sent by a node that is shutting down, and by a node that accepts no
+/// connections.
 const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ERROR;
 const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_REFUSED;
-/// The TLS alert `no_application_protocol`. All members support the member protocol.
+/// The TLS alert `no_application_protocol`. Only a hidden node can receive it, because all members
+/// support the member protocol.
 const NO_PROTOCOL: u8 = 120;
 /// The TLS alert `bad_certificate`, sent by a dialler that expected a different key.
 const BAD_CERTIFICATE: u8 = 42;

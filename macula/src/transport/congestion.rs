@@ -3,7 +3,8 @@
 //! CUBIC grows its window until packets are lost, which on a low-latency path means until the OS
 //! buffers overflow. Megabytes are then queued ahead of all later data on any stream, so a small
 //! request waits for most of a large body. This controller caps the bytes in flight at the
-//! bandwidth-delay product of a fast network. The rest waits where small messages can overtake it.
+//! bandwidth-delay product of a fast network. The remaining data waits in the sender's stream
+//! buffers, where small messages can overtake it.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

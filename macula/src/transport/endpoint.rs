@@ -216,7 +216,7 @@ impl Endpoint {
         self.quinn.connect_with(self.client.for_peer(addr).clone(), addr, &server_name(expected))
     }
 
-    /// Resolves when the port refuses packets, which cannot always be detected.
+    /// Resolves when the port refuses packets. Stays pending where refusals cannot be detected.
     pub(crate) async fn refused_at(&self, addr: SocketAddr) {
         match self.is_udp && NodeIdPrefix::at(&addr).is_none() && !is_tunnel(&addr) {
             true => PortProbe::until_refused(addr).await,
@@ -243,7 +243,7 @@ impl Endpoint {
         self.quinn.close(CLOSE_DONE, b"");
     }
 
-    /// Resolves when the peers have been notified of the close, or this has timed out.
+    /// Resolves when the peers have been notified of the close, or the notification has timed out.
     pub(crate) async fn drained(&self) {
         self.quinn.wait_idle().await;
     }

@@ -4,8 +4,8 @@ use super::*;
 /// update delay, the retention of absent nodes, that retention again on a freshly started node, and
 /// a few rounds.
 const CONVERGENCE_TIMEOUT: Time = MEMBERSHIP_DELAY.1 + 75 * SECOND;
-/// Rounds for all replicas to receive the latest record of each running node, once membership has
-/// converged.
+/// Maximum number of rounds for all replicas to receive the latest record of each running node,
+/// once membership has converged.
 const ROUNDS: Time = 10;
 
 /// Runs 3 to 9 replicas with the faults that the seed selects.

@@ -15,7 +15,7 @@ impl SignedRecords {
         self.0.insert(sealed.bytes().clone());
     }
 
-    /// Checks that the owner has signed a record that a replica has accepted.
+    /// Checks that a record accepted by a replica was really signed by its owner.
     pub(in super::super) fn check(&self, sealed: &SignedRecord) -> Result<(), String> {
         if self.0.contains(sealed.bytes()) {
             return Ok(());
@@ -30,7 +30,7 @@ impl SignedRecords {
 pub(in super::super) struct Stamps(BTreeMap<NodeId, ((u64, u64), bool)>);
 
 impl Stamps {
-    /// Checks a record that the replica has.
+    /// Checks that the version of a record stored in the replica has not regressed.
     pub(in super::super) fn has(&mut self, sealed: &SignedRecord) -> Result<(), String> {
         let (node, stamp) = (sealed.record().node, sealed.record().stamp());
         let before = self.0.insert(node, (stamp, false));

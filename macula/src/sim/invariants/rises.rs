@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use crate::identity::NodeId;
 use crate::membership::Member;
 
-/// The highest generation of a node that another node has seen, and whether that generation has
+/// The highest generation of a node that an observer has seen, and whether that generation has
 /// ended.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Highest {

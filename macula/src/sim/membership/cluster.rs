@@ -1,4 +1,5 @@
-//! Simulates a cluster of nodes with the membership machine, their faults and their messages.
+//! Simulates a cluster of nodes that run the membership machine, including their faults and
+//! messages.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +57,7 @@ pub(super) enum Event {
     Resume {
         node: usize,
     },
-    /// A node receives a ping, receives the answer, or reaches the timeout.
+    /// A node receives a ping. `PingResult` is the sender receiving the answer, or timing out.
     PingReceived {
         from: usize,
         to: usize,
@@ -284,7 +285,8 @@ impl Cluster {
         self.take(to, MembershipInput::Datagram(packet));
     }
 
-    /// Notifies run `life` of node `there` that node `here` closed the connection.
+    /// Notifies node `there` that node `here` closed the connection. `life` is the restart count of
+    /// `there`.
     pub(super) fn close(&mut self, here: usize, there: usize, life: u32) {
         let (now, by_life) = (self.world.now(), self.nodes[here].life);
         if let Some(after) = self.network.packet_delays(here, there, now, &mut self.world.rng)[0] {

@@ -124,7 +124,7 @@ fn false_deaths(cluster: &Cluster, beside: &BTreeSet<usize>) -> usize {
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdleStats {
     pub(super) node_periods: u64,
-    /// Live nodes that were declared dead, without and with pauses.
+    /// Live nodes that were declared dead. Nodes that pause are counted in `slow_deaths` instead.
     pub(super) false_deaths: usize,
     pub(super) slow_deaths: usize,
     /// The number of times that a never-paused node changed its identity because it was declared

@@ -53,7 +53,7 @@ pub(super) struct Link {
     /// The peer's restart count, and the generation that it announced on connecting.
     pub(super) life: u32,
     pub(super) generation: u64,
-    /// The send time of the first packet since the last acknowledged one.
+    /// The send time of the oldest unacknowledged packet.
     pub(super) unanswered: Option<Time>,
 }
 

@@ -1,7 +1,7 @@
-//! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`. Of the
-//! directory, only the generation in each record is modelled. Records are sent on a new connection,
-//! when their owner changes its generation, and on request. There is no directory anti-entropy, so
-//! simulated nodes know less than real ones.
+//! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`. The directory is
+//! modelled only as the generation in each record. Records are sent on a new connection, when their
+//! owner changes its generation, and on request. There is no directory anti-entropy, so simulated
+//! nodes know less than real ones.
 
 use rand::Rng;
 
@@ -14,8 +14,8 @@ use crate::membership::{
 use crate::mesh::verify::RECORD_TIMEOUT;
 use crate::sim::world::Time;
 
-/// A claim about a generation of a node, and its sender, or `None` if it comes from the probes of
-/// this node.
+/// A claim about a generation of a node. `from` is its sender, or `None` for a suspicion raised by
+/// this node's own probes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingClaim {
     pub(super) claimed: Member,
@@ -46,7 +46,8 @@ impl Cluster {
         known.is_some_and(|known| *known >= claimed.generation)
     }
 
-    /// Handles proof that the claimed generation exists. It may have died since.
+    /// Continues a verification once the claimed generation is known to exist. That generation may
+    /// have died since.
     fn has_begun(&mut self, index: usize, PendingClaim { claimed, dead, from }: PendingClaim) {
         if dead {
             let max_wait = from.map_or(SUSPECT_TIMEOUT, |_| CLAIM_TIMEOUT);

@@ -14,7 +14,7 @@ const KNOWN_GAPS: [(&str, &str, f64); 9] = [
     ("N = 1000, 10 % loss", "bytes", 14_000.0),
 ];
 
-/// Collects the misses of a long run, so that one miss does not hide later measurements.
+/// Collects the missed targets of a long run, so that one miss does not hide later measurements.
 #[derive(Default)]
 pub(super) struct Verdicts {
     misses: Vec<String>,

@@ -71,7 +71,8 @@ impl ItemBuffer {
         self.len
     }
 
-    /// Appends the end-of-stream marker: an empty frame, which no item can be.
+    /// Appends the end-of-stream marker: an empty frame. Items are never empty, so the marker is
+    /// unambiguous.
     pub fn push_end(&mut self) {
         self.last.extend_from_slice(&[0; 4]);
         self.len += 4;
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// However the bytes are split, the frames of all items keep their order.
+        /// Items keep their order regardless of how the bytes are split.
         #[test]
         fn item_buffer_preserves_all_items_and_their_order_for_any_split(
             items in prop::collection::vec((prop::collection::vec(any::<u8>(), 1..50), any::<bool>()), 0..30),

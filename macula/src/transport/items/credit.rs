@@ -101,8 +101,8 @@ impl WindowBudget {
     }
 }
 
-/// A slow reader grants credit for what it has read after this interval, so that the sender sees
-/// progress.
+/// After this interval, even a slow reader grants credit for what it has read, so that the sender
+/// sees progress.
 const GRANT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One reader's receive window: how many unread bytes the sender may have outstanding.

@@ -111,7 +111,7 @@ impl ItemStreams {
         }
         let expected = u32::try_from(state.receiving.len()).unwrap_or(u32::MAX);
         drop(state);
-        // Responses to outgoing calls, and the input of incoming calls.
+        // Twice the call limit: responses to outgoing calls, plus the inputs of incoming calls.
         let expected = expected.min(2 * STREAMING_CALLS);
         // QUIC announces freed stream slots only once they reach an eighth of the limit.
         let needed = expected * 8 / 7 + 2;

@@ -100,7 +100,7 @@ impl ItemReader {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ItemsError>> {
         let Some(stream) = &mut self.stream else { return Poll::Ready(Err(ItemsError::Lost)) };
         let mut chunks: [Bytes; CHUNKS] = std::array::from_fn(|_| Bytes::new());
-        // The stream keeps the waker, and nothing is lost when this future is dropped.
+        // `read_chunks` is cancel-safe, and the waker stays registered with the stream.
         let read = match ready!(pin!(stream.read_chunks(&mut chunks)).poll(cx)) {
             Ok(Some(read)) => read,
             Ok(None) | Err(_) => return Poll::Ready(Err(ItemsError::Lost)),
