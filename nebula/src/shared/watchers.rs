@@ -32,7 +32,7 @@ pub(super) struct PendingChange {
 
 #[derive(Debug, Default)]
 struct Watcher {
-    /// The cursor into the initial keys that are not reported yet. `None` once all are reported.
+    /// The position of the next initial key to report. `None` once all are reported.
     untold: Option<Bound<Encoded>>,
     /// The keys to report after the initial keys, in order of their first change.
     order: BTreeMap<u64, Encoded>,

@@ -14,7 +14,8 @@ pub(crate) fn serialize<S: Serializer>(status: &Option<Status>, to: S) -> Result
     status.as_ref().map(Status::to_bytes).serialize(to)
 }
 
-/// Bytes that are not a valid status decode as `None`, so the enclosing error counts as internal.
+/// Bytes that are not a valid status decode as `None`, so the enclosing error is treated as
+/// internal.
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Status>, D::Error> {
     if from.is_human_readable() {
         return Option::deserialize(from);

@@ -115,7 +115,7 @@ impl Status {
         self.with(MESSAGE_VISIBILITY_KEY, INTERNAL_MESSAGE_MARKER)
     }
 
-    /// Replaces the message by the default one of the code if it is marked as internal.
+    /// If the message is marked as internal, replaces it with the code's default message.
     pub(super) fn with_public_message(mut self) -> Self {
         if self.get(MESSAGE_VISIBILITY_KEY) == Some(INTERNAL_MESSAGE_MARKER) {
             self.0.data.remove(MESSAGE_VISIBILITY_KEY);

@@ -91,8 +91,8 @@ impl Cluster {
         TestNodeBuilder::new(builder, place, self.shared.clone())
     }
 
-    /// Blocks all packets between the nodes of both sides, until [`heal`](Self::heal). Other nodes,
-    /// and those that are started later, reach both sides.
+    /// Blocks all packets between the nodes of both sides, until [`heal`](Self::heal). All other
+    /// nodes, including nodes started later, can reach both sides.
     pub fn partition(&self, one: &[&TestNode], other: &[&TestNode]) {
         let other = other.iter().map(|node| self.addr(node)).collect::<Vec<_>>();
         for one in one.iter().map(|node| self.addr(node)) {
@@ -241,8 +241,9 @@ impl Cluster {
         self.machine(node, |machine| machine.running().is_some())
     }
 
-    /// The running nodes that host an actor for this key of a [keyed](crate::keyed) service. There
-    /// is none before the first call, and more than one only during a partition.
+    /// The running nodes that host an actor for this key of a [keyed](crate::keyed) service. The
+    /// list is empty before the first call, and contains more than one node only during a
+    /// partition.
     pub fn nodes_with_object(&self, service: &str, key: &str) -> Vec<TestNode> {
         let machines = self.shared.machines.lock();
         let having = machines.iter().enumerate().filter_map(|(place, machine)| {
@@ -374,7 +375,8 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// A running clock advances during the check; a paused one only when all tasks are idle.
+/// Detects a paused clock by busy-waiting: a running clock advances meanwhile, whereas a paused
+/// clock advances only when all tasks are idle.
 fn clock_is_paused() -> bool {
     let (real, seen) = (std::time::Instant::now(), Instant::now());
     while real.elapsed() < CLOCK_CHECK {

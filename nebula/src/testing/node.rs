@@ -124,9 +124,9 @@ impl TestNodeBuilder {
         Self { builder: set(self.builder), ..self }
     }
 
-    /// Starts the node, and waits until it has connected to another one if one is reachable (for
-    /// five virtual seconds at most). It receives the records of the others a moment later:
-    /// [`Cluster::settle`](super::Cluster::settle) waits for that.
+    /// Starts the node, and waits up to five virtual seconds for it to connect to a reachable peer.
+    /// The other nodes' records arrive a moment later: [`Cluster::settle`](super::Cluster::settle)
+    /// waits for that.
     ///
     /// Panics with the reason if the node fails to start because its settings are invalid
     /// ([`NodeBuilder::start`]). [`try_start`](Self::try_start) returns the error instead.
@@ -191,7 +191,7 @@ pub(super) struct SimulatedMachine {
 }
 
 impl SimulatedMachine {
-    /// Creates the machine number `place` of a cluster, without a running node.
+    /// Creates a machine with no running node. `place` is its number in the cluster.
     pub(super) fn new(seed: u64, place: u16, name: String) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_be_bytes());

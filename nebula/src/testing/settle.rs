@@ -119,7 +119,7 @@ struct MembershipView {
     members: BTreeMap<NodeId, Option<RecordVersion>>,
     /// The names in those records.
     names: BTreeMap<NodeId, String>,
-    /// The nodes in its snapshot.
+    /// The nodes listed by `Node::nodes`.
     shown: BTreeSet<NodeId>,
 }
 

@@ -1,9 +1,9 @@
 //! The on-disk copy of the replica: a `redb` database file.
 //!
-//! Format 1 has three tables: `format` holds the format number, `seen` the number of each writer's
-//! last change, and `values` the versions of each key of each object, both encoded with field
-//! names. Each transaction moves the file from one state of the node to a later one, so a crash
-//! leaves one of those states.
+//! Format 1 has three tables: `format` holds the format number, `seen` holds the number of each
+//! writer's last change, and `values` maps each object and key to its versions. Keys and versions
+//! in `values` are encoded with field names. Each transaction moves the file from one state of the
+//! node to a later one, so a crash leaves one of those states.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -68,7 +68,7 @@ pub(super) fn storage_error(path: &Path, reason: impl Display) -> SharedError {
 }
 
 impl StoredFile {
-    /// Opens the file in a directory, or creates both.
+    /// Opens the database file in `dir`, creating the directory and the file if necessary.
     pub(super) fn open(dir: &Path) -> Result<Self, SharedError> {
         let path = dir.join(NAME);
         let database = open_database(dir, &path).map_err(|reason| storage_error(&path, reason))?;

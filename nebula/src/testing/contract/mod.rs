@@ -28,10 +28,10 @@ use crate::service::serve::{Dispatch, Serve};
 /// release, or to accept a breaking change, delete the file and run the test again.
 ///
 /// The file contains samples of all arguments and replies. The current types must be able to read
-/// them, and must still send each field that the last release requires. Incompatibilities that
-/// depend on the value are not detected: a variant that old nodes do not know, or a number that is
-/// too large for them. If the `samples` of a method are empty, no values of its types could be
-/// generated, and only its signature is compared.
+/// them, and must still send each field that the last release requires. Value-dependent
+/// incompatibilities are not detected, such as a variant that old nodes do not know, or a number
+/// that is too large for them. If the `samples` of a method are empty, no values of its types could
+/// be generated, and only its signature is compared.
 ///
 /// ```no_run
 /// # use nebula::prelude::*;

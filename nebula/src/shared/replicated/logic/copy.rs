@@ -1,7 +1,7 @@
 //! Builds the delta for a peer incrementally. The replica may change between steps.
 //!
 //! Guarantee: the delta is a snapshot of the state at the start of the copy. Later changes are
-//! excluded, and the store preserves the values that they remove for the copy.
+//! excluded, and the store keeps any values that they remove available to the copy.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(crate) struct DeltaCopy {
     until: Seen,
     /// A cursor (change number) for each writer whose removals are not fully copied.
     next_removals: BTreeMap<u64, u64>,
-    /// The same for values.
+    /// A cursor for each writer whose values are not fully copied.
     next_values: BTreeMap<u64, u64>,
     values: DeltaBuilder,
     removed: Removed,

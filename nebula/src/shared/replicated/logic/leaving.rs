@@ -45,8 +45,8 @@ pub(crate) struct HandOverProgress {
 const MAX_STALLED_FETCHES: u32 = 3;
 
 impl HandOverProgress {
-    /// Records that the peer starts fetching what it has not `seen`, or continues a fetch. Returns
-    /// whether that is progress.
+    /// Records that the peer starts a fetch from the version vector `seen`, or continues a fetch if
+    /// `seen` is `None`. Returns whether that is progress.
     pub(crate) fn fetches(&mut self, seen: Option<&Seen>) -> bool {
         if let Some(seen) = seen {
             self.repeated = if self.seen.contains_all(seen) { self.repeated + 1 } else { 0 };

@@ -1,8 +1,8 @@
 //! Merges a peer's delta, in one step or incrementally.
 //!
 //! Between two steps, this node may read and write. It must not merge anything else, start a copy
-//! or save its values, because it has some of the changes but counts none as seen before the last
-//! step.
+//! or save its values, because the delta is partly applied and the version vector is not updated
+//! until the last step.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -143,7 +143,8 @@ impl Replica {
                     }
                     *next = Bound::Excluded(change);
                 }
-                // Skips the rest of this writer: it is newer than the delta, and may grow during the merge.
+                // Skip this writer's remaining changes: they are newer than the delta, and more may
+                // be added during the merge.
                 if let Bound::Excluded(last) = next
                     && !merge.until.contains(*last)
                 {

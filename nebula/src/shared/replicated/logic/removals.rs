@@ -2,8 +2,8 @@
 //! change that removed it.
 //!
 //! A node that has seen a change has also seen all values that the change removed, so these pairs
-//! are all that must be sent besides values. Old pairs are discarded. A node that lacks a discarded
-//! pair is sent the list of all live values.
+//! are all that must be sent besides values. Old pairs are discarded. A node that needs a discarded
+//! pair is sent the list of all live values instead.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -55,8 +55,8 @@ impl RemovalLog {
         self.forgotten.add_all(seen);
     }
 
-    /// The end of the prefix of this range for which [`of_writer`](Self::of_writer) returns about
-    /// `count` removals of each kind.
+    /// Returns where to split the range `(after, until]` so that [`of_writer`](Self::of_writer)
+    /// returns about `count` removals of each kind for the first part.
     pub(crate) fn end_of_part(&self, writer: u64, after: u64, until: u64, count: usize) -> u64 {
         let end = |pairs: &BTreeSet<Pair>| {
             pairs

@@ -14,7 +14,7 @@ use crate::shared::replicated::logic::exchange::ReplicatedState;
 use crate::shared::replicated::logic::replica::Replica;
 use crate::shared::replicated::logic::versions::{Kind, ObjectId, Seen, ValueLocation};
 
-/// Node indices. `A` has the lowest.
+/// Node indices. `A` has the lowest writer id.
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
