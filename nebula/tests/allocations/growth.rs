@@ -7,7 +7,8 @@ use stats_alloc::Region;
 
 use crate::ALLOCATOR;
 
-/// Returns the minimum allocation count over several runs, since other threads can only add to it.
+/// Returns the minimum allocation count over several runs, because other threads can only inflate
+/// the count.
 fn allocations(mut work: impl FnMut()) -> usize {
     let count = |_| {
         let region = Region::new(ALLOCATOR);

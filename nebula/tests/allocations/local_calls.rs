@@ -36,8 +36,8 @@ impl Counter for Up {
     }
 }
 
-/// Returns the smallest number of allocations that a call makes, since other threads can only add
-/// to it.
+/// Returns the minimum allocation count over many calls, because other threads can only inflate the
+/// count.
 async fn allocations(call: impl AsyncFn(u64) -> u64) -> usize {
     let mut least = usize::MAX;
     for n in 0..100 {
@@ -121,8 +121,9 @@ impl Plugin for NoCallHooks {
     }
 }
 
-/// Has a `before` hook that does not read the arguments, which would have to be encoded first if
-/// the call may go to another node. The first field is the name of the plugin.
+/// A plugin whose `before` hook does not read the arguments. Reading them would force them to be
+/// encoded first, if the call can be routed to another node. The first field is the name of the
+/// plugin.
 struct Before(&'static str);
 
 #[plugin]
@@ -161,8 +162,8 @@ impl Plugin for Wraps {
     }
 }
 
-/// A missing hook costs nothing, and a `before` hook allocates nothing. A hook that runs after the
-/// handler has started needs one box for the whole call. Each `around` hook needs one box for
+/// A missing hook costs nothing, and a `before` hook allocates nothing. An `after` hook adds no
+/// allocation: the call still needs only one boxed future. Each `around` hook needs one box for
 /// itself, plus one shared box for the wrapped method.
 #[tokio::test]
 async fn only_around_hooks_add_allocations_to_a_local_call() {

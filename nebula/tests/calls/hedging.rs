@@ -1,4 +1,4 @@
-//! A hedged call to a second node avoids the delay of a slow one.
+//! Hedged calls: a second attempt on another node avoids waiting for a slow node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

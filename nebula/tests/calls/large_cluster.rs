@@ -92,8 +92,8 @@ async fn call_finds_the_last_node_that_accepts_calls() {
     assert_eq!(counter.0.load(SeqCst), 1);
 }
 
-/// A call may crash the node that runs it, so it is attempted on at most two nodes. Nodes that were
-/// dead before they received the call do not count.
+/// A call may crash the node that runs it, so it is attempted on at most two nodes. Nodes that died
+/// before receiving the call do not count toward that limit.
 #[tokio::test(start_paused = true)]
 async fn idempotent_calls_find_the_last_node_when_all_others_are_lost_simultaneously() {
     let network = MemoryNetwork::new(1);

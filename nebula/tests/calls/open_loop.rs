@@ -18,7 +18,7 @@ struct Record {
     succeeded: bool,
 }
 
-/// Starts `rate` calls per second for `seconds`, however slow they are.
+/// Starts `rate` calls per second for `seconds`, without waiting for earlier calls to finish.
 pub(crate) async fn offer<F>(seed: u64, rate: f64, seconds: f64, call: impl Fn() -> F) -> Calls
 where
     F: Future<Output = bool> + Send + 'static,
@@ -42,7 +42,7 @@ impl Calls {
         self.0.iter().filter(move |call| seconds.contains(&call.began))
     }
 
-    /// The share of successes among the calls that began at or after this second.
+    /// The success rate of the calls that began at least `from` seconds into the run.
     pub(crate) fn success_rate(&self, from: f64) -> f64 {
         let successes = self.within(from..f64::MAX).filter(|call| call.succeeded).count();
         successes as f64 / self.within(from..f64::MAX).count() as f64
@@ -54,13 +54,14 @@ impl Calls {
         self.within(seconds).filter(|call| call.succeeded).count() as f64 / length
     }
 
-    /// The median time after which calls failed, from this second.
+    /// The median latency of the failed calls that began at least `from` seconds into the run.
     pub(crate) fn time_to_fail(&self, from: f64) -> Duration {
         let failures = self.within(from..f64::MAX).filter(|call| !call.succeeded);
         percentile(failures.map(|call| call.took).collect(), 50)
     }
 
-    /// A percentile of the latency of successes that began at or after this second.
+    /// A latency percentile of the successful calls that began at least `from` seconds into the
+    /// run.
     pub(crate) fn latency(&self, from: f64, percent: usize) -> Duration {
         let successes = self.within(from..f64::MAX).filter(|call| call.succeeded);
         percentile(successes.map(|call| call.took).collect(), percent)

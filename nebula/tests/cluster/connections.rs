@@ -27,7 +27,7 @@ impl Count for Counter {
     }
 }
 
-/// The shortest idle time after which a connection is closed.
+/// The minimum idle timeout of a connection.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts nodes that keep at most `kept` connections. Each node counts its calls.

@@ -127,8 +127,8 @@ impl Drop for Recording {
 }
 
 impl Warnings {
-    /// Records the log of this thread. All tests share one subscriber, since with several
-    /// subscribers one could disable a callsite for another.
+    /// Records the log of this thread. All tests share one subscriber, because with several
+    /// subscribers, one test's subscriber could disable a callsite for another test.
     fn record() -> (Self, Recording) {
         static ALL: std::sync::Once = std::sync::Once::new();
         ALL.call_once(|| {

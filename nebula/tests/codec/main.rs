@@ -1,5 +1,5 @@
-//! Values arrive unchanged, whatever release the other node runs. The tests use two releases of one
-//! contract in one cluster, and types that require a self-describing format.
+//! Values arrive unchanged, regardless of which release the other node runs. The tests use two
+//! releases of one contract in one cluster, and types that require a self-describing format.
 
 mod depth;
 mod kinds;

@@ -1,4 +1,4 @@
-//! Schemas of variants and types that resemble each other, and of attributes that are combined.
+//! Schemas of similar-looking variants and types, and of combinations of serde attributes.
 
 use std::collections::BTreeMap;
 

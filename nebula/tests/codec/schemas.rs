@@ -19,7 +19,8 @@ macro_rules! wire {
 }
 pub(super) use wire;
 
-/// Returns whether the schema accepts a value. The schema itself must be valid.
+/// Returns a predicate that checks whether the schema accepts a value. The schema itself must be
+/// valid.
 pub(super) fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
     let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
     compiler.enable_format_assertions();
@@ -29,8 +30,8 @@ pub(super) fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
 }
 
 /// Checks the values of a row, one per line, and returns the schema. Serde and the schema both
-/// accept values marked `+`, and both reject those marked `-`. The schema is too permissive for
-/// those marked `~`.
+/// accept values marked `+`, and both reject those marked `-`. Values marked `~` are rejected by
+/// serde but accepted by the schema.
 #[track_caller]
 pub(super) fn judge<T: Wire>(values: &str) -> Value {
     let schema = json_schema::<T>();

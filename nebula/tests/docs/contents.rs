@@ -53,8 +53,9 @@ fn every_page_is_in_the_table_of_contents() {
 fn every_page_with_rust_samples_is_compiled() {
     let crates = ["nebula", "nebula-federation", "nebula-gateway", "nebula-jobs", "nebula-voter"];
     let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
-    // `.ci/first-service` compares the first page's samples with a project that it builds. The
-    // second page's sample is not compiled, because it needs tonic, which is not a dependency.
+    // `.ci/first-service` builds a project and compares it with the samples in `first-service.md`.
+    // The sample in `from-tonic.md` is not compiled, because it needs tonic, which is not a
+    // dependency.
     let exempt = ["docs/first-service.md", "docs/from-tonic.md"];
     for page in manual().iter().filter(|page| !exempt.contains(&page.as_str())) {
         let kinds = Page::read(page).sample_kinds;

@@ -1,5 +1,5 @@
-//! Each top-level module of `nebula/src` imports only those below it in the table of the
-//! architecture page.
+//! Each top-level module of `nebula/src` imports only the modules listed below it in the
+//! architecture page's table.
 
 use std::collections::BTreeMap;
 

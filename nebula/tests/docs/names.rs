@@ -53,7 +53,8 @@ fn options(file: &str, constants: &[&str]) -> Names {
     lists.flat_map(words).map(str::to_owned).collect()
 }
 
-/// The function of each macro, its page, the title of its table there, and its options.
+/// For each macro: the name of its proc-macro function, its guide page, the title of its table on
+/// that page, and its options.
 fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
     let of_status = options("status/attribute.rs", &["OF_CASE", "OF_FIELD", "OF_TYPE"]);
     [

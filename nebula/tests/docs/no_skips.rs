@@ -2,7 +2,8 @@
 
 use crate::page::{files, read};
 
-/// The nightly tier runs all three kinds; CI runs the first, and the second except simulations.
+/// The nightly tier runs all three kinds. CI runs the `needs` tests, and the `slow` tests that are
+/// not simulations.
 const REASONS: [&str; 3] = [" = \"needs ", " = \"slow", " = \"nightly"];
 
 #[test]

@@ -42,7 +42,7 @@ async fn lossless_subscription_applies_backpressure_and_misses_nothing() {
     let mut remote = subscriber.subscribe::<Tick>().buffer(10).lossless().await.unwrap();
     let publish = async {
         let began = Instant::now();
-        // More than the queue holds.
+        // Publish more events than the queue can hold.
         for number in 0..100_000 {
             publisher.publish(Tick { number }).timeout(Duration::from_secs(60)).await.unwrap();
         }

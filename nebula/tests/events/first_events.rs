@@ -1,4 +1,4 @@
-//! Events that are published just after a subscriber has started waiting for them.
+//! Races between a new subscription and the first event published after it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -53,7 +53,7 @@ async fn new_subscription_gets_the_next_event_of_a_node_that_has_just_begun_to_p
         let mut cluster = Cluster::new(100 + seed as u64);
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
         sleep(ms(3000)).await;
-        // `b` has a subscription to another key, which the publisher learns of first.
+        // `b` first subscribes to another key, so the publisher already knows of that subscription.
         let mut old = b.subscribe::<Message>().key("old").await.unwrap();
         a.publish(message("x", "")).await.unwrap();
         a.publish(Tick { number: 0 }).await.unwrap();
@@ -98,7 +98,8 @@ async fn new_group_gets_the_next_event_of_all_nodes() {
     }
 }
 
-/// There are no other calls between the nodes, since those would also propagate the subscription.
+/// The nodes make no other calls, because any call between them would also propagate the
+/// subscription.
 #[tokio::test(start_paused = true)]
 async fn first_event_arrives_without_other_traffic_between_the_nodes() {
     for seed in 0..5 {

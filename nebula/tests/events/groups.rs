@@ -310,7 +310,8 @@ async fn event_that_an_old_worker_cannot_read_waits_for_a_busy_new_one() {
     }
     sleep(Duration::from_secs(1)).await;
     assert_eq!(log.lock().unwrap().len(), 1);
-    // Events that the old worker can decode are not blocked by those it cannot.
+    // There is no head-of-line blocking: the old worker still receives the events that it can
+    // decode.
     shop.publish(Payment { id: 4, by: Means::Card }).acknowledged().await.unwrap();
     assert_eq!(log.lock().unwrap().last(), Some(&("old", 4)));
     sleep(Duration::from_secs(45)).await;

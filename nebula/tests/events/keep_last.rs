@@ -25,7 +25,8 @@ async fn new_subscriber_is_first_given_the_last_event_of_each_key() {
         publisher.publish(Reading { sensor, value }).await.unwrap();
     }
     cluster.settle().await;
-    // Covers a node's first subscription, a second one with a key, and one on the publishing node.
+    // Covers a node's first subscription, a later subscription with a key, and a subscription on
+    // the publishing node.
     for node in [&subscriber, &subscriber, &publisher] {
         let mut all = node.subscribe::<Reading>().await.unwrap();
         let mut one = node.subscribe::<Reading>().key(1).await.unwrap();
@@ -99,7 +100,7 @@ async fn newest_event_of_a_key_is_the_last_one_whichever_node_published_it() {
     }
     let subscriber = cluster.node("e").start().await;
     cluster.settle().await;
-    // Each key moves between the nodes in a different order.
+    // The nodes take turns publishing each key, in a different order per key.
     for round in 0..6_u64 {
         for sensor in 0..4_u32 {
             let node = &publishers[(sensor as usize + round as usize * 3) % 4];

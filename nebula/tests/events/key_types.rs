@@ -180,7 +180,7 @@ async fn check_kept<P, S: KeyedEvent + Debug>(
     assert!(is_quiet(&mut kept).await);
 }
 
-/// An old release without a key, and a new one that has one.
+/// The event has no key in the old release, and gains a key in the new release.
 mod key_is_new {
     use super::*;
 

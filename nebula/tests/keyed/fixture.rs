@@ -1,4 +1,4 @@
-//! Counter actors, with a mock database that detects violations.
+//! Counter actors, with a mock database that detects duplicate actors and stale writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -13,7 +13,7 @@ use crate::fixture::{CounterClient, SECOND, home, run, start};
 fn only_the_keys_of_a_new_node_move_when_it_joins() {
     run(1, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
-        // More keys than fit into one handover message.
+        // Use more keys than fit into one handover message.
         let keys: Vec<_> = (0..1800).map(|key| CounterClient::new(&shop).key(key)).collect();
         for some in keys.chunks(600) {
             join_all(some.iter().map(|counter| counter.add(0).into_future())).await;

@@ -1,4 +1,4 @@
-//! Code that the macros accept. `tests/ui` has what they reject.
+//! Code that the macros accept. The code that they reject is in `tests/ui`.
 
 mod accepted;
 mod existing_traits;

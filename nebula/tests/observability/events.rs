@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::fixture::Site;
 use crate::span_recorder::{InnerClient, InnerHandler};
 
-/// An interval in which no other event arrives.
+/// How long to wait before concluding that no more events are pending.
 const QUIET_INTERVAL: Duration = Duration::from_micros(100);
 
 async fn next_service_event(events: &mut Events) -> ServiceEvent {
@@ -72,7 +72,7 @@ async fn joining_and_leaving_nodes_are_events() {
     assert!(matches!(events.next().await, Some(NodeEvent::Down(node)) if node == second.id()));
 }
 
-/// A slow reader receives the number of missed events, and then the remaining ones.
+/// A slow reader is told how many events it missed, and then receives the buffered events.
 #[tokio::test(start_paused = true)]
 async fn slow_event_reader_receives_the_number_of_missed_events() {
     let mut site = Site::new();

@@ -36,7 +36,7 @@ impl Echo for Twice {
     }
 }
 
-/// Numbers with a special effect on the call.
+/// Argument values that trigger special behavior in the interceptor.
 const REJECTED: u32 = 13;
 const PANICS: u32 = 14;
 const FULL: u32 = 15;

@@ -30,7 +30,8 @@ impl Tool for RawCaller {
     }
 }
 
-/// Starts a node that serves `Inner`, and one that has discovered the service.
+/// Starts a node that serves `Inner` and a client node, and waits until the client has discovered
+/// the service.
 async fn pair(site: &mut Site) -> (Node, Node) {
     let (first, second) = (site.node("first").await, site.node("second").await);
     first.serve::<InnerClient>(InnerHandler).await.unwrap();

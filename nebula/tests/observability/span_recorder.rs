@@ -122,7 +122,8 @@ impl Drop for RecordingGuard {
 
 impl Spans {
     /// Records the spans of this thread while the guard exists. All tests share one subscriber,
-    /// since with several subscribers one could disable a callsite for another.
+    /// because with several subscribers, one test's subscriber could disable a callsite for another
+    /// test.
     pub(crate) fn listen(&self) -> RecordingGuard {
         static ALL: Once = Once::new();
         ALL.call_once(|| tracing_subscriber::registry().with(PerThreadLayer).init());

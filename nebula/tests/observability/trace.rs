@@ -9,8 +9,8 @@ use crate::span_recorder::{
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/// Starts two nodes. The second one serves both services, and the first one also serves `Inner` if
-/// `both` is set.
+/// Starts two nodes. The second node serves `Outer`. `Inner` runs on the second node too if `both`
+/// is set, and on the first node otherwise.
 async fn site(both: bool) -> (Site, nebula::Node, nebula::Node) {
     let mut site = Site::new();
     let (first, second) = (site.node("first").await, site.node("second").await);
@@ -21,7 +21,8 @@ async fn site(both: bool) -> (Site, nebula::Node, nebula::Node) {
 }
 
 /// REQ-12, TR-08: calls inside a handler continue its trace automatically, whether they are local
-/// or remote, made in the first poll, later, or from a task.
+/// or remote, and whether they are made in the handler's first poll, in a later poll, or from a
+/// spawned task.
 #[tokio::test(start_paused = true)]
 async fn nested_calls_continue_the_trace() {
     for both in [true, false] {

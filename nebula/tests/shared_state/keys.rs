@@ -177,7 +177,7 @@ async fn keys_are_equal_if_their_values_are() {
     assert_eq!(lists.len(), 2);
 }
 
-/// Another program uses the name for other types.
+/// Another program uses the same object name with different types.
 #[tokio::test(start_paused = true)]
 async fn undecodable_entries_are_invisible() {
     let mut cluster = Cluster::new(3);

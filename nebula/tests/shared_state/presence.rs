@@ -115,7 +115,7 @@ async fn node_brings_its_entries_back_after_a_partition() {
         online.entries().into_iter().map(|(user, _)| user).collect::<Vec<_>>()
     };
     assert_eq!((keys(&on_a), keys(&on_b)), (vec![1], vec![2]));
-    // Changes made in the meantime arrive too.
+    // Changes made during the partition also arrive after it heals.
     let meanwhile = on_a.track(3, "a".into()).unwrap();
     assert!(matches!(
         meanwhile.on(1).await,

@@ -25,7 +25,8 @@ fn write(node: &Node, number: u32) {
     node.shared(FLAGS).insert(number, vec![7; 10]).unwrap();
 }
 
-/// Checks that a node has the writes of `writes` nodes, the last of which wrote the number `last`.
+/// Checks that a node's state reflects `writes` calls to `write`, and that the latest call wrote
+/// `last`.
 fn check(node: &Node, writes: u32, last: u32) {
     assert_eq!(node.shared(HITS).get(), i64::from(writes));
     assert_eq!(node.shared(BANNER).get(), Some(format!("banner {last}")));
@@ -132,15 +133,16 @@ async fn node_that_starts_while_the_only_other_one_stops_has_its_state() {
         stopped.unwrap();
         match synced {
             Ok(()) if wait <= 2000 => check(&new, 1, 0),
-            // The new node starts too late to receive the state, and may be able to detect that.
+            // The new node starts too late to receive the state, and may or may not detect the
+            // loss.
             Ok(()) | Err(SharedError::SourceLeft(_)) if wait > 2000 => {}
             synced => panic!("{wait}: {synced:?}"),
         }
     }
 }
 
-/// Starts two nodes with a slow connection. The second starts to fetch an 8 MB object, which is
-/// also returned.
+/// Starts two nodes with a slow connection. The second node starts to fetch an 8 MB map. Returns
+/// both nodes and the second node's handle to the map.
 async fn begin_large(cluster: &mut Cluster) -> (TestNode, TestNode, Map<u32, Vec<u8>>) {
     let old = cluster.node("old").start().await;
     let flags = old.shared(FLAGS);

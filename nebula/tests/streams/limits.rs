@@ -206,7 +206,8 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
         let began = Instant::now();
         let error = other.sleep(0).timeout(timeout).await.unwrap_err();
         assert!((timeout * 3 / 4..=timeout).contains(&began.elapsed()), "{:?}", began.elapsed());
-        // The remaining time would only be enough to start the method on the other node.
+        // The call does not fail over, because the remaining time would only be enough to start the
+        // method on the other node, not to finish it.
         assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1), "{error:#}");
         assert!(error.to_string().contains("while queued on server"), "{error}");
         let replies = other.sleep(0).timeout(timeout).all().await.unwrap();

@@ -103,7 +103,7 @@ struct Disk {
     ended: Arc<Notify>,
 }
 
-/// Counts a handler until it is dropped.
+/// A guard that counts a handler as running until the guard is dropped.
 struct Running(Arc<AtomicUsize>, Arc<Notify>);
 
 impl Drop for Running {

@@ -214,7 +214,7 @@ async fn panic_of_a_source_ends_the_call_with_its_message() {
 async fn bidirectional_stream_that_does_not_open_fails_at_its_timeout_or_idle_timeout() {
     let places = places().await;
     for (place, uploads) in &places.clients {
-        // The caller sends nothing, something after half the time, or too few items.
+        // The caller sends no items, or fewer than the handler reads before it opens its stream.
         for (first, said, idle, seconds) in
             [(1, 0, 30, 2..=2), (1, 0, 1, 1..=1), (3, 2, 4, 4..=7), (2, 1, 7, 7..=13)]
         {

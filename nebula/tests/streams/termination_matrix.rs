@@ -30,7 +30,7 @@ enum Phase {
     Queued,
     /// The handler has neither read nor sent anything.
     Begun,
-    /// The handler has its first item, and has not returned its stream.
+    /// The handler has read its first item, but has not returned its stream yet.
     Opening,
     Flowing,
     /// All items have been transferred.
@@ -66,7 +66,7 @@ impl Cause {
     /// The time limit for each side of the call to finish.
     fn limit(self) -> Duration {
         match self {
-            // A timer that is not reset by each item may need two periods.
+            // The idle timer is not reset on each item, so it may take two periods to fire.
             Self::Stall => 2 * IDLE,
             // The grace period, plus the time to leave the cluster.
             Self::ServerStops | Self::CallerStops => 13 * SECOND,
@@ -230,7 +230,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
     let is_true = match ended.as_ref().map_or_else(CallError::executed, |_| Executed::Yes) {
         Executed::Yes => has_run,
         Executed::No => !has_run,
-        // Valid only if no reply could have been received and no item was received.
+        // `Unknown` is valid only if no reply could have arrived and the caller received no item.
         Executed::Unknown => {
             let is_unanswered =
                 case.end.limit() > 10 * SECOND || (case.end == Cause::Stall && has_run);

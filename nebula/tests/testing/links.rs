@@ -75,7 +75,7 @@ async fn one_way_faults_affect_one_direction_and_link_faults_both() {
     let mut cluster = Cluster::new(13);
     let [db, web, third] = three(&mut cluster).await;
     let trip = async |node: &TestNode| {
-        // Packets from before the change have arrived by then.
+        // Wait until packets sent before the fault change have arrived.
         tokio::time::sleep(ms(1000)).await;
         let begun = Instant::now();
         NotesClient::new(node).echo(1).await.unwrap();

@@ -81,7 +81,7 @@ async fn restart_with_the_same_key_is_the_same_node() {
         // The restarted node reuses the same service instance.
         assert_eq!(notes.keep("after".into()).await, Ok(count + 2));
     }
-    // No delayed message resurrects an old generation.
+    // No delayed message resurrects an old incarnation.
     for _ in 0..60 {
         tokio::time::sleep(ms(1000)).await;
         let now = web.mesh().record(&id).map(|record| record.incarnation);
@@ -138,7 +138,7 @@ async fn changed_clock_does_not_prevent_a_restart() {
     let db = cluster.restart(&db).await;
     assert_eq!(usable(&db).await, ahead + 1, "incarnations must increase");
 
-    // A running node that is declared dead increases its generation beyond the persisted value.
+    // A running node that is declared dead increases its incarnation beyond the persisted value.
     for _ in 0..2 {
         cluster.partition(&[&db], &[&web, &third]);
         cluster.settle().await;
@@ -150,13 +150,13 @@ async fn changed_clock_does_not_prevent_a_restart() {
     let db = cluster.restart(&db).await;
     let back = usable(&db).await;
     assert!(back > counted, "{back} after {counted}");
-    // No delayed message resurrects an old generation.
+    // No delayed message resurrects an old incarnation.
     for _ in 0..60 {
         tokio::time::sleep(ms(1000)).await;
         assert_eq!((life(&db), known(&web).len()), (back, 3));
     }
 
-    // A node with a new key, after the clock skew is removed.
+    // Remove the clock skew, and restart the node with a new key.
     cluster.repair();
     let db = cluster.restart_as_new(&db).await;
     let new = usable(&db).await;
@@ -221,7 +221,7 @@ async fn restarted_node_has_its_original_seeds() {
     assert!(begun.elapsed() < ms(1000), "{:?}", begun.elapsed());
     assert!(third.mesh().joining().borrow().joined);
 
-    // If all seeds are down, the node joins through any running node, since the first node never
+    // A node falls back to any running node if all its seeds are down or, like `first`, it never
     // had a seed.
     let begun = Instant::now();
     let second = cluster.restart(&second).await;

@@ -111,7 +111,7 @@ async fn cast_fails_over_when_the_local_node_is_full() {
     users.alone(1000).cast().await.unwrap();
     sleep(2 * SECOND).await;
     assert_eq!((store.slow_calls(), other.slow_calls()), ((1, 1), (1, 1)));
-    // The same holds with a selector, a closure or a policy; the target may be the local node.
+    // Casts can also be routed by a selector, a closure or a policy, including to the local node.
     for _ in 0..8 {
         users.slow(1).policy(Policy::RoundRobin).cast().await.unwrap();
     }
@@ -175,8 +175,8 @@ async fn cast_continues_until_the_deadline_when_the_handler_that_made_it_is_canc
 
 /// CALL-21: `all` calls every node and returns a result for each. Without targets it returns an
 /// error, not an empty list. Casts to each node return without waiting. CALL-24: the no-target
-/// error names the service, which every client knows. CALL-25: a closure that picks no node causes
-/// a no-target error.
+/// error names the service, because a client always knows its service's name. CALL-25: a closure
+/// that picks no node causes a no-target error.
 #[tokio::test(start_paused = true)]
 async fn calls_to_all_return_every_result_or_an_error_without_targets() {
     let mut cluster = Cluster::new(1);

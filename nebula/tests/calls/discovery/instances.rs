@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use crate::discovery::fixture::{Lines, MS, SECOND, Store, ZERO, names};
 
 /// DISC-1, DISC-4, DISC-6, DISC-8, DISC-12: events add and remove instances when a service starts,
-/// pauses or stops, and when a node joins, leaves or crashes. DISC-7 requires a different order of
-/// the other nodes each time. Here they are sorted by name, and the policy spreads the calls
+/// pauses or stops, and when a node joins, leaves or crashes. DISC-7 requires remote instances to
+/// be shuffled on each lookup. Here they are sorted by name, and the policy spreads the calls
 /// instead.
 #[tokio::test(start_paused = true)]
 async fn instance_list_follows_services_and_nodes_that_start_and_stop() {

@@ -249,8 +249,8 @@ impl Served for Books {
     }
 }
 
-/// Only the served method determines whether a call is idempotent, not another method with the same
-/// name.
+/// Idempotency is taken from the method that the server serves, not from a method with the same
+/// name in the caller's contract.
 #[tokio::test(start_paused = true)]
 async fn call_by_name_is_not_retried_when_only_another_contract_is_idempotent() {
     let mut cluster = Cluster::new(1);
@@ -270,7 +270,7 @@ async fn call_by_name_is_not_retried_when_only_another_contract_is_idempotent() 
     });
     sleep(SECOND).await;
     let [ran] = *run.lock().unwrap().clone() else { panic!("the call must run on one node") };
-    // The node that runs the call is gone, and the other one would be available.
+    // Kill the node that runs the call. The other server remains available for a retry.
     cluster.kill(servers.iter().find(|server| server.name() == ran).unwrap());
     let lost = call.await.unwrap().unwrap_err();
     assert!(matches!(lost, CallError::Disconnected(_)), "{lost}");

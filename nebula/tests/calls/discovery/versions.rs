@@ -156,7 +156,8 @@ async fn local_service_is_called_only_if_it_has_the_required_version() {
     drop((late, same));
 }
 
-/// An invalid requirement fails where it is parsed. Without a node the version has no effect.
+/// An invalid requirement is rejected at parse time. A client without a node ignores the
+/// requirement.
 #[tokio::test(start_paused = true)]
 async fn invalid_version_requirement_is_rejected_immediately() {
     let users = UsersClient::local(Store::new("mock"));

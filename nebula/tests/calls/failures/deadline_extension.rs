@@ -169,8 +169,8 @@ impl Fixture {
         Self { worker, clients, nodes: [server, client] }
     }
 
-    /// Checks that each client gets this result after this time, and that the worker was granted
-    /// these extensions.
+    /// Checks that each client's call finishes after `takes` ms, succeeding if `ends` and timing
+    /// out otherwise, and that the worker's extensions returned `granted`.
     async fn each(
         &self,
         steps: &[Step],
@@ -405,8 +405,8 @@ async fn quorum_fails_immediately_when_the_timeout_of_one_call_decides_it() {
     assert_eq!(log.executed(), Executed::Unknown);
 }
 
-/// The timer of a single call and that of the whole fan-out expire together. The result must not
-/// depend on their order.
+/// The per-call timers race with the fan-out's timer. The result must not depend on which fires
+/// first.
 #[tokio::test(start_paused = true)]
 async fn quorum_reports_the_deadline_for_every_node_when_all_time_out_together() {
     let hangs = |name| Worker::new(name, &[(0, 60_000)]);

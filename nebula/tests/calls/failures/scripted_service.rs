@@ -143,7 +143,7 @@ impl Desk for TestHandler {
     }
 }
 
-/// Counts a call.
+/// A guard that counts a call as started and, on drop, as ended or dropped.
 struct Running {
     handler: Arc<Inner>,
     ended: bool,

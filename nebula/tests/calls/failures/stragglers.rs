@@ -181,8 +181,8 @@ async fn most_specific_straggler_setting_wins() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_requests_are_sent_after_a_fan_out_was_decided() {
-    // The local call completes before any remote request has been sent. This is repeated several
-    // times.
+    // The local call completes before any remote request has been sent. Each node takes a turn as
+    // the caller.
     let row = DelayedCluster::new([Duration::ZERO; 3]).await;
     for node in &row.nodes {
         let usual = UsualClient::new(node);

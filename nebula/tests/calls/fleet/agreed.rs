@@ -1,4 +1,4 @@
-//! Quorums of equal values.
+//! Agreement: a quorum of nodes must return the same value.
 
 use std::sync::atomic::Ordering::SeqCst;
 

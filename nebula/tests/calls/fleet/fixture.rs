@@ -88,7 +88,7 @@ impl Fleet {
         Self { nodes, apps, in_flight, admin: AdminClient::new(&web), web }
     }
 
-    /// Returns each node's calls since the last time.
+    /// Returns and resets each node's call count.
     pub(super) fn take_calls(&self) -> Vec<usize> {
         self.apps.iter().map(|app| app.calls.swap(0, SeqCst)).collect()
     }
@@ -121,7 +121,7 @@ pub(super) enum Fault {
 
 pub(super) const FAULTS: [Fault; 3] = [Fault::Killed, Fault::Hung, Fault::Drained];
 
-/// The last digits of the nodes' names.
+/// Returns the numeric suffixes of the nodes' names, sorted.
 pub(super) fn numbers<'a>(
     nodes: impl IntoIterator<Item = &'a nebula::call::NodeRef>,
 ) -> Vec<usize> {

@@ -1,4 +1,4 @@
-//! Gauges, and balancing by them.
+//! Gauges, and gauge-based load balancing.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,7 +15,7 @@ async fn never_exceeds_its_batch(mut cluster: Cluster, nodes: u64, batch: usize)
     for (app, at) in fleet.apps.iter().zip(0..) {
         app.delay_ms.store(100 + at * 37 % 200, SeqCst);
     }
-    // The caller is a target, and the whole call takes longer than the timeout of each node.
+    // The caller is a target, and the whole call takes longer than the per-node timeout.
     let admin = AdminClient::new(&fleet.nodes[3]);
     let replies = admin.add("n", 1).timeout(ms(400)).all().rolling(batch).await.unwrap();
     assert!(replies.ok().cloned().eq((2..=nodes + 1).map(|sum| format!("n{sum}"))));

@@ -1,4 +1,4 @@
-//! Preferences and shares.
+//! Routing rules: preferred nodes and traffic shares.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;

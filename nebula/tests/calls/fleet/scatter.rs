@@ -1,4 +1,4 @@
-//! Calls with other arguments for each node.
+//! Scatter calls, which pass different arguments to each node.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -34,7 +34,7 @@ fn listed_node_that_cannot_answer_has_an_entry_with_an_error() {
     for fault in FAULTS {
         run(1, async |mut cluster| {
             let fleet = Fleet::start(&mut cluster, &[1, 2]).await;
-            // The last of them does not serve the method.
+            // The last node in this list, `web`, does not serve the method.
             let nodes = fleet.web.nodes();
             fleet.apply(&cluster, 0, fault).await;
             let replies = scatter(nodes, |_| fleet.admin.value()).all().await.unwrap();

@@ -21,7 +21,8 @@ struct Case {
     timeout: Duration,
 }
 
-/// Returns the success rate from 10 s after the fault, at 70 % of the other nodes' capacity.
+/// Offers 70 % of the healthy nodes' capacity, and returns the success rate measured from 10 s
+/// after the fault.
 async fn success_rate(mut cluster: Cluster, case: Case) -> f64 {
     let (nodes, databases, web) = start(&mut cluster, case.nodes, Shape::USUAL).await;
     let caller = if case.is_local { &nodes[0] } else { &web };

@@ -39,7 +39,7 @@ pub(super) enum Fault {
 pub(super) struct Shape {
     pub(super) pool: usize,
     pub(super) millis: u64,
-    /// Whether the time varies by half in either direction.
+    /// Whether the hold time has ±50 % jitter.
     pub(super) varies: bool,
 }
 
@@ -69,7 +69,7 @@ impl Database {
         *self.fault.lock().unwrap() = fault;
     }
 
-    /// Returns the number of calls since the last time.
+    /// Returns and resets the call count.
     pub(super) fn take_calls(&self) -> usize {
         self.calls.swap(0, SeqCst)
     }
@@ -125,7 +125,7 @@ pub(super) fn query(store: &StoreClient) -> impl Future<Output = bool> + use<> {
     async move { store.query().await.is_ok() }
 }
 
-/// Fails if any case of a sweep has missed its target, and lists those.
+/// Asserts that every case of a parameter sweep met its target, and lists the misses otherwise.
 pub(super) fn assert_none_missed(misses: &[String], cases: usize) {
     println!("{} of {cases} cases missed their target", misses.len());
     assert!(misses.is_empty(), "{}", misses.join("\n"));

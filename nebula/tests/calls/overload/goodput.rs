@@ -21,14 +21,15 @@ struct Case {
 
 const USUAL: Case = Case { shape: Shape::USUAL, nodes: 1, timeout: ms(5000), load: 2.0 };
 
-/// Returns the steady goodput as a share of the capacity, and the median latency as a multiple of
-/// the unloaded one.
+/// Returns the steady-state goodput as a fraction of the capacity, and the median latency as a
+/// multiple of the unloaded latency.
 async fn steady(mut cluster: Cluster, case: Case, is_local: bool) -> (f64, f64) {
     let (nodes, _, web) = start(&mut cluster, case.nodes, case.shape).await;
     let caller = if is_local { &nodes[0] } else { &web };
     let store = StoreClient::new(caller).with(|options| options.timeout(case.timeout));
     let capacity = case.shape.capacity() * case.nodes as f64;
-    // A slight overload needs long to build the queue behind which calls miss their deadlines.
+    // Under a slight overload, the queue takes a long time to grow enough that calls miss their
+    // deadlines.
     let from = case.timeout.as_secs_f64() * (5.0 + 1.5 / (case.load - 1.0)) + 5.0;
     let calls = offer(cluster.seed(), capacity * case.load, from + 20.0, || query(&store)).await;
     let latency = calls.latency(from, 50).div_duration_f64(ms(case.shape.millis));

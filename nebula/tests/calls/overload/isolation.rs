@@ -1,4 +1,4 @@
-//! Under overload, the heavy caller, the heavy method and the low priority pay.
+//! Under overload, load is shed from heavy callers, heavy methods and low-priority calls first.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

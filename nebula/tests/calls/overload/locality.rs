@@ -1,4 +1,4 @@
-//! Calls spill over from a preferred node that does not keep up, within the retry budget.
+//! When a preferred node cannot keep up, calls spill over to other nodes, within the retry budget.
 
 use nebula::Policy;
 use nebula::prelude::*;
@@ -126,7 +126,7 @@ fn successful_failover_does_not_drain_the_retry_budget() {
         let _idle = cluster.node("idle").serve(Instant).start().await;
         cluster.settle().await;
         let single = SingleClient::new(&full);
-        // A sticky call tries its node first, however often that rejects it.
+        // A sticky call always tries its key's node first, even if that node keeps rejecting calls.
         let mut key = 0;
         while single.run().policy(Policy::sticky(key)).reply().await.unwrap().node.id != full.id() {
             key += 1;

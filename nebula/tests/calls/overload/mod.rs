@@ -1,4 +1,4 @@
-//! Overload and bad nodes with default settings, under open-loop load in virtual time.
+//! How the default settings handle overload and faulty nodes, under open-loop load in virtual time.
 
 mod bad_nodes;
 mod fixture;

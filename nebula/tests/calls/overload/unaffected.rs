@@ -1,4 +1,4 @@
-//! Workloads that resemble overload, and must work as they do without an adaptive limit.
+//! Workloads that resemble overload but must not be throttled by the adaptive limit.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -50,7 +50,8 @@ async fn worker(cluster: &mut Cluster) -> WorkClient {
     worker.client.get_or_init(|| WorkClient::new(&node)).clone()
 }
 
-/// Returns whether the call took no longer than its handler, or timed out as it had to.
+/// Returns whether the call took no longer than its handler, or timed out because the handler is
+/// slower than the timeout.
 fn is_undisturbed(work: &WorkClient, time: Duration) -> impl Future<Output = bool> + use<> {
     let work = work.clone();
     async move {

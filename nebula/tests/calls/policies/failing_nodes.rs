@@ -57,7 +57,7 @@ async fn node_with_hanging_methods_is_avoided_after_two_failures_and_retried_lat
     assert_eq!(slow, 2);
     site.b.hang(false);
     sleep(9 * SECOND).await;
-    // One success resets the state, and the node gets its share of calls again.
+    // One success resets the state, and the node receives its share of calls again.
     let (answers, slow) = calls(&site, SECOND, 100 * MS).await;
     let counts = counts(&answers);
     assert_eq!(slow, 0);
@@ -165,7 +165,8 @@ async fn outlier_is_called_when_it_is_the_only_target() {
     for _ in 0..5 {
         site.who.write().to(site.nodes[1].id()).timeout(100 * MS).await.unwrap_err();
     }
-    // By now the node is ejected for a minute, but that only applies if there are other targets.
+    // By now the node is ejected for a minute, but ejection applies only if there are other
+    // targets.
     site.b.hang(false);
     assert_eq!(site.who.write().to(site.nodes[1].id()).await.unwrap(), "b");
 }

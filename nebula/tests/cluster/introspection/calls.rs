@@ -118,7 +118,7 @@ async fn available_and_configured_nodes_follow_the_most_specific_selector_of_a_c
     assert_eq!(said.to_string(), why.to_string());
     assert!(said.to_string().contains("did you mean `cache`?"), "{said}");
 
-    // The explanation equals the error of the call.
+    // `why` returns the same report as the call's error.
     let nobody = shop.any().on(tag("web")).no_wait();
     let said = nobody.why();
     let CallError::NoProvider(why) = nobody.await.unwrap_err() else { panic!("{said}") };

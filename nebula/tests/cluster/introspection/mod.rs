@@ -1,5 +1,5 @@
-//! Queries about nodes, calls and routes, on clusters of several nodes. The ids in comments are
-//! those of the cases that the tests cover.
+//! Queries about nodes, calls and routes, on clusters of several nodes. The ids in comments name
+//! the conformance cases that the tests cover.
 
 mod calls;
 mod diagnostics;

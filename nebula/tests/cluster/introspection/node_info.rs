@@ -1,4 +1,4 @@
-//! The information that nodes have about each other.
+//! The `NodeInfo` that each node reports for its peers.
 
 use std::time::Duration;
 

@@ -118,7 +118,7 @@ async fn routes_watch_yields_the_current_table_and_each_change() {
     // The node is also shown as down for methods without a selector.
     assert_eq!(map.cell("Shop", "any", "db2@h2"), Some(RouteCell::Down));
 
-    // A new client alone does not yield a table either.
+    // Creating a client does not wake the watch; the periodic refresh picks up the change.
     PrivateClient::new(&web);
     let map = wanted(&mut maps, |map| map.cell("Private", "look", "web@h4").is_some()).await;
     assert_eq!(map.cell("Private", "look", "db2@h2"), Some(RouteCell::NotServed));

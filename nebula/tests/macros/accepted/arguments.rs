@@ -1,4 +1,5 @@
-//! Method arguments: zero, eight, the context, and names that collide with the macro expansion's.
+//! Method arguments: zero, eight, the context, and names that collide with identifiers in the macro
+//! expansion.
 
 use std::borrow::Cow;
 use std::time::Duration;

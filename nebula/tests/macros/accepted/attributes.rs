@@ -1,4 +1,5 @@
-//! Attributes: docs, `#[cfg]` on every item, `#[deprecated]`, and options in the description.
+//! Attributes: docs, `#[cfg]` on every item, `#[deprecated]`, and the options recorded in the
+//! `ServiceInfo`.
 
 #![deny(warnings)]
 

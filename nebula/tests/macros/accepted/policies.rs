@@ -1,4 +1,4 @@
-//! Policies have the same names in attributes and in code, and are part of the description.
+//! Policies have the same names in attributes and in code, and are recorded in the `ServiceInfo`.
 
 #![deny(warnings)]
 

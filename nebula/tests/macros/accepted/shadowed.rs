@@ -36,7 +36,7 @@ trait IntoStatus {}
 trait Provides {}
 trait Sized {}
 
-/// A blanket extension trait whose method names collide with those that generated code calls.
+/// A blanket extension trait whose method names collide with methods that the generated code calls.
 trait Extension {
     fn call(self, _: ())
     where

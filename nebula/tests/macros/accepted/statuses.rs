@@ -241,7 +241,8 @@ fn status_json_omits_empty_fields_and_is_checked_when_read() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
-    /// A status can be read back from its JSON, which does not contain the private details.
+    /// A status round-trips through JSON, and the JSON of its public form contains no private
+    /// details.
     #[test]
     fn status_json_reads_back_and_that_of_the_public_status_has_no_private_details(
         (code, http, message) in ("\\PC{0,70}", any::<u16>(), ".{0,200}"),

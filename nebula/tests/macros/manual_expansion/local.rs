@@ -106,7 +106,8 @@ async fn nested_calls_inherit_the_deadline() {
         UsersClient::local(Store::with_probe(Probe { next: Some(inner), ..Probe::default() }));
     let outer =
         UsersClient::local(Store::with_probe(Probe { next: Some(middle), ..Probe::default() }));
-    // Each hop requests 60 seconds while 300 milliseconds are left, and takes 100 of them.
+    // Each hop requests 60 s but inherits the 300 ms deadline. The innermost handler uses up 100
+    // ms.
     let left = outer.remaining(2).timeout(ms(300)).await.unwrap();
     assert!(left > ms(190) && left <= ms(200), "{left:?}");
     // The innermost call ends first, so its callers can still return their results.
@@ -136,7 +137,7 @@ async fn handler_and_its_context_are_cancelled_when_the_call_is_dropped() {
     let error = nested.await.unwrap_err();
     assert!(matches!(error, CallError::Cancelled(_)), "{error:?}");
     assert_eq!(other.0.dropped.load(SeqCst), 1);
-    // A call that would start only now never starts.
+    // A call made after the context was cancelled never starts.
     let late = helper.within(&cx).find(7).await.unwrap_err();
     assert_eq!(late.executed(), Executed::No);
 }
@@ -192,7 +193,7 @@ async fn concurrency_permit_is_released_after_success_error_drop_and_timeout() {
         store.0.turn.as_ref().unwrap().add_permits(1);
         users.put(ada(id)).await
     };
-    // Only some calls are timed. There are enough calls here to include several of them.
+    // Call durations are sampled, so make enough calls to include several sampled calls.
     for _ in 0..300 {
         assert_eq!(ready(1).await, Ok(()));
     }

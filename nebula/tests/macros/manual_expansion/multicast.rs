@@ -59,7 +59,7 @@ async fn success_filter_applies_to_replies_and_its_panics_are_contained() {
     assert!(users.find(7).quorum(majority()).success(named).await.is_ok());
     let broken = users.find(7).first().success(|_| panic!("no")).await;
     match broken {
-        // The reply exists but does not count.
+        // The node replied, but the reply is not counted as a success.
         Err(FirstError::NoSuccess(replies)) => assert!(replies.all_ok()),
         other => panic!("{other:?}"),
     }
@@ -76,7 +76,7 @@ async fn impossible_quorum_is_rejected_before_any_call() {
     let builder = alone("db@h1").tag("db").topology(topology);
     let db = builder.serve(store.clone()).start().await.unwrap();
     let users = UsersClient::new(&db);
-    // Two nodes have the tag by configuration, and one of them is present.
+    // The topology gives two nodes the tag, but only one of them is running.
     let quorum = users.find(7).on(tag("db")).quorum(majority()).await;
     assert!(matches!(quorum, Err(QuorumError::Unreachable { workers: 1, required: 2 })));
     assert_eq!(store.0.dropped.load(SeqCst), 0);

@@ -1,4 +1,4 @@
-//! Calls through a node that serves the service itself, and through one without other nodes.
+//! Calls from a node that serves the service itself, and from a node that has no peers.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

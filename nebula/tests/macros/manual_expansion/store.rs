@@ -1,4 +1,4 @@
-//! An implementation whose bodies can wait, panic, count, and call other services.
+//! An implementation of `Users` whose handlers can wait, panic, count, and call other services.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -41,7 +41,7 @@ pub(crate) fn ada(id: u64) -> User {
     User { id, name: "Ada".into() }
 }
 
-/// Counts the running bodies and the dropped ones.
+/// Counts running and dropped handlers.
 struct RunningGuard<'p>(&'p Probe);
 
 impl<'p> RunningGuard<'p> {

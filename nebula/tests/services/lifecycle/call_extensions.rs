@@ -83,8 +83,8 @@ impl Plugin for ReadUser {
     }
 }
 
-/// REQ-09: inner plugins, the method, its tasks and the `after` hooks can read the value, whatever
-/// the outcome of the call. The value does not leak into the next call.
+/// REQ-09: inner plugins, the method, its tasks and the `after` hooks can read the value,
+/// regardless of the call's outcome. The value does not leak into the next call.
 #[tokio::test(start_paused = true)]
 async fn value_attached_by_a_plugin_is_visible_to_lower_plugins_and_the_method() {
     let mut site = Site::new();

@@ -128,7 +128,8 @@ async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
             assert!(!call(node, by_name, SECOND).await.unwrap(), "{which}");
             sleep(SECOND).await;
             assert_eq!(noted(), parts, "{which}");
-            // Two calls are dropped, first the one that was queued and never began.
+            // Drop two calls: first the queued call, which never started, and then the running
+            // call.
             let first = call(node, by_name, 60 * SECOND);
             sleep(SECOND).await;
             let waits = call(node, by_name, 60 * SECOND);

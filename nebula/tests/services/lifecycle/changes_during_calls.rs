@@ -46,7 +46,7 @@ impl Plugin for Counts {
     }
 }
 
-/// A queued call goes through the plugins that exist when it starts, whether it is local or remote.
+/// A queued call, local or remote, uses the plugin chain that is current when it leaves the queue.
 #[tokio::test(start_paused = true)]
 async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let mut site = Site::new();
@@ -64,7 +64,7 @@ async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
         let server = server.clone();
         async move { server.call_raw("Turns", "turn", json!([])).timeout(60 * SECOND).await }
     });
-    // In virtual time all calls have arrived by then.
+    // In virtual time, this sleep is enough for all calls to arrive.
     tokio::time::sleep(SECOND).await;
     assert_eq!(notes.take().len(), 1, "one call runs, and three are queued");
     service.remove_plugin("Counts").await.unwrap();
@@ -88,8 +88,7 @@ impl Plugin for RejectAll {
     }
 }
 
-/// A call that a remote node rejected also goes through the current plugins when it is retried
-/// locally.
+/// When a remote node rejects a call, the local retry also uses the current plugin chain.
 #[tokio::test(start_paused = true)]
 async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let mut site = Site::new();
@@ -230,7 +229,8 @@ async fn error_tells_that_a_paused_service_takes_no_calls() {
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
 }
 
-/// A call that waits for its node to join finds a service that starts on this node meanwhile.
+/// If a local service starts while a call is waiting for its node to join, the call is routed to
+/// that service.
 #[tokio::test(start_paused = true)]
 async fn waiting_call_finds_a_service_that_starts_meanwhile() {
     let node = Site::new().builder("server").seed("10.9.9.9:9").start().await.unwrap();

@@ -163,8 +163,8 @@ async fn rejected_configuration_changes_nothing() {
     assert!(other.service("Sums").is_none());
 }
 
-/// RT-12: a configuration for a missing plugin is rejected if the program sets it. A file may
-/// contain values for other services.
+/// RT-12: configuration for an unknown plugin is rejected if it is set in code, but not if it comes
+/// from a file, which may contain values for other services.
 #[tokio::test(start_paused = true)]
 async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     let (notes, node) = (Notes::default(), Site::new().node("server").await);
@@ -218,8 +218,8 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_rejected() {
     assert_eq!(service.plugins(), ["round"]);
 }
 
-/// CFG-1, CFG-2, CFG-5, CFG-6: later layers override earlier ones key by key. A service is built
-/// with the configuration that it watches.
+/// CFG-1, CFG-2, CFG-5, CFG-6: later layers override earlier ones key by key. A service's factory
+/// can watch the service's configuration.
 #[tokio::test(start_paused = true)]
 async fn service_built_by_a_factory_sees_its_merged_and_updated_configuration() {
     struct Sized(nebula::config::Watched<Store>, Arc<nebula::Extensions>);

@@ -165,8 +165,8 @@ async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
     seen.retain(|note| !note.contains("ing"));
     let told = ["many stopped", "many 3 notified", "many 3 ends", "many 2 notified"];
     assert_eq!(seen[..4], told);
-    // The stop takes 59 s for the hook, 50 s for the last child, 10 s for the next one, and 50 s
-    // for the remaining ones.
+    // The stop takes 59 s for the hook, 50 s for the last child, 10 s more until the one-minute
+    // limit, and 50 s for the remaining children.
     assert_eq!(began.elapsed().as_secs(), 59 + 60 + 50);
     assert_eq!(seen.iter().filter(|note| note.ends_with("ends")).count(), 4);
 }

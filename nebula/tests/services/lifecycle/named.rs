@@ -73,13 +73,13 @@ fn on(node: &Node, name: &str) -> ShardClient {
     ShardClient::named(node, name).unwrap()
 }
 
-/// Waits until `node` knows this number of nodes that serve `name`.
+/// Waits until `node` has discovered exactly `nodes` providers of `name`.
 async fn knows(node: &Node, name: &str, nodes: usize) {
     until("the service is discovered", || on(node, name).which().available_nodes().len() == nodes)
         .await;
 }
 
-/// Waits for this number of notes.
+/// Waits until at least `many` notes are recorded, and returns them.
 async fn noted(notes: &Notes, many: usize) -> Vec<String> {
     let mut noted = Vec::new();
     until("all notes are recorded", || {
@@ -191,7 +191,7 @@ async fn services_with_one_contract_are_independent() {
     knows(&tool, "b", 1).await;
     assert_eq!(on(&tool, "b").which().await.unwrap(), "b");
     assert!(on(&server, "a").which().await.is_err());
-    // Its name is free for another service.
+    // The stopped service's name can be reused.
     serve(&server, "a", part("a new instance")).await;
     assert_eq!(on(&server, "a").which().await.unwrap(), "a new instance");
 }
@@ -242,7 +242,7 @@ impl Interceptor for NameInterceptor {
     }
 }
 
-/// Interceptors of outgoing calls see the name, too.
+/// Interceptors of outgoing calls also see the custom service name.
 #[tokio::test(start_paused = true)]
 async fn interceptors_see_the_service_name() {
     let mut site = Site::new();

@@ -9,7 +9,7 @@ use nebula::{Executed, Service};
 
 use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 
-/// Records the calls that it sees, under its name.
+/// Records each hook invocation, prefixed with the plugin's name.
 struct Watcher(&'static str, Notes);
 
 impl Plugin for Watcher {
@@ -248,8 +248,8 @@ async fn plugin_rejection_reports_whether_the_method_ran() {
     }
 }
 
-/// CB-12: a plugin is called only for the hooks that it declares. Without a declaration it has all
-/// hooks.
+/// CB-12: a plugin is called only for the hooks that it declares. By default, all hooks are
+/// enabled.
 #[tokio::test(start_paused = true)]
 async fn undeclared_hook_is_not_called() {
     struct Quiet(Notes);

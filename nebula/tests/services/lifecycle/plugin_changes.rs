@@ -56,7 +56,8 @@ async fn plugin_is_added_restarted_replaced_and_removed_while_its_service_runs()
     service.remove_plugin("Positive").await.unwrap();
     assert_eq!(notes.take(), ["stops"]);
     assert_eq!(client.add(-1.0, 2.0).await.unwrap(), 1.0);
-    // A paused service keeps its started plugins and starts new ones; a stopped service does not.
+    // A paused service keeps its plugins running and starts newly added plugins. A deactivated
+    // service does neither.
     service.pause("night").await.unwrap();
     service.add_plugin(Positive(notes.clone())).await.unwrap();
     assert_eq!(notes.take(), ["starts on Sums"]);
@@ -68,7 +69,7 @@ async fn plugin_is_added_restarted_replaced_and_removed_while_its_service_runs()
     assert_eq!(notes.take(), ["starts on Sums"]);
 }
 
-/// RT-12 and gotcha 6: an invalid change has no effect, and the service continues.
+/// RT-12 and G6: an invalid change has no effect, and the service continues.
 #[tokio::test(start_paused = true)]
 async fn rejected_plugin_operation_changes_nothing() {
     struct Broken(&'static str);
@@ -145,7 +146,7 @@ async fn running_call_still_passes_a_plugin_that_is_removed_meanwhile() {
     assert_eq!(left.load(SeqCst), 1);
 }
 
-/// Gotcha 6: a hook that would wait for its own service gets an error instead of deadlocking.
+/// G6: a hook that would wait for its own service gets an error instead of deadlocking.
 #[tokio::test(start_paused = true)]
 async fn hook_cannot_wait_for_its_own_service() {
     struct WaitsForOwnService(Notes);

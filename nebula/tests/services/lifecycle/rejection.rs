@@ -131,7 +131,7 @@ trait Desk {
     async fn book(&self, seats: u32) -> String;
 }
 
-/// A handler whose methods never return on the node that the service is moving away from.
+/// A handler that hangs if `moves` is set, simulating a node that the service is moving away from.
 struct Clerk {
     node: &'static str,
     moves: bool,

@@ -232,8 +232,8 @@ impl Plugin for CannedReplies {
     }
 }
 
-/// REQ-09: plugins can set reply headers in every hook, see the earlier ones, and overwrite them. A
-/// rejected call returns no headers.
+/// REQ-09: plugins can set reply headers in every hook, read the headers set earlier, and overwrite
+/// them. A rejected call returns no headers.
 #[tokio::test(start_paused = true)]
 async fn plugins_read_and_set_reply_headers() {
     let mut site = Site::new();
@@ -298,7 +298,8 @@ impl Plugin for TimeoutFallback {
 }
 
 /// REQ-09: when a plugin replies in place of a slow method, the method's headers are dropped,
-/// including those that it sets later. Plugin headers are returned, whenever they were set.
+/// including those that it sets later. Headers set by the plugin are returned, regardless of when
+/// they were set.
 #[tokio::test(start_paused = true)]
 async fn headers_of_a_cancelled_method_are_dropped() {
     let clerk = DeskHandler { sleeps: true, ..clerk(1) };

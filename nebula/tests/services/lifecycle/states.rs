@@ -195,7 +195,7 @@ async fn service_reaches_the_requested_state() {
     assert_eq!(client.add(2.0, 1.0).await.unwrap(), 3.0);
 }
 
-/// LC-30, gotcha 8: a failed start stops everything that was started, and is then retried.
+/// LC-30, G8: a failed start stops everything that was started, and is then retried.
 #[tokio::test(start_paused = true)]
 async fn failed_start_stops_started_plugins_and_is_retried_for_a_launched_service() {
     let mut site = Site::new();
@@ -299,7 +299,8 @@ async fn pause_activation_and_stop_of_a_service_reach_other_nodes() {
     until("the service is removed", || !offered()).await;
 }
 
-/// LC-2 and gotcha 20: a service given to the builder has the same lifecycle.
+/// LC-2 and G20: a service registered through the node builder has the same lifecycle as one
+/// started later.
 #[tokio::test(start_paused = true)]
 async fn service_served_by_the_node_builder_can_be_paused_and_activated() {
     let mut site = Site::new();

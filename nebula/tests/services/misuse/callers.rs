@@ -60,8 +60,8 @@ pub(crate) async fn call(
     }
 }
 
-/// Checks that a call either went through exactly the plugins that the service had at some instant
-/// during the call, or was rejected and went through none.
+/// Checks that a call saw a consistent plugin chain: exactly the service's plugins at some instant
+/// during the call, or no plugins if the call was rejected.
 fn check_call(
     world: &SharedRecords,
     name: &str,

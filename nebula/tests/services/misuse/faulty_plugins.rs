@@ -25,7 +25,7 @@ pub(crate) enum Behavior {
     Fails,
     /// Always panics on start.
     Panics,
-    /// Starts only the first time.
+    /// Starts once, and fails on every later start.
     Once,
 }
 

@@ -84,7 +84,7 @@ impl Plugin for FaultyPlugin {
     }
 }
 
-/// Every started plugin is stopped once, whatever the plugins above it do.
+/// Every started plugin is stopped exactly once, even if the plugins above it hang.
 #[tokio::test(start_paused = true)]
 async fn hanging_stop_hook_does_not_prevent_other_stops() {
     let node = Site::new().node("server").await;
@@ -346,7 +346,7 @@ async fn child_failure_during_the_removal_of_its_plugin_does_not_affect_the_serv
     assert_eq!(SumsClient::new(&node).add(1.0, 1.0).await.unwrap(), 2.0);
 }
 
-/// RT-11: the configuration of a plugin that is not added has no effect.
+/// RT-11: adding a duplicate plugin is a no-op, so its configuration is ignored.
 #[tokio::test(start_paused = true)]
 async fn duplicate_plugin_does_not_change_the_configuration() {
     let node = Site::new().node("server").await;
@@ -404,7 +404,7 @@ async fn retried_call_has_its_original_arguments() {
     let service = here.serve(service).await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     service.remove_plugin("Busy").await.unwrap();
-    // The local instance is ranked last until its `retry_after`.
+    // The local instance is ranked last until its `retry_after` has elapsed.
     tokio::time::sleep(2 * SECOND).await;
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 4.0);
     service.add_plugin(Late).await.unwrap();

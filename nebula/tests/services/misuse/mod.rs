@@ -1,6 +1,6 @@
-//! Misuse of services: operations in any order, with broken plugins, cancelled midway, two running
-//! concurrently, and on nodes that are leaving. The tests use virtual time and an in-memory
-//! network.
+//! Misuse of services: operations in arbitrary order, broken plugins, cancelled operations,
+//! concurrent operations, and operations on nodes that are leaving. The tests use virtual time and
+//! an in-memory network.
 
 mod callers;
 mod faulty_plugins;

@@ -7,7 +7,7 @@ use crate::misuse::faulty_plugins::{Behavior, name};
 /// An operation on a service.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    /// Adds a plugin of this kind. Only one kind has a size, which may be invalid.
+    /// Adds a plugin of this kind. Only kind 1 accepts a size, and the size may be invalid.
     Add(u8, Behavior, Option<Size>),
     Remove(&'static str),
     Replace(u8, Behavior),
@@ -60,7 +60,7 @@ pub(crate) enum OpResult {
     AlreadyExists,
     /// No plugin of this name exists.
     Unknown,
-    /// Another plugin requires it.
+    /// The plugin is required by another plugin.
     Needed,
     /// The order of the plugins is cyclic.
     Cyclic,

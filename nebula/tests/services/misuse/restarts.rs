@@ -161,7 +161,7 @@ async fn calls_go_to_another_node_while_a_plugin_restarts() {
 /// meanwhile is not affected.
 #[tokio::test(start_paused = true)]
 async fn plugin_can_be_added_while_another_fails_to_start() {
-    /// Starts only once.
+    /// Starts once, and panics on every later start.
     #[derive(Default)]
     struct Once(AtomicBool);
 
@@ -276,7 +276,7 @@ async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
     service.replace_plugin(warm()).await.unwrap();
     assert_served(&near).await;
     assert_eq!(notes.take(), ["starts"]);
-    // A plugin without call hooks does not interrupt the service.
+    // Adding a plugin without a `ready` hook does not interrupt the service.
     let asked = tokio::spawn({
         let service = service.clone();
         async move { service.add_plugin(Slow::default()).await }
@@ -289,8 +289,8 @@ async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
     calling.abort();
 }
 
-/// A panic in plugin code outside of a hook during a restart fails the service, which then restarts
-/// as a whole.
+/// If plugin code panics outside of a hook while the plugin restarts, the service fails and then
+/// restarts as a whole.
 #[tokio::test(start_paused = true)]
 async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
     struct Bad;
@@ -301,7 +301,7 @@ async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
         }
     }
 
-    /// Returns too many child tasks on its second start, one of which panics when it is dropped.
+    /// On its second start, returns too many child tasks, one of which panics when it is dropped.
     #[derive(Default)]
     struct Crowd(AtomicU32);
 

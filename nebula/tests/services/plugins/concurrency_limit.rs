@@ -22,7 +22,7 @@ async fn begin(client: &SumsClient) -> tokio::task::JoinHandle<()> {
     call
 }
 
-/// Makes a call as soon as there is capacity, since cancellation of a dropped remote call takes a
+/// Retries a call until it is admitted, because cancellation of a dropped remote call takes a
 /// moment to propagate.
 async fn passes(client: &SumsClient) {
     for _ in 0..1000 {

@@ -48,8 +48,8 @@ impl Drop for RecordingGuard {
 }
 
 impl RecordedFields {
-    /// Records the spans and events of this thread. All tests share one subscriber, since with
-    /// several subscribers one could disable a callsite for another.
+    /// Records the spans and events of this thread. All tests share one subscriber, because with
+    /// several subscribers, one test's subscriber could disable a callsite for another test.
     fn listen(&self) -> RecordingGuard {
         static ALL: Once = Once::new();
         ALL.call_once(|| tracing::subscriber::set_global_default(PerThreadSubscriber).unwrap());
