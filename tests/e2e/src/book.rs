@@ -29,8 +29,7 @@ impl Book {
     }
 
     fn executed(&self, method: &str, call: u64) -> u64 {
-        // A single write, so the line is either complete or missing, whenever the process is
-        // killed.
+        // Use a single write, so that killing the process never leaves a torn line.
         (&*self.log)
             .write_all(format!("{method} {call}\n").as_bytes())
             .expect("cannot write the log");

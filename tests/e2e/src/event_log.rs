@@ -31,7 +31,8 @@ pub struct Order {
     pub number: u64,
 }
 
-/// A log to which several tasks append lines, each in one system call, so that it survives SIGKILL.
+/// An append-only log shared by several tasks. Each line is written in one system call, so that the
+/// line survives SIGKILL.
 #[derive(Clone, Debug)]
 pub struct EventLog(Arc<File>);
 
@@ -117,11 +118,11 @@ pub struct EventCounts {
     pub untold: u64,
     /// Orders that a worker handled.
     pub worked: u64,
-    /// Orders for which the publisher does not know whether a worker handled them.
+    /// Orders whose outcome is unknown to the publisher.
     pub unknown: u64,
 }
 
-/// The last event of a publisher that a subscriber received.
+/// The last event that a subscriber received from one publisher.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastTick {
     started: u64,

@@ -11,8 +11,8 @@ const GRACE: Duration = Duration::from_secs(20);
 pub struct Lifeline(oneshot::Receiver<()>);
 
 impl Lifeline {
-    /// Watches standard input. Some time after it closes, the process exits with status 1, whatever
-    /// it is doing.
+    /// Watches standard input. Some time after it closes, the process exits with status 1, even if
+    /// it is stalled.
     ///
     /// # Errors
     /// The thread cannot be spawned.

@@ -64,7 +64,7 @@ pub struct Grant {
     pub lock: String,
     /// The fencing token.
     pub token: u64,
-    /// The request time, a lower bound on when the client acquired the lock.
+    /// The request time: a lower bound on when the client acquired the lock.
     pub asked: u64,
     /// An upper bound on when the client acquired the lock.
     pub granted: u64,

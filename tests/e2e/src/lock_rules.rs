@@ -2,8 +2,8 @@
 //!
 //! A lock is linearizable if each grant and each release can be assigned a linearization point such
 //! that only one client holds the lock at a time. Fencing tokens give the order of the grants, so
-//! such points exist if and only if no client still held a lock when another client already held it
-//! with a higher token.
+//! such points exist if and only if no client was still holding a lock after another client had
+//! acquired that lock with a higher token.
 //!
 //! A general search for an order does not scale: the checker of stateright 0.31 needs 0.6 GB of
 //! memory for 1000 grants, growing quadratically, and an hour produces more than 10 000. The tests
@@ -23,7 +23,7 @@ pub enum LockFault<'a> {
     /// Two grants have the same token.
     #[error("a fencing token was used twice: {0}; {1}")]
     RepeatedToken(&'a Grant, &'a Grant),
-    /// The second grant began after the first had ended, but has a lower token.
+    /// The second grant was requested after the first was granted, but has a lower token.
     #[error("a later fencing token is smaller: {0}; {1}")]
     SmallerToken(&'a Grant, &'a Grant),
     /// Two clients held a lock at the same time.
@@ -127,7 +127,7 @@ mod tests {
         last: u64,
     }
 
-    /// What a client does with a token.
+    /// A lock operation, with its fencing token.
     #[derive(Clone, Debug)]
     enum Step {
         Acquire(u64),
@@ -152,8 +152,9 @@ mod tests {
         }
     }
 
-    /// Has three clients acquire a lock once or twice, in any order and with tokens in nearly any
-    /// order. Returns the grants, and whether a search finds a linearization.
+    /// Generates a random history in which three clients each acquire a lock once or twice, with
+    /// tokens that may be slightly out of order. Returns the grants, and whether a search finds a
+    /// linearization.
     fn random_history(draw: &mut Draw) -> (Vec<Grant>, bool) {
         let mut tester = LinearizabilityTester::new(LockModel::default());
         let (mut grants, mut next_steps) = (BTreeMap::<u64, Grant>::new(), [0; 3]);

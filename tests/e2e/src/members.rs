@@ -40,7 +40,8 @@ impl Members {
                     Ok(MemberEvent::Up(id)) => format!("up {id}\n"),
                     Ok(MemberEvent::Down(id)) => format!("down {id}\n"),
                     Err(RecvError::Closed) => return,
-                    // A deliberately invalid line, so that readers do not count an incomplete list.
+                    // A deliberately invalid line, so that `read` panics instead of returning an
+                    // incomplete list.
                     Ok(_) | Err(RecvError::Lagged(_)) => "missed\n".to_owned(),
                 };
                 (&log).write_all(line.as_bytes()).expect("cannot write the log");

@@ -128,8 +128,8 @@ pub fn have_all_seen_all(dir: &Path, processes: &[&str]) -> bool {
 /// - If a process saw users of a killed process after [`GONE`].
 /// - If a process had seen all users of another process, and then lost some while that process was
 ///   alive.
-/// - If a process lacked users when `synced` returned. It must have those of all living processes
-///   that were ready before it started.
+/// - If a process lacked users when `synced` returned. A process must have the users of every live
+///   process that was ready before it started.
 ///
 /// A point in time is not checked if a process stalled for [`STANDSTILL`] in the preceding 15 s.
 pub fn check_presence_logs(dir: &Path, lives: &[ProcessRun]) -> PresenceCounts {

@@ -1,5 +1,5 @@
-//! Fenced registers, one per lock. Each rejects a fencing token lower than the highest that it has
-//! seen.
+//! Fenced registers, one per lock. Each register rejects any fencing token lower than the highest
+//! token it has seen.
 //!
 //! The test process hosts the registers, and other processes write to them through a socket in
 //! their directory, so neither a cluster fault nor a process exit affects them.

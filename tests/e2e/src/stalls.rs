@@ -13,9 +13,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Measures machine stalls, with a thread that repeatedly writes to disk.
 ///
-/// Locks are lost after 4.5 s and nodes are declared dead soon after that, whatever the cause. A
-/// test of real processes that expects neither must therefore know whether the machine was the
-/// cause.
+/// Locks are lost after 4.5 s and nodes are declared dead soon after that, regardless of the cause.
+/// So a test of real processes that expects no lost locks and no dead nodes must be able to rule
+/// out a machine stall.
 #[derive(Debug)]
 pub struct Stalls(Arc<AtomicU64>);
 

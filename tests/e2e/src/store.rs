@@ -85,8 +85,7 @@ impl Store {
     }
 
     fn mark(&self, mark: Mark, call: u64) {
-        // A single write, so the line is either complete or missing, whenever the process is
-        // killed.
+        // Use a single write, so that killing the process never leaves a torn line.
         let line = format!("{} {call}\n", mark.word());
         (&*self.log).write_all(line.as_bytes()).expect("cannot write the log");
     }
@@ -126,7 +125,7 @@ pub(crate) fn serving(node: &Node) -> Vec<String> {
     names
 }
 
-/// Logs the final [`Mark`] of a call, whatever its outcome.
+/// A drop guard that logs the final [`Mark`] of a call.
 struct HandlerGuard<'a> {
     store: &'a Store,
     call: u64,

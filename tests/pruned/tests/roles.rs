@@ -16,7 +16,7 @@ fn pruned_build_starts_only_as_the_nodes_whose_roles_it_has() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    // After these lines it waits for a node that serves books.
+    // After printing these lines, the program waits for a node that serves books.
     let lines = BufReader::new(program.stdout.take().unwrap()).lines().take(3);
     let printed: Vec<_> = lines.map(Result::unwrap).collect();
     program.kill().unwrap();

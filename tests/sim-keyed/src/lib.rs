@@ -1,7 +1,7 @@
 //! Deterministic simulation of keyed services.
 //!
-//! This crate compiles their logic on its own, so that it can be optimised without the rest of
-//! nebula.
+//! This crate compiles the keyed-service logic separately, so that the logic can be built with
+//! optimisations without the rest of nebula.
 
 #![cfg(test)]
 

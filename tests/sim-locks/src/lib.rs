@@ -1,8 +1,8 @@
 //! Deterministic simulation of lock sessions.
 //!
 //! This crate compiles the lock table and the timers of `nebula-voter` separately. With
-//! optimisations they run a hundred thousand schedules in a minute, and an optimised build of the
-//! Raft code would take just as long.
+//! optimisations, they run a hundred thousand schedules in a minute. Compiling the Raft code with
+//! optimisations would take another minute.
 
 #[allow(dead_code, reason = "only the simulation uses it")]
 #[path = "../../../nebula-voter/src/runs.rs"]

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 /// Timeout for a response; only a failing test waits this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reserves an address for a server for as long as the returned socket exists, even while the
-/// server restarts. The socket does not listen.
+/// Reserves an address for a server by binding a socket to it. The reservation lasts until the
+/// socket is dropped, even across server restarts. The socket does not listen.
 pub fn reserve_address() -> (SocketAddr, TcpSocket) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();

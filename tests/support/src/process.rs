@@ -35,7 +35,8 @@ pub fn signal(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
 }
 
-/// Whether a process is running. On Linux, a zombie is not; elsewhere, init reaps orphans promptly.
+/// Whether a process is running. On Linux, a zombie is treated as not running. Other systems need
+/// no such check, because init reaps orphans promptly.
 pub fn is_running(pid: u32) -> bool {
     if cfg!(target_os = "linux") {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

@@ -36,8 +36,8 @@ pub fn rerun_args() -> [String; 5] {
     [program, "--exact".into(), test, "--include-ignored".into(), "--nocapture".into()]
 }
 
-/// Prints the output of a run with [`rerun_args`], and panics unless one test ran and passed. The
-/// exit status alone is also 0 if the filter matched nothing.
+/// Prints the output of a run with [`rerun_args`], and panics unless one test ran and passed.
+/// Checking the exit status is not enough, because it is also 0 if the filter matched no test.
 #[track_caller]
 pub fn assert_rerun_passed(output: &Output) {
     let stdout = String::from_utf8_lossy(&output.stdout);

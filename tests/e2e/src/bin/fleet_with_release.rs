@@ -1,4 +1,4 @@
-//! Uses gauges, routing rules, priorities and each multicast ending in a cluster with a node of an
+//! Uses gauges, routing rules, priorities and the multicast modes in a cluster with a node of an
 //! earlier release: `fleet_with_release ADDRESS`. `tests/released/mixed` runs this against that
 //! release's `hello_server`.
 
@@ -31,7 +31,7 @@ async fn main() -> nebula::Result<()> {
     node.gauge("free")?.set(1.0);
     let greeter = GreeterClient::new(&node).with(|options| options.priority(Priority::High));
     let hello = || greeter.hello("Ada".into());
-    // By then, the old node has received the gauge too.
+    // Once this loop exits, the old node has received the gauge too.
     while hello().available_nodes().len() < 2
         || node.nodes().iter().all(|it| it.gauge("free").is_none())
     {

@@ -1,8 +1,8 @@
 //! A candidate for running a singleton: `singletons NAME ADDRESS DIRECTORY`, with the cluster
 //! secret in `MACULA_COOKIE`. Nodes named in [`VOTERS`] are also Raft voters.
 //!
-//! While the service runs on this node, its background task records that in a [`LockLog`], as a
-//! lock holder does.
+//! While the service runs on this node, its background task writes the same [`LockLog`] entries as
+//! a lock holder.
 
 use std::env;
 use std::error::Error;

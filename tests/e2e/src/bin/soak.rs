@@ -114,8 +114,8 @@ async fn soak(site: &Site, time: Duration, servers: usize) -> Result<(), Box<dyn
     }
 }
 
-/// Samples the long-lived servers 360 times in total, at least every minute and at most every two
-/// seconds. Memory use varies, so more samples give a more precise slope.
+/// Samples the long-lived servers 360 times over the run, with the interval clamped to between two
+/// seconds and one minute. Memory use varies, so more samples give a more precise slope.
 async fn sample(
     site: &Site,
     node: &Node,
@@ -184,8 +184,8 @@ async fn call(site: Site, node: Node, calls: Arc<Calls>, stop: Arc<AtomicBool>) 
         under_way.spawn(async move {
             let ledger = LedgerClient::new(&node).with(|options| options.timeout(TIMEOUT));
             let work = match number % 20 {
-                // A server that was just killed does not reply to a fan-out, which does not count
-                // as a failure.
+                // Fan-out results are ignored, because a server that was just killed does not
+                // reply.
                 0 => return drop(ledger.whoami().timeout(SECOND).all().await),
                 1 => return drop(ledger.whoami().timeout(SECOND).quorum(majority()).await),
                 2 => {
@@ -287,7 +287,7 @@ fn alive(node: &Node, stay: &[Process]) -> Option<Alive> {
     Some(sum)
 }
 
-/// Waits until no calls are running, and until at most `most` tasks are alive, if that is given.
+/// Waits until no calls are running and, if `most` is set, at most that many tasks are alive.
 /// Returns the number of tasks.
 async fn settled(node: &Node, stay: &[Process], most: Option<u64>) -> u64 {
     let mut tasks = 0;

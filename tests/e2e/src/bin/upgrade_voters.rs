@@ -49,7 +49,7 @@ async fn restart(site: &Site, voter: Process) -> Process {
 async fn queue_for_all_jobs(site: &Site) -> Result<(), Box<dyn Error>> {
     const JOBS: usize = 12;
     let nodes = [site.node("jobs-1").start().await?, site.node("jobs-2").start().await?];
-    // The first node gets all locks, and the second one waits for all.
+    // The first node acquires every job's lock, and the second node queues for each of them.
     for (waiting, node) in (0..).zip(&nodes) {
         for job in 0..JOBS {
             node.every(format!("job-{job}"), Duration::from_secs(3600), |_| async {});
@@ -113,9 +113,9 @@ async fn upgrade(
     let upgraded = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros();
     let is_held = held.is_held();
 
-    // The voters now record job runs, using a Raft command that the old voters do not support. This
-    // tells the next leader that it may use another new command, which raises fencing tokens above
-    // the current time.
+    // The voters now record job runs, using a Raft command that the old voters do not support.
+    // Seeing that command tells the next leader that it may also use the new command that raises
+    // fencing tokens above the current time.
     let mut restarts = 0;
     let last = loop {
         let voter = &mut voters[restarts % 3];

@@ -13,8 +13,8 @@ use crate::HEAP;
 
 const MS: Duration = Duration::from_millis(1);
 const CALLS: usize = 80;
-/// Enough calls that each of three connections has used all of its 64 streams for large messages,
-/// which keep their buffers.
+/// Enough calls to warm up all 64 large-message streams on each of the three connections, because
+/// those streams keep their buffers.
 const LARGE: usize = 220;
 /// The memory that a call may retain on average. The heap varies by a kilobyte, because the nodes
 /// constantly exchange messages. A leak of twenty bytes per call would exceed that.
@@ -42,7 +42,7 @@ async fn assert_no_leak(name: &str, calls: usize, site: &Site, call: impl AsyncF
         for _ in 0..calls {
             call(shop.clone()).await;
         }
-        // All deferred work is done by then.
+        // Wait for all deferred work to finish.
         sleep(Duration::from_secs(10)).await;
         growth.push(in_use() - before);
     }

@@ -81,7 +81,7 @@ async fn nodes_that_leave_and_return_leave_no_memory_behind() {
          crashes of nodes that never restart"
     );
     assert!(back < NOISE, "{back}");
-    // The two remaining nodes keep an identity, a number and a timer of each departed node for a
-    // day.
+    // For a day, the two remaining nodes keep an identity, a number and a timer for each departed
+    // node.
     assert!(others < NOISE + 1024 * TIMES as isize, "{others}");
 }

@@ -70,7 +70,7 @@ async fn known_everywhere(
     told.into_iter().max().expect("others") - begun
 }
 
-/// Returns the time until all other nodes have received a reply from this generation of the node.
+/// Returns the time until all other nodes have received a reply from this incarnation of the node.
 async fn usable_everywhere(nodes: &[TestNode], back: &TestNode, life: u64) -> Duration {
     let (begun, id) = (Instant::now(), back.id());
     let others = nodes.iter().filter(|node| node.id() != id);
@@ -119,8 +119,8 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
     for round in 0..rounds as usize {
         let (place, victim) = (round % NODES, nodes[round % NODES].clone());
         cluster.kill(&victim);
-        // The node restarts immediately, before any node has noticed; while it is suspected; and
-        // after it is declared dead.
+        // Vary the downtime, so that the node restarts before the crash is noticed, while it is
+        // suspected, or after it is declared dead.
         sleep(T.mul_f64([0.0, 0.7, 1.6, 3.0, 4.5, 6.0, 20.0][round % 7])).await;
         lives[place] += 1;
         let begun = Instant::now();
@@ -129,7 +129,7 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
         let usable = usable_everywhere(&nodes, &back, lives[place]).await;
         times.push(started + usable);
         nodes[place] = back;
-        // The old generation must never reappear on any node.
+        // The old incarnation must never reappear on any node.
         let incarnation =
             nodes[place].mesh().record(&victim.id()).expect("the local record").incarnation;
         for _ in 0..20 {

@@ -24,7 +24,7 @@ async fn service_under_double_load_keeps_its_throughput_and_sheds_the_rest_immed
     let (server, keeper) = &site.servers[0];
     let shop = ShopClient::new(&site.client).with(|o| o.timeout(WAIT_TIMEOUT));
 
-    // There is no other node.
+    // Measure the baseline latency, with no other callers.
     let mut idle = Vec::new();
     for _ in 0..100 {
         let start = Instant::now();
@@ -51,7 +51,7 @@ async fn service_under_double_load_keeps_its_throughput_and_sheds_the_rest_immed
         .collect();
     let peak: usize = callers.join_all().await.iter().sum();
 
-    // Twice as many calls, at a steady rate.
+    // Offer twice the peak throughput, at a steady rate.
     let began = keeper.count().began;
     let mut ticks = interval(5 * MS);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);

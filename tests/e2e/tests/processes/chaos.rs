@@ -44,7 +44,7 @@ async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome
         victim.kill().await;
         servers.push(site.serve_at(&name, addr).await);
     }
-    // Wait until the last killed server is rediscovered and receives its share of calls again.
+    // Wait until the last killed server is rediscovered and receives calls again.
     site.reaches(&node, &servers[2]).await;
     let outcomes = load.stop().await;
     for server in servers {
@@ -189,7 +189,8 @@ async fn failed_calls_report_execution_correctly_under_kills_loss_and_overload()
     assert!(outcomes.len() as u64 >= calls && relay.strangers() == 0);
 }
 
-/// Eight concurrent calls of 20 ms each are 400 per second; the load is twice that.
+/// With eight slots and 20 ms per call, the capacity is 400 calls per second. The offered load is
+/// twice that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_under_double_load_rejects_calls_as_overloaded_without_running_them() {
     const WORK: Work = Work::AddNarrowly(Duration::from_millis(20));

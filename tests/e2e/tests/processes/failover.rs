@@ -125,7 +125,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
 
     let traffic = Traffic::start(&site, &node, 4, Work::Find, 10 * SECOND);
     let once = Traffic::start(&site, &node, 2, Work::Add, 2 * SECOND);
-    until("both servers are used", async || served() > 0).await;
+    until("s1 receives traffic", async || served() > 0).await;
     let frozen = s1.freeze().await;
     until("the frozen node is suspected", async || node.mesh().peer(&id).suspect).await;
     let before = served();
@@ -148,7 +148,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
 
     traffic.more(200).await;
     frozen.thaw().await;
-    until("the thawed node is used again", async || served() > before + 10).await;
+    until("the thawed node receives calls", async || served() > before + 10).await;
 
     // Freeze a node again, this time until it is declared dead. Callers get the same results.
     while events.try_recv().is_ok() {}
@@ -161,13 +161,13 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     traffic.more(50).await;
     let before = served();
     frozen.thaw().await;
-    until("the node that was declared dead is used again", async || served() > before + 10).await;
+    until("the node declared dead receives traffic again", async || served() > before + 10).await;
 
     let (callers, once) = (traffic.stop().await, once.stop().await);
     s1.kill().await;
     s2.kill().await;
     for outcomes in callers.iter().chain(&once) {
-        // A node becomes suspect after half a second without a packet. It was frozen twice.
+        // A node becomes suspect after half a second without a packet. `s1` was frozen twice.
         let slow = outcomes.iter().filter(|outcome| outcome.elapsed > SECOND * 2 / 5).count();
         assert!(slow <= 4, "{slow} calls of one caller waited for the frozen node");
     }

@@ -1,8 +1,8 @@
-//! Five processes, two of which are killed, suspended or partitioned during multicast calls: to all
-//! nodes, to the first, to a majority and to a quorum of four.
+//! Five processes, two of which are killed, suspended or partitioned during multicast calls: `all`,
+//! `first`, a majority quorum, and a quorum of four.
 //!
-//! The handlers wait at a gate, so the order of events is deterministic: all five have started,
-//! then two are gone, and then the first reply arrives. No test depends on timing.
+//! The handlers wait at a gate, so the order of events is deterministic: all five handlers start,
+//! then two servers fail, and then the first reply arrives. No test depends on timing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,11 +15,12 @@ use tokio::join;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// The timeout of calls that must reach their deadline. A node that is unresponsive for this long
-/// is not yet declared dead.
+/// The timeout of calls that are expected to time out. A node that is unresponsive for this long is
+/// not yet declared dead.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The seed for shuffling the pairs, which determines the pairs that the longer scenarios use.
+/// The seed for shuffling the pairs. The resulting order determines which pairs the longer
+/// scenarios use.
 const SEED: u64 = 5;
 
 /// Two of the five servers.
@@ -58,8 +59,8 @@ struct Calls {
 }
 
 impl Calls {
-    /// Makes the calls, and waits until each has begun on each server. If a busy machine has caused
-    /// a returning server to be declared dead, this waits for the server first.
+    /// Makes the calls, and waits until each has begun on each server. First waits for the cluster
+    /// to converge, because on a busy machine a recovering server may have been declared dead.
     async fn begin(five: &Five, time: Duration) -> Self {
         five.converges().await;
         let numbers = [(); 4].map(|()| five.site().call());
@@ -103,9 +104,9 @@ impl Calls {
         assert!(failures.clone().all(|entry| pair.contains(&&*entry.node.name)), "{votes:?}");
     }
 
-    /// Checks the other calls when two processes have exited. The `all` call completes with the
-    /// last reply of the remaining servers. The quorum of four fails as soon as it cannot be
-    /// reached.
+    /// Checks the `all` and quorum-of-four calls after two processes have exited. The `all` call
+    /// completes as soon as the remaining servers have replied. The quorum of four fails as soon as
+    /// it cannot be reached.
     async fn lost(self, five: &Five, pair: Pair) {
         let [all, _, _, four] = self.numbers;
         let replies = self.all.await.unwrap().unwrap();
@@ -141,8 +142,8 @@ impl Calls {
         }
     }
 
-    /// Checks the other calls when two servers stay unresponsive until the deadline. The `all` call
-    /// completes at the deadline, and the quorum of four fails.
+    /// Checks the `all` and quorum-of-four calls when two servers stay unresponsive until the
+    /// deadline. The `all` call completes at the deadline, and the quorum of four fails.
     async fn expect_unresponsive_pair(self, five: &Five, pair: Pair) {
         let [all, _, _, four] = self.numbers;
         let replies = self.all.await.unwrap().unwrap();
@@ -155,7 +156,7 @@ impl Calls {
         }
     }
 
-    /// Checks the other calls when all five servers reply.
+    /// Checks the `all` and quorum-of-four calls when all five servers reply.
     async fn expect_all_replies(self, five: &Five) {
         let [all, _, _, four] = self.numbers;
         let replies = self.all.await.unwrap().unwrap();
@@ -254,8 +255,8 @@ async fn assert_only_available_servers_are_called(five: &Five, there: &[&str], m
     }
 }
 
-/// Returns the result of a quorum when these servers are known to be available. On a busy machine a
-/// server may be declared dead for a while; the call is then retried.
+/// Runs `quorum` once the client sees exactly the servers in `there`, and returns its result. On a
+/// busy machine a server may be declared dead for a while; the call is then retried.
 async fn known(
     five: &Five,
     there: &[&str],

@@ -1,6 +1,7 @@
 //! NAT traversal: two machines with the same private address call each other from behind two NATs.
 //! Needs Linux, root, iproute2 and nftables; `macula/tests/mesh/nat/mod.rs` simulates the same
-//! without them. The nightly profile repeats each case for the measurements in docs/reliability.md.
+//! scenarios without these requirements. The nightly profile repeats each case for the measurements
+//! in docs/reliability.md.
 
 use std::collections::BTreeMap;
 
@@ -146,7 +147,7 @@ fn tcp_only_machines_use_all_features_and_return_to_udp_when_unblocked() {
         for nat in na nb; do on $nat nft flush chain ip filter cut; done
         both
     "#;
-    // The second firewall rejects packets instead of silently dropping them.
+    // Test both a firewall that silently drops packets and one that rejects them.
     for verdict in ["drop", "reject"] {
         let script = format!("VERDICT={verdict}\n{ONLY_TCP}{members}");
         let lines = run_script(["easy", "easy"], "10.99.0.1:9443", &script);

@@ -1,5 +1,5 @@
-//! Eleven processes, one of which is repeatedly suspended, each time for less than it takes to be
-//! declared dead. Calls continue, and no node may declare another running node dead.
+//! Eleven processes, one of which is repeatedly suspended, each time for less than the failure
+//! detection time. Calls continue, and no node may declare another running node dead.
 //!
 //! A resumed process finds its own probes unanswered, and must not blame their targets. At the end
 //! one server leaves, and one is killed and restarted. The measurements are only printed here;
@@ -20,7 +20,8 @@ const NAMES: [&str; 10] = ["s0", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "s8",
 /// The one server in ten that is suspended.
 const SLOW: usize = 7;
 
-/// Measures the delays of this process itself: if the machine stalls, all processes do.
+/// Measures this process's own scheduling delays, as a proxy for machine stalls that affect all
+/// processes.
 struct StallMonitor(JoinHandle<()>, Arc<Mutex<Duration>>);
 
 impl StallMonitor {
@@ -91,7 +92,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
         sleep(draw.between(SECOND / 2, 3 * SECOND / 2)).await;
     }
     let outcomes = load.stop().await;
-    // Pending suspicions are resolved by then.
+    // Wait until pending suspicions are resolved.
     sleep(6 * SECOND).await;
     let late = lateness.longest();
 

@@ -34,8 +34,8 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
         other => panic!("{other:?}"),
     }
 
-    // These arguments span several packets, and exceed the limit for small calls on their shared
-    // stream.
+    // These arguments span several packets, and are too large for the stream that small calls
+    // share.
     let bytes: Vec<u8> = (0..200_000_u32).map(|n| n as u8).collect();
     let mut reversed = bytes.clone();
     reversed.reverse();

@@ -52,7 +52,7 @@ fn begun(site: &Site, server: &Process) -> usize {
 async fn is_used(site: &Site, server: &Process) {
     let before = begun(site, server);
     let name = server.name();
-    until(&format!("{name} is used"), async || begun(site, server) > before + 20).await;
+    until(&format!("{name} receives traffic"), async || begun(site, server) > before + 20).await;
 }
 
 async fn offers(node: &Node, server: &Process, offered: bool) {
@@ -92,7 +92,7 @@ async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
     let refused = ops.reconfigure("plugins.Tally.step = \"many\"".into()).await.unwrap_err();
     assert!(refused.to_string().contains("plugins.Tally.step"), "{refused}");
     ops.reconfigure("plugins.Tally.step = 1000000".into()).await.unwrap();
-    until("the new step counts", async || ops.tally().await.unwrap().1 > 20_000_000).await;
+    until("the new `step` takes effect", async || ops.tally().await.unwrap().1 > 20_000_000).await;
     ops.remove_tally().await.unwrap();
     assert_eq!(ops.state().await.unwrap().1, [""; 0]);
     // A call in flight may still be counted; later calls are not.

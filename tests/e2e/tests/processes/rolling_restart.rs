@@ -31,7 +31,8 @@ async fn call_singleton(node: Node, stop: Arc<AtomicBool>) -> Vec<Duration> {
     times
 }
 
-/// Has the nodes write sequential numbers to shared state. Returns how many were written.
+/// Writes sequential numbers to shared state through the `Notes` service. Returns how many were
+/// written.
 async fn write_notes(node: Node, stop: Arc<AtomicBool>) -> u64 {
     let notes = NotesClient::new(&node).with(|options| options.timeout(PATIENCE));
     let mut number = 0;

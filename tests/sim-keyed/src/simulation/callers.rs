@@ -7,8 +7,8 @@ use super::nodes::Call;
 use super::world::{Event, KEYS, NODES, Record, Scenario, World};
 use crate::logic::peers::Member;
 
-/// The number of sites with callers, each with its own view. With one site, hardly anything could
-/// overlap.
+/// The number of sites with callers, each with its own view. With only one site, calls would hardly
+/// ever overlap.
 const SITES: usize = 3;
 
 pub(super) struct Caller {
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Fails an attempt to an unresponsive node, once the connection is detected as unresponsive.
+    /// Fails an attempt to an unresponsive node after the failure detection time.
     pub(super) fn lose(&mut self, call: Call) {
         self.after(self.detection_time(), Event::Reply { call, has_run: false });
     }

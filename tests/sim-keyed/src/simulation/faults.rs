@@ -61,7 +61,8 @@ impl World {
             _ if !record.is_member => self.start(node),
             _ if self.nodes[node].is_shutting_down => {}
             0 if !record.serves => self.set_serves(node, true),
-            // Nodes that start simultaneously need a third node that both know.
+            // Keep at least one settled node, because nodes that start simultaneously need a third
+            // node that both know.
             _ if !(0..NODES).any(|other| other != node && self.is_settled(other)) => {}
             0 => self.set_serves(node, false),
             1 => self.shut_down(node),

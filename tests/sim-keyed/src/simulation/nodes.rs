@@ -188,7 +188,7 @@ impl World {
                 self.notify_successors(node);
                 self.later(node, TICK.as_millis() as u64, Local::Tick);
             }
-            // The node queries the members that it knows, which may exclude nodes that have just
+            // The node queries the members that it knows, so it may miss nodes that have just
             // started.
             Local::Refreshed => {
                 for of in (0..NODES).filter(|of| *of != node) {

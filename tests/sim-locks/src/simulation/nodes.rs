@@ -43,8 +43,8 @@ impl World {
         self.ask(node, Message::Apply { node, command });
     }
 
-    /// Once a second, a node sends its requests and renews its session. In a rolling restart it
-    /// does so more often, like a node that gets no reply.
+    /// Once a second, a node sends its requests and renews its session. In a rolling restart the
+    /// interval is shorter, to mimic a real node that retries when it gets no reply.
     pub(super) fn node_timer(&mut self, at: usize) {
         let is_rolling = self.rolling.is_some();
         let period = if is_rolling { 250 } else { 1000 };

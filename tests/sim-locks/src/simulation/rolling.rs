@@ -1,8 +1,8 @@
 //! A graceful rolling restart of three machines, each with a voter and a node.
 //!
 //! All nodes schedule the same periodic job, which runs on the lock holder. The holder keeps its
-//! lock until it stops, whatever the voters do. Messages are delayed, lost and duplicated, and the
-//! voters' wall clocks are skewed.
+//! lock until it stops, even while the voters restart. Messages are delayed, lost and duplicated,
+//! and the voters' wall clocks are skewed.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ struct SimulatedJob {
     last: Option<LastRun>,
     /// The session that the node has asked the voters to close.
     closing: SessionId,
-    /// The voters must record that the last run began at least this many milliseconds ago.
+    /// Set until the voters have recorded that the last run began at least this many milliseconds
+    /// ago.
     unkept: Option<u64>,
 }
 
@@ -224,8 +225,8 @@ impl World {
         }
     }
 
-    /// Whether a node that has not stopped has lost its lock. A new session may have little time
-    /// left until it is renewed.
+    /// Whether a node that has not stopped has lost its lock. Always `false` before the first
+    /// renewal after the lock is acquired, because a new session may be close to expiry until then.
     pub(super) fn has_lost_lock(&self, at: usize, holds: bool) -> bool {
         let job = self.rolling.as_ref().map(|rolling| &rolling.jobs[at]);
         job.is_some_and(|job| job.state == NodeState::Runs && job.knows_last && !holds)

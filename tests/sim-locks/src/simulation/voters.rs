@@ -26,8 +26,8 @@ pub(super) enum Message {
         term: u64,
         from: usize,
     },
-    /// The whole log. Without it, the message is a heartbeat that only confirms that `from` is
-    /// still the leader.
+    /// Carries the whole log. If `log` is `None`, the message is a heartbeat that only confirms
+    /// that `from` is still the leader.
     Append {
         term: u64,
         from: usize,
@@ -141,14 +141,16 @@ impl World {
         // `openraft` resumes leadership of the term that it led, if it knows of no other term.
         voter.leads |= !voter.is_up && voter.term > 0 && voter.led == voter.term;
         voter.lengths[at] = voter.log.len();
-        // Higher than before, so that late replies to old rounds do not count for new rounds.
+        // Keep round numbers monotonic across restarts, so that a late reply to an old round is not
+        // mistaken for a reply to a new round.
         voter.round = now;
         voter.is_up = true;
         self.postpone_election(at);
     }
 
     pub(super) fn voter_timer(&mut self, at: usize) {
-        // Voters whose election timers fire together often become candidates together.
+        // In a rolling restart, followers poll more often, because voters whose election timers
+        // fire on the same tick cause split votes.
         let looks_often = self.rolling.is_some() && !self.voters[at].leads;
         let next = self.after_on_voter(at, if looks_often { 50 } else { 200 });
         self.schedule(next, SimulatedEvent::VoterTimer(at));
@@ -185,8 +187,8 @@ impl World {
         *is_up && has_own && *applied >= self.agreed.0
     }
 
-    /// Leadership transfer: a stopping leader has the voter with the longest log start an election
-    /// immediately.
+    /// Leadership transfer: when the leader stops, the voter with the most up-to-date log starts an
+    /// election immediately.
     pub(super) fn transfer_leadership(&mut self, at: usize) {
         let others = (0..VOTERS).filter(|other| *other != at);
         let successor = others.max_by_key(|other| self.voters[*other].last_entry());
@@ -370,7 +372,8 @@ impl World {
         self.send_to_voter(at, from, Message::Appended { term, from: at, length, round });
     }
 
-    /// Commits the entries that a majority has, if the last of them is from the leader's own term.
+    /// Commits the entries that are replicated on a majority, if the last of them is from the
+    /// leader's own term.
     fn commit(&mut self, at: usize) {
         let voter = &mut self.voters[at];
         let mut lengths = voter.lengths;

@@ -80,7 +80,7 @@ pub(super) struct World {
     pub(super) disks_stall: bool,
     /// The times of events, with their indices into `events`.
     queue: BinaryHeap<Reverse<(u64, usize)>>,
-    /// All events of the run. `None` for those that have happened.
+    /// All events of the run. An entry is `None` once its event has been handled.
     events: Vec<Option<SimulatedEvent>>,
     /// The clock rates of voters and nodes, in thousandths.
     rates: [u64; VOTERS + NODES],
@@ -227,8 +227,8 @@ impl World {
         self.events.push(Some(event));
     }
 
-    /// Sends an event over the network. Most take milliseconds, one in 12 takes up to 4 s, and one
-    /// in 20 is lost.
+    /// Sends an event over the network. Most messages take milliseconds, one in 12 takes up to 4 s,
+    /// and one in 20 is lost.
     pub(super) fn send(&mut self, event: SimulatedEvent) {
         if self.rolling.is_some() {
             return self.send_twice(event);
@@ -241,8 +241,8 @@ impl World {
         self.schedule(self.now + delay, event);
     }
 
-    /// Like `send`, for a network in which a restart can succeed: one in 15 takes up to 300 ms, one
-    /// in 60 is lost, and one in 15 arrives twice.
+    /// Like `send`, but on a network that is reliable enough for a rolling restart to succeed: one
+    /// message in 15 takes up to 300 ms, one in 60 is lost, and one in 15 arrives twice.
     fn send_twice(&mut self, event: SimulatedEvent) {
         let copies = match self.below(60) {
             0 => 0,

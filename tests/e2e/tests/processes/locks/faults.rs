@@ -62,7 +62,8 @@ impl FaultRound {
     }
 }
 
-/// About half of the durations exceed the 4.5 s for which a partitioned node keeps its locks.
+/// Draws a fault duration. About half exceed 4.5 s, the time for which a partitioned node keeps its
+/// locks.
 fn duration(draw: &mut Draw) -> Duration {
     draw.between(Duration::ZERO, MAX_FAULT_DURATION)
 }

@@ -14,8 +14,9 @@ const NAMES: [&str; 3] = ["one", "two", "three"];
 /// How long the processes write before they are killed.
 const ROUND: Duration = Duration::from_secs(4);
 
-/// Writes made this many milliseconds before a crash must survive it. A replica is saved four times
-/// a second, but a save may take more than a second on a disk shared with other programs.
+/// Writes made at least this many milliseconds before a crash must survive it. A replica is saved
+/// four times a second, but a save may take more than a second on a disk shared with other
+/// programs.
 const SAVED_AFTER: u64 = 3000;
 
 /// The contents of the logs.
