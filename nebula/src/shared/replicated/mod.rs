@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `counter.rs`, `collections.rs` | the public API; `object.rs` has the common code |
 //! | `logic/` | the replica, and the merge and replication rules |
-//! | `service.rs` | the replication service, and the handover before a node stops |
+//! | `service.rs` | the replication service |
+//! | `handover.rs` | the handover before a node stops |
 //! | `fetch.rs` | anti-entropy: fetching missing state |
 //! | `steps.rs` | incremental copies and merges that keep readers responsive |
 //! | `disk.rs` | persistence |
