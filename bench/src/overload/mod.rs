@@ -16,8 +16,8 @@ pub use self::servers::serve;
 use self::servers::{CANDIDATES, Candidate, Client, TIMEOUT, WORKLOADS, Workload};
 use crate::role::pin;
 
-/// Calls are measured after the warm-up, in which a queue builds and a limit settles. CPU-bound
-/// handlers also have a backlog to drain.
+/// Calls are measured after the warm-up, during which queues fill and the adaptive concurrency
+/// limit converges. CPU-bound handlers also have a backlog to drain.
 const WARM_UP: Duration = Duration::from_secs(12);
 const CPU_WARM_UP: Duration = Duration::from_secs(30);
 const MEASURED: Duration = Duration::from_secs(6);
@@ -70,7 +70,8 @@ fn cell(point: &Point) -> String {
     format!("{:.0} %{}{outage}", point.goodput * 100.0, latency.unwrap_or_default())
 }
 
-/// Servers that only wait can share their core, so they are measured at the same time.
+/// Measures all candidates: concurrently if the workload is not CPU-bound, since the servers can
+/// then share their core, and sequentially otherwise.
 async fn measure_all(workload: &Workload, load: f64) -> Result<Vec<Point>, Failure> {
     let runs = CANDIDATES.map(|candidate| measure(candidate, workload, load));
     if !workload.uses_cpu {
