@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::poll_proceed;
-use tokio::time::Instant;
 
 use crate::client::attempt::local::{LocalStart, run_inline};
 use crate::client::attempt::local_health::report_failure;
@@ -265,7 +264,7 @@ fn begin<'a>(
 #[inline(never)]
 fn report_error(spec: &CallSpec<'_>, start: &CallStart, payload: &mut dyn CallPayload) {
     if let Some(recorder) = spec.recorder(start.started, start.term.deadline()) {
-        recorder.replied(None, (start.started, Instant::now()), payload);
+        recorder.erred_locally(payload);
     }
     let (Some(own_node), Some(history)) = (spec.shared.place.node(), &spec.defaults().history)
     else {

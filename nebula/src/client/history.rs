@@ -18,6 +18,7 @@ use crate::client::service_history::{ServiceHistories, ServiceHistory};
 use crate::client::statistics::{CallStatistics, MethodStatistics};
 use crate::client::strategy::batching::CallBatcher;
 use crate::client::strategy::latency::LatencyEstimate;
+use crate::context::current_service;
 use crate::contract::MethodInfo;
 use crate::payload::types::{NO_KEY, TypesKey};
 
@@ -82,7 +83,7 @@ impl MethodHistory {
     pub(crate) fn count_inline_success(&self, began: Instant) {
         self.service.count_local_success();
         if let Some(statistics) = &self.statistics {
-            statistics.count_inline(began);
+            statistics.count_local(began, current_service);
         }
     }
 

@@ -144,6 +144,12 @@ impl LocalAttempt {
             Ok(_) => AttemptOutcome::Succeeded,
             Err(failure) => outcome_of(failure),
         };
+        match (plan.recorder(), outcome) {
+            (Some(recorder), AttemptOutcome::Succeeded) => recorder.succeeded_locally(),
+            (Some(recorder), AttemptOutcome::MethodError) => recorder.erred_locally(payload),
+            // The driver decides whether a failed attempt fails the call.
+            _ => {}
+        }
         match (self.tracked.take(), self.own_node.as_ref().zip(plan.history.as_ref())) {
             (Some(mut tracked), _) => tracked.outcome = Some(outcome),
             (None, Some((_, history))) if outcome == AttemptOutcome::Succeeded => {

@@ -13,10 +13,9 @@ pub(crate) mod request;
 mod round_trip;
 
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use macula::rpc::Headers;
-use tokio::time::Instant;
 
 use self::encoded_args::EncodedArgs;
 use self::encoding::NegotiatedEncoding;
@@ -99,18 +98,9 @@ impl RunningAttempt {
         payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
-        let result = ready!(match self {
+        match self {
             Self::Local(attempt) => attempt.poll(plan, payload, task),
             Self::Remote(attempt) => attempt.poll(plan, payload, task),
-        });
-        // Whether a failed attempt fails its call is decided later.
-        if let Some(recorder) = plan.recorder().filter(|_| result.is_ok()) {
-            let (node, times) = match self {
-                Self::Local(attempt) => (None, (attempt.began, Instant::now())),
-                Self::Remote(it) => (Some(&it.request.target), (it.began, it.replied())),
-            };
-            recorder.replied(node, times, payload);
         }
-        Poll::Ready(result)
     }
 }

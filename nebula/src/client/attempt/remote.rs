@@ -178,7 +178,7 @@ impl RemoteAttempt {
         }
         self.request.term = term;
         self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Failed));
-        self.measure(false);
+        self.measure_unanswered();
         Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
     }
 
@@ -249,18 +249,19 @@ impl RemoteAttempt {
         self.request.term = term;
         if let Some(items) = self.calling.take_items() {
             self.report_outcome(AttemptOutcome::Succeeded);
-            self.measure(true);
+            self.count_reply(plan, false, payload);
             self.open_stream(items, plan, payload);
             return Ok(headers);
         }
         let failure = match result {
             Ok(body) => match self.read_reply(&body, &mut headers, payload) {
                 Ok(()) => {
-                    self.report_outcome(match payload.is_error() {
+                    let is_error = payload.is_error();
+                    self.report_outcome(match is_error {
                         true => AttemptOutcome::MethodError,
                         false => AttemptOutcome::Succeeded,
                     });
-                    self.measure(true);
+                    self.count_reply(plan, is_error, payload);
                     return Ok(headers);
                 }
                 Err(reason) => {
@@ -269,7 +270,7 @@ impl RemoteAttempt {
                 }
             },
             Err(error) => {
-                self.measure(false);
+                self.measure_unanswered();
                 // Only an actual reply from the node carries its load.
                 self.report_outcome(outcome_of(&error, load.is_some()));
                 self.failure(error, load.is_some())
@@ -383,19 +384,28 @@ impl RemoteAttempt {
         self.report(Some(outcome), self.request.term.deadline());
     }
 
-    /// Adds the duration to the latency estimate of the method. An attempt without a reply is
-    /// included if it exceeded the estimate, to avoid a bias towards fast attempts.
-    fn measure(&self, has_replied: bool) {
+    /// Adds the reply to the statistics and to the latency estimate of the method.
+    #[inline]
+    fn count_reply(&self, plan: &CallPlan, is_error: bool, payload: &mut dyn CallPayload) {
         let Some(history) = &self.history else { return };
-        let took = self.replied().saturating_duration_since(self.began);
-        if has_replied || took > history.latency.get() {
-            history.latency.observe(took);
+        // The clock was read when the reply arrived.
+        let at = self.calling.replied().unwrap_or_else(Instant::now);
+        let took = at.saturating_duration_since(self.began);
+        history.latency.observe(took);
+        if let Some(recorder) = plan.recorder() {
+            recorder.replied(&self.request.target, (took, at), is_error.then_some(payload));
         }
     }
 
-    /// The arrival time of the reply, which saves a clock read, or else the current time.
-    pub(super) fn replied(&self) -> Instant {
-        self.calling.replied().unwrap_or_else(Instant::now)
+    /// Adds an attempt without a reply to the latency estimate if it was slow. Otherwise the
+    /// estimate would see only the fast attempts.
+    fn measure_unanswered(&self) {
+        let Some(history) = &self.history else { return };
+        let now = self.calling.replied().unwrap_or_else(Instant::now);
+        let took = now.saturating_duration_since(self.began);
+        if took > history.latency.get() {
+            history.latency.observe(took);
+        }
     }
 }
 
@@ -404,7 +414,7 @@ impl Drop for RemoteAttempt {
         if self.ticket.is_some() {
             // The node may have extended the deadline.
             self.report(None, self.calling.deadline().unwrap_or(self.request.term.deadline()));
-            self.measure(false);
+            self.measure_unanswered();
         }
     }
 }

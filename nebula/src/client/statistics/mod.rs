@@ -1,8 +1,8 @@
 //! Statistics of a node's outgoing calls, by calling service, method and target node.
 //!
 //! Guarantee: every call of an application's service is counted once, on the node where it ended.
-//! Local calls that complete in their first poll cost one atomic increment. The first 32 in each
-//! second are sampled for their caller and latency, and the rest are spread over those samples.
+//! A successful local call costs one atomic increment. The first 32 in each second are sampled for
+//! their caller and latency, and the rest are spread over those samples.
 //!
 //! Limits: at most 4,096 edges, and 1,024 more for calls that fail. Further calls are counted
 //! without their caller and node. Calls by name add at most 2,048 methods.
@@ -36,8 +36,8 @@ const MAX_REPORTED_EDGES: usize = 512;
 const MAX_NAME_BYTES: usize = 128;
 /// A report covers the current and the previous window.
 const WINDOW: Duration = Duration::from_secs(30);
-/// The number of inline calls per method that are sampled between two flushes.
-const INLINE_SAMPLES: u64 = 32;
+/// The number of local calls per method that are sampled between two flushes.
+const LOCAL_SAMPLES: u64 = 32;
 
 /// The statistics of one node.
 #[derive(Debug)]
@@ -61,8 +61,8 @@ pub(crate) struct MethodStatistics {
     pub(crate) service: Box<str>,
     pub(crate) method: Box<str>,
     shared: Arc<SharedState>,
-    /// Successful inline calls since the last flush.
-    inline: AtomicU64,
+    /// Successful local calls since the last flush.
+    local_successes: AtomicU64,
     state: Mutex<MethodState>,
 }
 
@@ -72,7 +72,7 @@ type Origin = Option<&'static str>;
 #[derive(Debug, Default)]
 struct MethodState {
     edges: BTreeMap<(Option<NodeId>, Origin), CallEdge>,
-    inline_samples: Vec<(Origin, Duration)>,
+    local_samples: Vec<(Origin, Duration)>,
     unflushed: FlushedCalls,
 }
 
@@ -109,7 +109,7 @@ impl CallStatistics {
             service: name(service),
             method: name(method),
             shared: Arc::clone(&self.shared),
-            inline: AtomicU64::new(0),
+            local_successes: AtomicU64::new(0),
             state: Mutex::default(),
         };
         Some(Arc::clone(methods.entry(id).or_insert_with(|| Arc::new(new()))))
@@ -132,7 +132,7 @@ impl CallStatistics {
         };
         for method in self.all() {
             let mut state = method.state.lock();
-            method.flush_inline(&mut state, now);
+            method.flush_local(&mut state, now);
             let calls = std::mem::take(&mut state.unflushed);
             if is_due {
                 let before = state.edges.len();
@@ -155,7 +155,7 @@ impl CallStatistics {
         let mut edges = Vec::new();
         for method in self.all() {
             let mut state = method.state.lock();
-            method.flush_inline(&mut state, now);
+            method.flush_local(&mut state, now);
             edges.extend(state.edges.iter().map(|((node_id, caller), edge)| {
                 let calls = OutgoingCalls {
                     caller: caller.map(str::to_owned),
@@ -178,27 +178,27 @@ impl CallStatistics {
 }
 
 impl MethodStatistics {
-    /// Counts a local call that began at `began`, and succeeded in its first poll.
+    /// Counts a successful local call that began at `began`.
     #[inline(always)]
-    pub(crate) fn count_inline(&self, began: Instant) {
-        if self.inline.fetch_add(1, Relaxed) < INLINE_SAMPLES {
-            self.sample_inline(began);
+    pub(crate) fn count_local(&self, began: Instant, origin: impl FnOnce() -> Origin) {
+        if self.local_successes.fetch_add(1, Relaxed) < LOCAL_SAMPLES {
+            self.sample_local(began, origin());
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn sample_inline(&self, began: Instant) {
-        let sample = (crate::context::current_service(), began.elapsed());
-        self.state.lock().inline_samples.push(sample);
+    fn sample_local(&self, began: Instant, origin: Origin) {
+        let sample = (origin, began.elapsed());
+        self.state.lock().local_samples.push(sample);
     }
 
-    fn flush_inline(&self, state: &mut MethodState, at: Instant) {
-        if state.inline_samples.is_empty() {
+    fn flush_local(&self, state: &mut MethodState, at: Instant) {
+        if state.local_samples.is_empty() {
             return;
         }
         let (samples, mut left) =
-            (std::mem::take(&mut state.inline_samples), self.inline.swap(0, Relaxed));
+            (std::mem::take(&mut state.local_samples), self.local_successes.swap(0, Relaxed));
         let target = Some((self.shared.own_id, &self.shared.own_name));
         for (remaining, (origin, took)) in (1..=samples.len() as u64).rev().zip(samples) {
             let count = left / remaining;

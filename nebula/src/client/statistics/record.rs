@@ -35,20 +35,35 @@ pub(crate) struct CallRecorder<'a> {
 type Target<'a> = Option<(NodeId, &'a Arc<str>)>;
 
 impl CallRecorder<'_> {
-    /// Records the reply in `payload` from a node, or from the local service.
+    /// Records a reply from another node. `error` holds the reply if it is a method error.
     #[inline]
     pub(crate) fn replied(
         self,
-        node: Option<&NodeRef>,
-        (began, at): (Instant, Instant),
-        payload: &mut dyn CallPayload,
+        node: &NodeRef,
+        (took, at): (Duration, Instant),
+        mut error: Option<&mut dyn CallPayload>,
     ) {
+        let ending = if error.is_some() { CallEnding::MethodError } else { CallEnding::Succeeded };
+        let message = &mut || error.take().and_then(error_text).unwrap_or_default();
+        self.record(
+            Some((node.id, &node.name)),
+            EndedCalls { ending, count: 1, took, at },
+            message,
+        );
+    }
+
+    /// Records a success of the local service.
+    #[inline]
+    pub(crate) fn succeeded_locally(self) {
+        self.statistics.count_local(self.started, || self.origin);
+    }
+
+    /// Records the method error in `payload`, which the local service has returned.
+    #[cold]
+    pub(crate) fn erred_locally(self, payload: &mut dyn CallPayload) {
         let shared = &self.statistics.shared;
-        let target = node.map_or((shared.own_id, &shared.own_name), |node| (node.id, &node.name));
-        let ending =
-            if payload.is_error() { CallEnding::MethodError } else { CallEnding::Succeeded };
-        let calls = EndedCalls { ending, count: 1, took: at.saturating_duration_since(began), at };
-        self.record(Some(target), calls, &mut || error_text(payload).unwrap_or_default());
+        let message = &mut || error_text(payload).unwrap_or_default();
+        self.ended(Some((shared.own_id, &shared.own_name)), CallEnding::MethodError, message);
     }
 
     /// Records a failed attempt that does not fail the call.

@@ -66,11 +66,11 @@ fn span_of_a_series_is_measured_between_call_starts() {
 }
 
 #[test]
-fn inline_calls_are_counted_exactly_although_few_are_sampled() {
+fn local_calls_are_counted_exactly_although_few_are_sampled() {
     let (all, now) = (statistics(), Instant::now());
     let method = all.get(("Users", "find"), true).unwrap();
     for calls in [1, 31, 33, 1000] {
-        (0..calls).for_each(|_| method.count_inline(now));
+        (0..calls).for_each(|_| method.count_local(now, || None));
         let mut flushed = FlushedCalls::default();
         all.flush(now, |_, calls| flushed = calls);
         assert_eq!((flushed.local.ended, flushed.outcomes), (calls, [calls, 0, 0]));
