@@ -53,7 +53,11 @@ impl MeshInner {
                 let admitted = timeout(time, inner.admit(incoming, &mut connection)).await;
                 drop(permit);
                 let is_tool = connection.as_ref().is_some_and(has_hidden_node);
-                let reason = match admitted.unwrap_or(Err(AdmissionError::AuthenticationTimeout)) {
+                let timed_out = match connection {
+                    Some(_) => AdmissionError::AuthenticationTimeout,
+                    None => AdmissionError::HandshakeTimeout,
+                };
+                let reason = match admitted.unwrap_or(Err(timed_out)) {
                     Ok((connection, admitted)) if is_tool => {
                         return inner.serve_hidden_node(inner.link(connection, admitted, false));
                     }
@@ -68,6 +72,7 @@ impl MeshInner {
                     AdmissionError::Leaving
                     | AdmissionError::PeerTimedOut
                     | AdmissionError::Ending
+                    | AdmissionError::StalePacket
                     | AdmissionError::WantsOtherKey => {
                         tracing::debug!(
                             target: "macula::mesh::connections",
@@ -88,7 +93,9 @@ impl MeshInner {
         incoming: quinn::Incoming,
         connection: &mut Option<Connection>,
     ) -> Result<(Connection, AdmittedPeer), AdmissionError> {
-        let connection = connection.insert(self.endpoint.admit(incoming)?.await?);
+        let connecting =
+            self.endpoint.admit(incoming).map_err(AdmissionError::from_first_packet)?;
+        let connection = connection.insert(connecting.await?);
         if !has_hidden_node(connection) {
             self.settle_addr(connection.remote_address(), false).await;
         }

@@ -29,6 +29,8 @@ const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_RE
 const NO_PROTOCOL: u8 = 120;
 /// The TLS alert `bad_certificate`, sent by a dialler that expected a different key.
 const BAD_CERTIFICATE: u8 = 42;
+/// quinn's reason phrase for an Initial packet that it cannot decrypt.
+const UNDECRYPTABLE_INITIAL: &str = "authentication failed";
 /// The TLS exporter label for the value that the proofs are bound to.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
 
@@ -71,6 +73,31 @@ pub(crate) enum AdmissionError {
     Wire(#[from] WireError),
     #[error("peer did not authenticate in time")]
     AuthenticationTimeout,
+    #[error(
+        "peer did not complete the QUIC handshake in time: packets were lost, or one of the two \
+         nodes stalled"
+    )]
+    HandshakeTimeout,
+    #[error("packet is corrupt, or belongs to an abandoned connection attempt")]
+    StalePacket,
+}
+
+impl AdmissionError {
+    /// Classifies an error in accepting the first packet of a connection.
+    ///
+    /// The keys of an Initial packet derive from the first connection id (RFC 9001, section 5.2),
+    /// so a late packet of a handshake that this node has forgotten cannot be decrypted. A process
+    /// that resumes after a stall finds such packets in its socket. They say nothing about the
+    /// sender's cluster secret.
+    pub(crate) fn from_first_packet(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::TransportError(error) if error.reason == UNDECRYPTABLE_INITIAL => {
+                Self::StalePacket
+            }
+            ConnectionError::TimedOut => Self::StalePacket,
+            error => error.into(),
+        }
+    }
 }
 
 /// Omits the description of a QUIC error code, which is less informative than the reason phrase.

@@ -1,9 +1,12 @@
+use std::future::poll_fn;
+use std::io::IoSliceMut;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quinn::udp::{RecvMeta, Transmit};
 
 use super::*;
 use crate::identity::Cookie;
@@ -309,4 +312,39 @@ async fn goodbye_of_an_earlier_generation_does_not_end_the_current_one() {
         tokio::time::sleep(MS).await;
         assert_eq!(alive().map(|member| member.generation), Some(now.generation));
     }
+}
+
+/// Passes the first packet of a connection attempt through `change` to a node, and no further
+/// packet. Returns the reasons of the rejections that the node records.
+async fn rejections_after_first_packet(change: fn(&mut [u8])) -> Vec<String> {
+    let network = MemoryNetwork::new(1);
+    let server = node(&network, "server", 1).start().await.unwrap();
+    let forwarder = network.bind(SocketAddr::from(([10, 0, 0, 3], 7000))).unwrap();
+    let client = node(&network, "client", 2).seed("10.0.0.3:7000").join_timeout(Duration::ZERO);
+    let _client = client.start().await.unwrap();
+
+    let (mut packet, mut meta) = ([0; 2048], [RecvMeta::default()]);
+    let received =
+        poll_fn(|cx| forwarder.poll_recv(cx, &mut [IoSliceMut::new(&mut packet)], &mut meta));
+    received.await.unwrap();
+    let contents = &mut packet[..meta[0].len];
+    change(contents);
+    let destination = server.addr();
+    let transmit = Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
+    forwarder.try_send(&transmit).unwrap();
+
+    tokio::time::sleep(2 * server.0.limits.admission_timeout).await;
+    server.refusals().into_iter().map(|refusal| refusal.reason).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecryptable_first_packet_is_not_a_rejected_peer() {
+    let reasons = rejections_after_first_packet(|packet| *packet.last_mut().unwrap() ^= 1).await;
+    assert!(reasons.is_empty(), "{reasons:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_handshake_is_not_reported_as_failed_authentication() {
+    let reasons = rejections_after_first_packet(|_| ()).await;
+    assert_eq!(reasons, [AdmissionError::HandshakeTimeout.to_string()]);
 }
