@@ -87,7 +87,8 @@ incident_kinds! {
     NoSeed = "no_seed",
     /// This node is behind a NAT, and no relay responds.
     NoRelay = "no_relay",
-    /// The node at this address has the same identity key as this node.
+    /// The node at this address has the same identity key as this node. The detail is that node's
+    /// name, if it is known.
     SameKey = "same_key",
     /// This method, such as `Users.find`, shed load because it had too many calls. Each rejected
     /// call is counted.

@@ -299,7 +299,10 @@ impl MeshInner {
                 });
             }
             MembershipOutput::Renewed(me) => {
-                if self.me().addr == me.addr
+                // If this node has raised its generation itself, its record already has it.
+                let is_raised = self.state().own.record().incarnation >= me.generation;
+                let was_declared_dead = !is_raised && self.me().addr == me.addr;
+                if was_declared_dead
                     && let Some(left_out) = self.may_log(LogTopic::Renewed, LogSubject::ThisNode)
                 {
                     let generation = me.generation;

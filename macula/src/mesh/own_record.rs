@@ -14,8 +14,6 @@ use crate::error::ServeError;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
 use crate::rpc::logic::service_table::ServiceTable;
-use crate::text::Safe;
-use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
 
 impl MeshInner {
@@ -101,6 +99,7 @@ impl MeshInner {
                 if !theirs.needs_relay() && theirs.addr() != ours.addr() {
                     detector.suspect = theirs.addr();
                 }
+                detector.last_record = theirs.addrs.first().map(|at| (*at, theirs.name.clone()));
                 detector.judge(theirs.addrs != ours.addrs, Instant::now())
             };
             match verdict {
@@ -111,21 +110,8 @@ impl MeshInner {
                     );
                 }
                 verdict => {
-                    let (name, addr) = (Safe(&theirs.name), theirs.addrs.first());
-                    if let Some(addr) = addr {
-                        self.note_same_key(*addr);
-                    }
-                    if let Some(left_out) = self.may_log(LogTopic::SharedKey, LogSubject::ThisNode)
-                    {
-                        tracing::error!(
-                            target: "macula::mesh::own_record",
-                            %name,
-                            ?addr,
-                            own = %ours.name,
-                            left_out,
-                            "another node has the same identity key, so one of the two receives no \
-                             calls; give each node its own identity file or key"
-                        );
+                    if let Some(addr) = theirs.addrs.first() {
+                        self.report_shared_key(*addr);
                     }
                     if verdict == SharedKeyVerdict::Yield {
                         return;

@@ -3,7 +3,8 @@
 //!
 //! In both cases this node receives a newer record signed with its own key. If the record is from
 //! an earlier run, before the clock was set back, raising the incarnation once is enough. A running
-//! duplicate responds by signing another new record.
+//! duplicate responds by signing another new record. The node that detects it first reclaims the key
+//! once more, so that the other node detects the conflict too, even if neither can dial the other.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -26,8 +27,12 @@ pub(super) struct SharedKeyDetector {
     /// The start of the counting period. `seen` counts the records since then.
     since: Option<Instant>,
     seen: u32,
+    /// Whether a duplicate has been detected before.
+    has_detected: bool,
     /// The address of a suspected duplicate.
     pub(super) suspect: Option<SocketAddr>,
+    /// The dial address and the name in the last newer record. A handshake reveals no name.
+    pub(super) last_record: Option<(SocketAddr, String)>,
 }
 
 /// The verdict on a newer record signed with this node's key.
@@ -52,11 +57,18 @@ impl SharedKeyDetector {
             self.since = Some(now);
         }
         self.seen = self.seen.saturating_add(1);
-        match (is_shared, is_recent) {
+        let must_wait = is_recent && self.has_detected;
+        self.has_detected |= is_shared;
+        match (is_shared, must_wait) {
             (false, _) => SharedKeyVerdict::EarlierRun,
             (true, true) => SharedKeyVerdict::Yield,
             (true, false) => SharedKeyVerdict::Claim,
         }
+    }
+
+    /// Returns the name of the duplicate at this dial address, if its record has arrived.
+    pub(super) fn name_at(&self, addr: SocketAddr) -> Option<String> {
+        self.last_record.as_ref().filter(|(at, _)| *at == addr).map(|(_, name)| name.clone())
     }
 }
 
@@ -71,13 +83,27 @@ mod tests {
         let second = Duration::from_secs(1);
         assert_eq!(key.judge(true, now), SharedKeyVerdict::EarlierRun);
         assert_eq!(key.judge(false, now + second), SharedKeyVerdict::EarlierRun);
+        assert_eq!(key.judge(true, now + second), SharedKeyVerdict::Claim);
         assert_eq!(key.judge(true, now + second), SharedKeyVerdict::Yield);
         assert_eq!(key.judge(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Claim);
         assert_eq!(key.judge(true, now + RECLAIM_INTERVAL), SharedKeyVerdict::Yield);
         // Two containers may have the same address.
         let mut key = SharedKeyDetector::default();
-        let verdicts = [0, 1, 2, 3].map(|n| key.judge(false, now + second * n));
+        let verdicts = [0, 1, 2, 3, 4].map(|n| key.judge(false, now + second * n));
         assert_eq!(verdicts[..3], [SharedKeyVerdict::EarlierRun; 3]);
-        assert_eq!(verdicts[3], SharedKeyVerdict::Yield);
+        assert_eq!(verdicts[3..], [SharedKeyVerdict::Claim, SharedKeyVerdict::Yield]);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test needs an arbitrary `Instant`")]
+    fn both_nodes_detect_the_shared_key_before_one_yields() {
+        let now = Instant::now();
+        for is_elsewhere in [true, false] {
+            let mut nodes = [SharedKeyDetector::default(), SharedKeyDetector::default()];
+            // Each verdict except `Yield` sends a newer record to the other node.
+            let yields = (0..20)
+                .any(|turn| nodes[turn % 2].judge(is_elsewhere, now) == SharedKeyVerdict::Yield);
+            assert!(yields && nodes.iter().all(|node| node.has_detected), "{nodes:?}");
+        }
     }
 }

@@ -69,7 +69,14 @@ impl MeshInner {
         use AdmissionError::{IdMismatch, OtherRealm, OwnKey, Version, WrongCookie};
         let reason = error.to_string();
         match error {
-            OwnKey(at) => self.note_same_key(*at),
+            OwnKey(at) => {
+                self.report_shared_key(*at);
+                // Dial back, so that the peer reports the conflict too. A node that dials a seed
+                // does not, because it may have reached itself while its address was changing.
+                if NodeIdPrefix::at(at).is_none() {
+                    self.shared_key.lock().suspect.get_or_insert(*at);
+                }
+            }
             _ if is_tool => {
                 let tool = format!("a CLI or other hidden node at {}", self.host_at(addr));
                 self.note_incident(IncidentKind::NotAdmitted, &tool, &reason);
@@ -117,13 +124,28 @@ impl MeshInner {
         name.unwrap_or_else(|| "an address behind a relay".to_owned())
     }
 
-    /// Records that the node at this address has this node's identity key.
-    pub(super) fn note_same_key(&self, addr: SocketAddr) {
+    /// Logs and records that the node at this address has this node's identity key.
+    pub(super) fn report_shared_key(&self, addr: SocketAddr) {
         let subject = match NodeIdPrefix::at(&addr) {
             Some(_) => "an address behind a relay".to_owned(),
             None => addr.to_string(),
         };
-        self.note_incident(IncidentKind::SameKey, &subject, "");
+        let name = self.shared_key.lock().name_at(addr);
+        self.note_incident(IncidentKind::SameKey, &subject, name.as_deref().unwrap_or_default());
+        // A line without the name must not suppress the first line with it.
+        let who = name.as_ref().map_or(LogSubject::ThisNode, |_| LogSubject::Node(self.me().id));
+        if let Some(left_out) = self.may_log(LogTopic::SharedKey, who) {
+            let name = name.as_deref().map(|name| tracing::field::display(Safe(name)));
+            tracing::error!(
+                target: "macula::mesh::own_record",
+                name,
+                addr = %subject,
+                own = %self.name,
+                left_out,
+                "another node has the same identity key, so one of the two receives no calls; \
+                 give each node its own identity file or key"
+            );
+        }
     }
 
     /// Records ongoing conditions for as long as the node runs.
@@ -162,7 +184,7 @@ impl MeshInner {
     async fn probe_duplicate_key(self: Arc<Self>, addr: SocketAddr) {
         let dialled = self.connect(addr, Some(self.me().id)).await;
         if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {
-            self.note_same_key(at);
+            self.report_shared_key(at);
             self.shared_key.lock().suspect.get_or_insert(addr);
         }
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use macula::identity::{KeyError, SecretKey};
-use macula::{MemoryNetwork, Mesh, StartError};
+use macula::{IncidentKind, MemoryNetwork, Mesh, StartError};
 use test_support::CapturedLog;
 use tokio::time::{sleep, timeout};
 
@@ -42,8 +42,15 @@ async fn nodes_with_the_same_key_log_the_name_and_address_of_each_other() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(10 * PATIENCE, told).await.unwrap_or_else(|_| panic!("{:#?}", log.lines("")));
+    timeout(PATIENCE, told).await.unwrap_or_else(|_| panic!("{:#?}", log.lines("")));
+    for (twin, other) in twins.iter().zip(["west", "east"]) {
+        let incidents = twin.incidents();
+        let is_named =
+            incidents.iter().any(|it| it.kind == IncidentKind::SameKey && it.detail == other);
+        assert!(is_named, "{incidents:?}");
+    }
     // The two nodes do not cause continuous traffic in the cluster.
+    sleep(PATIENCE).await;
     let before = log.lines("").len();
     sleep(Duration::from_secs(120)).await;
     assert!(log.lines("").len() - before < 20, "{:#?}", log.lines(""));
@@ -67,6 +74,31 @@ async fn node_reports_why_it_cannot_join_when_its_seed_has_the_same_key() {
     assert!(
         first.refusals()[0].reason.contains("10.0.0.2:1 has the same identity key as this node")
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_and_its_seed_both_report_that_they_have_the_same_key() {
+    test_support::isolate!();
+    let log = CapturedLog::default();
+    let to = tracing_subscriber::fmt().with_writer(log.clone()).with_ansi(false).finish();
+    let _logged = tracing::subscriber::set_default(to);
+    let (site, network, key) = (Site::new(), MemoryNetwork::new(1), SecretKey::generate());
+    let builder =
+        |name, host| site.builder(name).memory(network.clone(), addr(host)).identity(key.clone());
+    let east = builder("east", 1).start().await.unwrap();
+    let west = builder("west", 2).seed(east.addr().to_string()).join_timeout(Duration::ZERO);
+    let west = west.start().await.unwrap();
+    let has_reported = |twin: &Mesh| {
+        let lines = log.lines("another node has the same identity key");
+        lines.iter().any(|line| line.contains(&format!("own={}", twin.name())))
+            && twin.incidents().iter().any(|it| it.kind == IncidentKind::SameKey)
+    };
+    let reported = async {
+        while !has_reported(&east) || !has_reported(&west) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(PATIENCE, reported).await.unwrap_or_else(|_| panic!("{:#?}", log.lines("")));
 }
 
 #[tokio::test]
