@@ -107,6 +107,12 @@ incident_kinds! {
     MissingImport = "missing_import",
     /// A kind introduced by a later release.
     Other = "other",
+    // New kinds follow, so that the discriminants of released kinds do not change.
+    /// This node listens on all interfaces, but advertises this loopback IP address.
+    LoopbackAddress = "loopback_address",
+    /// This node was declared dead because its runtime stalled. The subject is the method whose
+    /// handler blocked the thread, or empty if no handler is known to be the cause.
+    Stalled = "stalled",
 }
 
 impl IncidentKind {

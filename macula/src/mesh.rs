@@ -21,6 +21,7 @@ mod refresh;
 mod seed_dial;
 mod shared_key;
 mod shutdown;
+mod stalls;
 mod start;
 mod troubles;
 pub(crate) mod verify;
@@ -94,6 +95,8 @@ pub(crate) struct MeshInner {
     settling_addr: tokio::sync::Mutex<()>,
     pub(crate) reach: Reachability,
     shared_key: Mutex<SharedKeyDetector>,
+    /// Set when the node learns that it was declared dead, and cleared when it looks for the cause.
+    was_declared_dead: AtomicBool,
     pub(crate) admissions: Arc<Semaphore>,
     pub(crate) membership: MembershipHandle,
     /// Serves incoming calls.

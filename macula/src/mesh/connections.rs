@@ -302,6 +302,7 @@ impl MeshInner {
                 // If this node has raised its generation itself, its record already has it.
                 let is_raised = self.state().own.record().incarnation >= me.generation;
                 let was_declared_dead = !is_raised && self.me().addr == me.addr;
+                self.was_declared_dead.fetch_or(was_declared_dead, Ordering::Relaxed);
                 if was_declared_dead
                     && let Some(left_out) = self.may_log(LogTopic::Renewed, LogSubject::ThisNode)
                 {

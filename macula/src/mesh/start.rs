@@ -167,6 +167,7 @@ pub(crate) fn start(
             settling_addr: tokio::sync::Mutex::default(),
             reach,
             shared_key: Mutex::default(),
+            was_declared_dead: AtomicBool::new(false),
             membership,
             server: Arc::new(server),
             changing_services: Mutex::default(),

@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::reach::needs_relay;
+use super::stalls::{Stall, StallTracker};
 use super::{Mesh, MeshInner};
 use crate::incidents::{Incident, IncidentKind};
 use crate::reports::Refusal;
@@ -29,7 +31,8 @@ impl Mesh {
     /// of each kind of membership change.
     ///
     /// The mesh records rejected peers, unresponsive seeds, missing relays, a duplicate identity
-    /// key, overloaded methods and handlers that block their thread. `nebula` records the rest.
+    /// key, an advertised loopback address, overloaded methods, handlers that block their thread,
+    /// and stalls for which this node was declared dead. `nebula` records the rest.
     ///
     /// ```
     /// # fn example(mesh: &macula::Mesh) {
@@ -150,9 +153,22 @@ impl MeshInner {
 
     /// Records ongoing conditions for as long as the node runs.
     pub(super) async fn record_ongoing_incidents(self: Arc<Self>) {
+        let listens_on_all = self.endpoint.local_addr().is_ok_and(|it| it.ip().is_unspecified());
+        let mut is_loopback_logged = false;
+        let mut stalls = StallTracker::default();
         for period in 0_u64.. {
-            sleep(RECORD_INTERVAL).await;
-            self.record_method_incidents();
+            let due = Instant::now() + RECORD_INTERVAL;
+            sleep_until(due).await;
+            stalls.note(due.elapsed(), self.record_method_incidents(), Instant::now());
+            if self.was_declared_dead.swap(false, Ordering::Relaxed)
+                && let Some(stall) = stalls.take_cause()
+            {
+                self.report_stall(&stall);
+            }
+            // While the node is joining, a remote seed may still change the advertised address.
+            if listens_on_all && self.joining.borrow().joined {
+                self.report_loopback_address(&mut is_loopback_logged);
+            }
             if needs_relay(&self.me()) && self.reach.relays().is_empty() {
                 self.note_incident(IncidentKind::NoRelay, "", "");
             }
@@ -164,7 +180,54 @@ impl MeshInner {
         }
     }
 
-    fn record_method_incidents(&self) {
+    /// Records that the advertised address is a loopback address, if it is, and logs that once.
+    fn report_loopback_address(&self, is_logged: &mut bool) {
+        let addr = self.me().addr;
+        let ip = addr.ip().to_canonical();
+        if !ip.is_loopback() {
+            return;
+        }
+        self.note_incident(IncidentKind::LoopbackAddress, &ip.to_string(), "");
+        if !std::mem::replace(is_logged, true) {
+            tracing::warn!(
+                target: "macula::mesh::reach",
+                %addr,
+                "node listens on all interfaces but advertises a loopback address, which other \
+                 machines cannot dial; set `advertise` to an address that they can reach, or \
+                 listen on loopback if the cluster has only this machine"
+            );
+        }
+    }
+
+    /// Logs and records the stall for which this node was declared dead.
+    fn report_stall(&self, Stall { duration, method }: &Stall) {
+        let subject = method.as_deref().unwrap_or_default();
+        self.note_incident(IncidentKind::Stalled, subject, &format!("{} s", duration.as_secs()));
+        let Some(left_out) = self.may_log(LogTopic::Stalled, LogSubject::ThisNode) else { return };
+        match method {
+            Some(method) => tracing::warn!(
+                target: "macula::mesh::troubles",
+                method,
+                ?duration,
+                left_out,
+                "node was declared dead because a handler blocked the thread that runs its I/O; \
+                 move the blocking code into `tokio::task::spawn_blocking`, or mark the method \
+                 `#[api(spawn)]` and start the node with `Io::Thread`"
+            ),
+            None => tracing::warn!(
+                target: "macula::mesh::troubles",
+                ?duration,
+                left_out,
+                "node was declared dead because its runtime stalled; unless the process was \
+                 suspended or starved of CPU, move blocking code into \
+                 `tokio::task::spawn_blocking`, or start the node with `Io::Thread`"
+            ),
+        }
+    }
+
+    /// Returns the longest poll that stalled other calls since the last call, with its method.
+    fn record_method_incidents(&self) -> Option<(Duration, String)> {
+        let mut longest_poll: Option<(Duration, String)> = None;
         for service in self.server.services.load().services() {
             for method in &service.methods {
                 let name = || format!("{}.{}", service.name, method.name);
@@ -174,9 +237,11 @@ impl MeshInner {
                 }
                 if let millis @ 1.. = method.polls.take_longest_hold() {
                     self.note_incident(IncidentKind::HeldThread, &name(), &format!("{millis} ms"));
+                    longest_poll = longest_poll.max(Some((Duration::from_millis(millis), name())));
                 }
             }
         }
+        longest_poll
     }
 
     /// Dials a suspected duplicate, which reveals the conflict to both nodes. If two nodes share an

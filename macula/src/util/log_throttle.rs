@@ -46,6 +46,7 @@ pub(crate) enum LogTopic {
     BadTable,
     ClusterFull,
     SharedKey,
+    Stalled,
 }
 
 impl LogTopic {

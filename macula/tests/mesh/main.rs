@@ -8,6 +8,7 @@ mod nat;
 mod secrets;
 mod services;
 mod shared_keys;
+mod warnings;
 
 use std::pin::Pin;
 use std::sync::Arc;
