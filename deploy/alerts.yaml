@@ -2,7 +2,7 @@
 # `PrometheusRule`.
 #
 # Nodes with the same labels `namespace` and `job` count as one cluster. The commands in the descriptions are explained
-# in docs/guide/troubleshooting.md.
+# in docs/guide/troubleshooting.md. After a change, run `promtool test rules alerts.test.yaml`.
 groups:
   - name: nebula-nodes
     rules:
@@ -16,6 +16,29 @@ groups:
           description: >-
             `nebula doctor` names them. Start them again, or mend the network between them and the others. For a node
             that is gone for good, run `nebula forget NODE`.
+
+      - alert: NebulaCrashLoop
+        expr: max by (namespace, job) (nebula_nodes_crash_looping) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Nodes that crash repeatedly: {{ $value }}. Run `nebula doctor` for their names, and read their logs"
+          description: >-
+            `nebula history NODE` shows when a node was lost. Look for a panic, an out-of-memory kill or a failing
+            liveness probe at those times. If the crashes began with a deploy, roll it back.
+
+      # `max_over_time` bridges the gaps between two connection attempts.
+      - alert: NebulaPeersUnreachable
+        expr: max by (namespace, job, node) (max_over_time(nebula_peers_unreachable[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} cannot reach {{ $value }} of its peers. Check firewalls and routes"
+          description: >-
+            `nebula doctor` names the pairs of nodes. Check that UDP passes in both directions, and that each node
+            advertises an address that the other can reach.
 
       - alert: NebulaOverloaded
         expr: |
@@ -57,6 +80,95 @@ groups:
         annotations:
           summary: "{{ $labels.node }} keeps warning of {{ $labels.kind }}"
           description: "`nebula doctor` prints the warning and says what to do."
+
+  # The outcome `error` means that the method returned `Err`, and `failed` that the call got no result from the method.
+  # Rates cover 2 minutes and must stay high for 5, so a burst of less than 3 minutes raises no alert.
+  - name: nebula-calls
+    rules:
+      # Only callers see the calls that reach no node. The servers' view covers callers that are not scraped.
+      - alert: NebulaMethodFailing
+        expr: |
+          sum by (namespace, job, service, method) (rate(nebula_outgoing_calls_total{outcome="failed"}[2m]))
+            / sum by (namespace, job, service, method) (rate(nebula_outgoing_calls_total[2m])) > 0.1
+          or
+          sum by (namespace, job, service, method) (rate(nebula_method_calls_total{outcome="failed"}[2m]))
+            / sum by (namespace, job, service, method) (rate(nebula_method_calls_total[2m])) > 0.1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $value | humanizePercentage }} of the calls of {{ $labels.service }}.{{ $labels.method }} fail.
+            Run `nebula doctor` for the cause
+          description: >-
+            The calls time out, panic, are rejected or reach no node. `nebula doctor` prints the last error and, in a
+            chain of calls, the deepest failing method: fix that method first. If the failures began with a deploy, roll
+            it back.
+
+      # The share of a method's calls on a node that did not succeed. A ratio of fewer than 20 calls is too noisy. The
+      # `or` supplies zero for a node that has no series of errors.
+      - record: nebula:method_unsuccessful:ratio_rate2m
+        expr: |
+          (
+            sum by (namespace, job, node, service, method) (increase(nebula_method_calls_total{outcome!="ok"}[2m]))
+            or
+            0 * sum by (namespace, job, node, service, method) (nebula_method_calls_total)
+          )
+          / (sum by (namespace, job, node, service, method) (increase(nebula_method_calls_total[2m])) >= 20)
+
+      # Errors that all nodes return alike, such as `NotFound`, raise the baseline. The baseline is a low quantile
+      # instead of the median, so that the alert also fires if most nodes are broken.
+      - alert: NebulaNodeErrorOutlier
+        expr: |
+          nebula:method_unsuccessful:ratio_rate2m
+          > on (namespace, job, service, method) group_left ()
+          0.2 + 2 * quantile by (namespace, job, service, method) (0.1, nebula:method_unsuccessful:ratio_rate2m)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $value | humanizePercentage }} of the calls of {{ $labels.service }}.{{ $labels.method }} on
+            {{ $labels.node }} return an error or fail, far more than on its peers. Drain the node and read its log
+          description: >-
+            `nebula drain {{ $labels.node }}` moves its calls to the other nodes. Compare its version, configuration and
+            access to databases with theirs. After the repair, run `nebula resume {{ $labels.node }}`.
+
+      # The age is 0 for streaming methods.
+      - alert: NebulaCallsStuck
+        expr: max by (namespace, job, node, service, method) (nebula_method_oldest_seconds) > 600
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A call of {{ $labels.service }}.{{ $labels.method }} on {{ $labels.node }} has run for
+            {{ $value | humanizeDuration }}. Find what the handler waits for, and add a timeout
+          description: >-
+            Each stuck call holds a slot of its service, whose other methods stall when no slot is left.
+            `nebula nodes {{ $labels.node }}` shows the running calls, and a restart of the node frees the slots. If the
+            method is meant to run this long, exclude it from this rule.
+
+      # `NebulaOverloaded` warns of any lasting rejections. This alert fires earlier, if they are a large share of the
+      # node's calls. The sum leaves out the outcome `failed`, so that no rejected call counts twice.
+      - alert: NebulaSheddingLoad
+        expr: |
+          sum by (namespace, job, node) (rate(nebula_calls_refused_total{reason="overloaded"}[2m]))
+          / sum by (namespace, job, node) (
+            rate(nebula_calls_refused_total{reason="overloaded"}[2m])
+            or
+            rate(nebula_method_calls_total{outcome!="failed"}[2m])
+          ) > 0.1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.node }} sheds {{ $value | humanizePercentage }} of its calls. Run `nebula doctor` for the
+            service, and add capacity
+          description: >-
+            If calls are stuck or a dependency is slow, fix that first, because more slots would fill up too. Otherwise
+            add nodes, or raise `max_concurrent` or the rate limit of the service if the node has spare capacity.
 
   - name: nebula-voters
     rules:
