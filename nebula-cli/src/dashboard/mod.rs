@@ -44,8 +44,8 @@ macro_rules! scripts {
     };
 }
 const SCRIPTS: &[(&str, &str)] = &scripts!(
-    "app", "charts", "data", "dom", "event", "format", "jobs", "links", "node", "nodes",
-    "overview", "parts", "problems", "route", "search", "service", "tables"
+    "app", "charts", "data", "dom", "event", "format", "graph", "jobs", "layout", "links", "node",
+    "nodes", "overview", "parts", "problems", "route", "search", "service", "tables"
 );
 
 /// State shared by all requests.

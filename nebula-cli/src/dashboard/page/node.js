@@ -3,10 +3,10 @@
 import { historySection } from "./charts.js";
 import { poll, pollSummary, goneAt, isGone, live } from "./data.js";
 import { h } from "./dom.js";
-import { bytes, count, duration, latency, percent } from "./format.js";
+import { bytes, count, duration, latency, percent, rate } from "./format.js";
 import { linkList, nameLink, nodeLink, serviceLink } from "./links.js";
 import { addressOf, stateBadge, successor } from "./nodes.js";
-import { staleWarning, whenLoaded, facts, heading, loading, note, pair, section, when } from "./parts.js";
+import { errorCount, failureCount, staleWarning, whenLoaded, facts, heading, loading, note, section, when } from "./parts.js";
 import { problemsAbout } from "./problems.js";
 import { agedTo, failureTable, incidentTable, instanceTable, methodTable, actorTable, voterTable } from "./tables.js";
 
@@ -23,6 +23,8 @@ const about = (node, report) => {
     ["Version", node.version],
     ["Memory", `${percent(node.memory_permille)}, process ${bytes(node.process_memory || null)}`],
     ["Calls", `${count(node.running)} running, ${count(node.queued)} queued`],
+    ["Failed per second", failureCount(node.failed_per_second, rate)],
+    ["Errors per second", errorCount(node.errors_per_second)],
     ["p50", latency(node.p50_us)],
   ];
   return h("section", { id: "about", "aria-label": "About the node" }, facts(
@@ -82,10 +84,8 @@ export const nodePage = (id) => {
     !isUnreachable && historySection(node),
     incidentsSection(node, result),
     !isUnreachable && [
-      pair(
-        part("instances", "Services", ({ services }) => instanceTable(services, "no services")),
-        part("methods", "Methods", (report) => [methodTable(report.methods), rejections(report.refused_calls)]),
-      ),
+      part("instances", "Services", ({ services }) => instanceTable(services, "no services")),
+      part("methods", "Methods", (report) => [methodTable(report.methods), rejections(report.refused_calls)]),
       result.data?.objects?.length > 0 && part("objects", "Busiest actors", ({ objects }) => actorTable(objects)),
       part("failures", "Failed outgoing calls", ({ failures }) => failureTable(failures, result.at)),
     ],

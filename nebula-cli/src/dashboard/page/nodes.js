@@ -62,6 +62,7 @@ const load = (node) => {
   if (node.calls_per_second === undefined) return h("span.dim", "no metrics");
   return [
     node.failed_per_second > 0 && [failureCount(node.failed_per_second, (value) => `${rate(value)} failed/s`), " · "],
+    node.errors_per_second > 0 && [h("span.whole.warn", `${rate(node.errors_per_second)} errors/s`), " · "],
     h("span.whole", `${rate(node.calls_per_second)} calls/s`), " · ", h("span.whole", `CPU ${percent(node.cpu_permille)}`),
   ];
 };

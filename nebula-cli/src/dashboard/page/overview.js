@@ -4,6 +4,7 @@ import { historySection } from "./charts.js";
 import { pollSummary } from "./data.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
+import { graphSection } from "./graph.js";
 import { jobsSection } from "./jobs.js";
 import { allServices, sentence } from "./links.js";
 import { nodesSection } from "./nodes.js";
@@ -36,11 +37,12 @@ export const overview = () => {
     incidentsSection(summary),
     nodesSection(),
     servicesSection(),
+    graphSection(),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, summary.at)),
     jobsSection(summary),
     part("voters", "Voters", ({ voters }) => voterTable(voters)),
+    part("methods", "Busiest methods", ({ methods }) => methodTable(methods)),
     pair(
-      part("methods", "Busiest methods", ({ methods }) => methodTable(methods)),
       part("locks", "Locks", ({ locks }) => (locks.error ? h("p.callout", sentence(locks.error)) : lockTable(locks))),
       part("events", "Events", ({ events }) => eventTable(events)),
     ),

@@ -2,7 +2,7 @@
 
 import { now } from "./data.js";
 import { h, redraw } from "./dom.js";
-import { clock, count, day, duration, exactClock } from "./format.js";
+import { clock, count, day, duration, exactClock, rate } from "./format.js";
 import { route } from "./route.js";
 
 const ROWS = 8;
@@ -21,6 +21,9 @@ export const badge = (tone, text) => h("span.badge", { class: tone }, text);
 
 // A number of failures, which is red unless it is zero.
 export const failureCount = (number, write = count) => h("span", { class: number > 0 ? "bad" : "dim" }, write(number));
+
+// A rate of calls that returned `Err`. It is not red, because such errors are often expected.
+export const errorCount = (number) => h("span", { class: number > 0 ? "warn" : "dim" }, rate(number));
 
 export const ago = (time) => `${duration(now() - time)} ago`;
 export const clockOrDay = (time) => (now() - time < 20 * 3600_000 ? clock(time) : day(time));

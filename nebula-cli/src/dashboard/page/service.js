@@ -3,6 +3,7 @@
 import { poll, pollSummary, isGone, live } from "./data.js";
 import { h } from "./dom.js";
 import { duration, latency, plural, rate } from "./format.js";
+import { graphSection } from "./graph.js";
 import { allServices, sentence } from "./links.js";
 import { byAttention, nodeTable, successor } from "./nodes.js";
 import { failureCount, staleWarning, whenLoaded, facts, heading, section, table } from "./parts.js";
@@ -82,6 +83,7 @@ export const servicePage = (name) => {
     staleWarning(result, "the service"),
     part("instances", "Nodes", ({ instances }) => instanceTable(instances, noInstance)),
     absent.length > 0 && section({ id: "nodes", title: "Former providers" }, nodeTable(byAttention(absent), { limit: 4 })),
+    graphSection(name),
     part("incidents", "Incidents", () => incidents(result, absent)),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, result.at)),
     part("methods", "Methods", (report) => methods(rows, report)),

@@ -2,10 +2,10 @@
 
 import { isGone, nodesNamed, now } from "./data.js";
 import { h } from "./dom.js";
-import { bytes, count, latency, naturally, plural, rate } from "./format.js";
+import { bytes, count, duration, latency, naturally, plural, rate } from "./format.js";
 import { isService, linkList, methodLink, nameLink, sentence, serviceLink } from "./links.js";
 import { addressOf } from "./nodes.js";
-import { RECENT, ago, failureCount, badge, clockOrDay, hint, table, when } from "./parts.js";
+import { RECENT, ago, errorCount, failureCount, badge, clockOrDay, hint, table, when } from "./parts.js";
 import { address, route } from "./route.js";
 
 const SERVICE_TONES = { ok: "good", failing: "bad", overloaded: "warn", "no node": "bad" };
@@ -97,7 +97,11 @@ export const methodColumns = (metricsOf) => {
       one.refused > 0 && [" ", h("p.dim.small.refused", { title: `${count(one.refused)} of ${plural(one.failed, "failed call")} did not run` },
         one.refused === one.failed ? "rejected" : "some rejected")],
     ]),
+    column("Errors/s", (one) => errorCount(one.errors_per_second)),
     column("p99", (one) => latency(one.p99_us)),
+    column("Running", (one) => h("span", { class: one.running > 0 ? null : "dim" }, count(one.running))),
+    column("Oldest", (one) => h("span", { title: "age of the oldest running call" },
+      one.oldest_ms >= 60_000 ? duration(one.oldest_ms) : latency(1000 * one.oldest_ms))),
   ];
 };
 

@@ -9,8 +9,8 @@
     const state = at === 1 || at === 2 ? "lost" : at % 50 === 49 ? "silent" : "up";
     const figures = {
       cpu_permille: 3 * at, memory_permille: 400, process_memory: 1e8, running: 1, queued: 0,
-      calls_per_second: 50, failed_per_second: 0, p50_us: 400, p99_us: 9000, uptime_seconds: 9000,
-      version: "1.0.0",
+      calls_per_second: 50, failed_per_second: 0, errors_per_second: at === 3 ? 12 : 0, p50_us: 400,
+      p99_us: 9000, uptime_seconds: 9000, version: "1.0.0",
     };
     return {
       name: `node-${at}`, id: `id-${at}`, state, tags: [], services: at === 2 ? [ODD_SERVICE] : [],
@@ -39,9 +39,30 @@
   const voter = (name, state) => ({ name, state, behind: null, file_bytes: null, free_bytes: null, problem: null });
   const problem = (check, text, remedy) => ({ check, is_problem: true, text, remedy });
 
+  const edge = (from, to, more) => ({
+    from, from_is_service: true, to, per_second: 5, failed_per_second: 0, errors_per_second: 0,
+    p99_us: 9000, is_failing: false, methods: ["find"], ...more,
+  });
+  // 200 edges, with a cycle, a self edge, and a node that has the name of a service. The failing
+  // edge has the lowest rate.
+  const graph = [
+    edge("node-0", "Stock-1", { from_is_service: false, per_second: 1200, errors_per_second: 360 }),
+    edge("Stock-1", "Stock-2", { from_is_service: false }),
+    edge("Stock-1", "Stock-1"),
+    edge("Stock-2", "Stock-1"),
+    edge("Stock-1", served[0].service),
+    ...times(97, (at) => edge(`Stock-${(at >> 2) + 1}`, `Stock-${at + 2}`)),
+    ...times(97, (at) => edge(`node-${at + 3}`, `Stock-${at + 2}`, { from_is_service: false })),
+    edge("Stock-1", ODD_SERVICE, { per_second: 0.5, failed_per_second: 0.5, is_failing: true, methods: [ODD_SERVICE] }),
+  ];
+  const methods = [{
+    service: "Stock-1", method: "find", per_second: 1200, failed: 0, refused: 0, failed_per_second: 0,
+    errors_per_second: 360, p99_us: 9000, running: 17, oldest_ms: 180_000,
+  }];
+
   const answers = {
     "api/summary": {
-      realm: "shop", services, methods: [], events: [], silent: [], locks: { error: "no majority" },
+      realm: "shop", services, graph, methods, events: [], silent: [], locks: { error: "no majority" },
       findings: [
         problem("voters", "2 of 3 voters are missing", "look at `nebula voters`"),
         problem("services", `\`${ODD_SERVICE}\` has no node`, "start a node that serves it"),
@@ -60,7 +81,7 @@
     },
   };
 
-  const made = (window.made = { requests: [], messages: 0, isConnected: true });
+  const made = (window.made = { graph, requests: [], messages: 0, isConnected: true });
   // Requests wait until `made.answer()`.
   const mayAnswer = new Promise((resolve) => (made.answer = resolve));
   made.fail = (name) => {

@@ -1,6 +1,7 @@
 //! Browser tests of the dashboard, against a real cluster and a mock cluster with failures.
 
 mod browser;
+mod graph;
 
 use std::time::Duration;
 
@@ -105,6 +106,7 @@ fn read_overview(browser: &Browser) {
     browser.wait_for_text("#locks", "mail");
     browser.wait_for_text("#jobs", "Mail.send");
     browser.wait_for_text("#jobs", MARKUP);
+    graph::wait_for_edge(browser, &format!("{MARKUP} calls Users"));
     check_page(browser);
 }
 
