@@ -95,7 +95,8 @@ incident_kinds! {
     NoSeed = "no_seed",
     /// This node is behind a NAT, and no relay responds.
     NoRelay = "no_relay",
-    /// The node at this address has the same identity key as this node.
+    /// The node at this address has the same identity key as this node. The detail is that node's
+    /// name, if it is known.
     SameKey = "same_key",
     /// This method, such as `Users.find`, shed load because it had too many calls. Each rejected
     /// call is counted.
@@ -114,6 +115,12 @@ incident_kinds! {
     MissingImport = "missing_import",
     /// A kind introduced by a later release.
     Other = "other",
+    // New kinds follow, so that the discriminants of released kinds do not change.
+    /// This node listens on all interfaces, but advertises this loopback IP address.
+    LoopbackAddress = "loopback_address",
+    /// This node was declared dead because its runtime stalled. The subject is the method whose
+    /// handler blocked the thread, or empty if no handler is known to be the cause.
+    Stalled = "stalled",
 }
 
 impl IncidentKind {
