@@ -26,6 +26,13 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     };
     let methods = service.iter().flat_map(|service| &service.methods);
     let method = methods.into_iter().find(|method| method.name == name.method);
+    // During a deployment, only some nodes may have the method.
+    let is_unknown = service.is_some()
+        && method.is_none()
+        && node.call_raw(&name.service, &name.method, Value::Null).available_nodes().is_empty();
+    if is_unknown && let Some(error) = crate::why::unknown_method(node, name).await {
+        return Err(error);
+    }
     let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
     let mut request = node.call_json(&name.service, &name.method, arguments);
     let (is_keyed, name) = (service.as_ref().map(|service| service.keyed), &name.service);

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::cli;
 use crate::error::{CommandError, CommandResult, command_error};
 use crate::output::{self, Output, join_limited};
-use crate::rows::others;
+use crate::rows::{NodeRow, others};
 use crate::survey::{query_all, reports};
 
 /// How long `forget` waits for an unresponsive node to leave the membership.
@@ -222,7 +222,9 @@ fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
             Err(CommandError::NotRun(format!("unknown node {name}; live nodes: {names}")))
         }
         _ => {
-            let ids = found.iter().map(|other| format!("{} ({})", other.id(), other.name()));
+            let ids = found.iter().map(|other| {
+                format!("{} ({} at {})", other.id(), other.name(), NodeRow::live(other).place())
+            });
             let ids = join_limited(&Vec::from_iter(ids), 8);
             Err(CommandError::NotRun(format!("ambiguous node name {name}; use a node id: {ids}")))
         }

@@ -58,8 +58,17 @@ pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
     if let CallError::App(own) = &error {
         return CommandError::Failed(format!("the method returned an error: {own}"));
     }
+    let text = error.to_string().replace("`.timeout(..)`", "`--timeout`");
     match error.executed() {
-        Executed::No => CommandError::NotRun(error.to_string()),
-        Executed::Yes | Executed::Unknown => CommandError::MayHaveRun(error.to_string()),
+        Executed::No => CommandError::NotRun(text),
+        Executed::Yes | Executed::Unknown => CommandError::MayHaveRun(text),
+    }
+}
+
+/// Describes a failed call whose timeout the user cannot set, without the library's advice.
+pub(crate) fn without_advice(error: &CallError) -> String {
+    match error {
+        CallError::Deadline(_) => "the request timed out".to_owned(),
+        error => error.to_string(),
     }
 }

@@ -13,6 +13,7 @@ use nebula_voter::VoterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::error::without_advice;
 use crate::rows::{
     IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows, others,
     served_rows, service_rows, voter_rows,
@@ -174,7 +175,7 @@ pub(crate) async fn query(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportRespon
         let progress = &progress;
         async move {
             let (id, name, began) = (other.id(), other.name().to_owned(), Instant::now());
-            let report = node.cluster().report(id).await.map_err(|error| error.to_string());
+            let report = node.cluster().report(id).await.map_err(|error| without_advice(&error));
             progress.inc(1);
             ReportResponse {
                 id,

@@ -302,6 +302,7 @@ mod tests {
             queued: 0,
             calls_per_second: number,
             failed_per_second: 0,
+            errors_per_second: 0,
             p50_us: 100,
             p99_us: 2000,
             uptime_seconds: 60,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use nebula::diagnostics::Departure;
 
 use super::finding::{Finding, notice, passed, problem};
+use super::warnings::is_displaced;
 use crate::output::{age, join_limited};
 use crate::rows::{MemberState, NodeRow, ServiceHealth};
 use crate::survey::{Survey, reports};
@@ -35,7 +36,13 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
     }
     let mut findings = Vec::from_iter(unresponsive.into_iter().map(|(host, (names, error))| {
         let remedy = "check that machine: the process may be frozen, or the machine may be down or \
-            partitioned. Nodes of 0.1.0-alpha never respond to the CLI";
+            partitioned";
+        // Only nodes of that release share a sample without a version.
+        let is_alpha = |row: &NodeRow| row.metrics.as_ref().is_some_and(|it| it.version.is_empty());
+        let remedy = match live_nodes().any(|row| names.contains(&&row.name) && is_alpha(row)) {
+            true => "upgrade the nodes of 0.1.0-alpha, which never respond to the CLI",
+            false => remedy,
+        };
         problem(
             "reach",
             format!("no response from {} on {host}: {error}", join_limited(&names, 8)),
@@ -76,7 +83,9 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
 /// Reports lost nodes, grouped by machine, and drained nodes.
 pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     let mut missed = BTreeMap::<String, Vec<&Departure>>::new();
-    for gone in survey.departures.iter().filter(|gone| gone.is_missed()) {
+    for gone in
+        survey.departures.iter().filter(|it| it.is_missed() && !is_displaced(survey, &it.name))
+    {
         missed.entry(NodeRow::gone(gone).host()).or_default().push(gone);
     }
     let live_nodes = survey.nodes.iter().filter(|node| node.is_live());

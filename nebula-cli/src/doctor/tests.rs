@@ -57,6 +57,8 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("overloaded", (1, 1), Some("! overload")),
         ("overloaded", (90, 60), Some("! overload…1 min ago")),
         ("held_thread", (60, 0), Some("! handlers")),
+        ("stalled", (60, 60), Some("! handlers: a was declared dead because `X`…`Io::Thread`")),
+        ("loopback_address", (60, 0), Some("! addresses: a listens on all…`advertise`")),
         ("storage", (1, 1), Some("✗ storage")),
         ("service_failed", (1, 1), Some("✗ failures")),
         ("of_a_later_release", (1, 1), Some("! nodes")),
@@ -198,5 +200,87 @@ fn unavailable_voter_is_reported_with_a_remedy() {
         survey.voters[2].free_bytes = Some(free_bytes);
         survey.voters[2].problem = (states[2] == Stopped).then(|| "disk full".to_owned());
         assert_found(&survey, expected);
+    }
+}
+
+#[test]
+fn seed_that_is_up_again_is_no_problem() {
+    let incidents = json!({ "incidents": [incident("no_seed", "10.0.0.2:9443", (30, 1))] });
+    assert_found(&survey(incidents, Vec::new()), &["! seeds"]);
+}
+
+#[test]
+fn node_displaced_by_a_copy_of_its_key_is_not_reported_as_lost() {
+    let incidents = json!({ "incidents": [incident("same_key", "X", (5, 5))] });
+    // The sample incident names the other node "why".
+    assert_found(&survey(incidents, vec![departure("why", json!({}))]), &["✗ keys…X (why)"]);
+}
+
+/// 100 calls from `caller` to `method` on `a`, of which `failed` have failed over `span` seconds.
+fn outgoing(caller: Option<&str>, method: &str, cause: &str, failed: u64, span: u64) -> Value {
+    let (service, method) = method.split_once('.').unwrap();
+    let last = json!({
+        "age": seconds(1), "span": seconds(span), "consecutive": 0, "cause": cause, "message": "why",
+    });
+    json!({
+        "caller": caller, "service": service, "method": method, "node": "a",
+        "calls": 100, "failed": failed, "last_failure": last,
+    })
+}
+
+#[test]
+fn failing_calls_are_a_problem_unless_they_are_rare_a_burst_or_denied() {
+    for (cause, failed, span, expected) in [
+        ("timeout", 50, 10, Some("✗ calls: `Users.find` times out on a; 50 of 100…1 s ago: why")),
+        ("timeout", 4, 10, None),
+        ("timeout", 100, 1, None),
+        ("denied", 50, 10, Some("! calls: `Users.find` denies calls")),
+        ("no_provider", 50, 10, Some("✗ calls…`nebula why Users.find --from a`")),
+        ("cancelled", 50, 10, None),
+        ("of_a_later_release", 50, 10, Some("✗ calls: `Users.find` fails")),
+    ] {
+        let calls = json!({ "outgoing": [outgoing(None, "Users.find", cause, failed, span)] });
+        assert_found(&survey(calls, Vec::new()), expected.as_slice());
+    }
+}
+
+#[test]
+fn only_the_deepest_method_of_a_chain_is_reported_and_a_cycle_is_not_lost() {
+    let chain = |first: Option<&str>| {
+        let links = [(first, "A.a"), (Some("A"), "B.b"), (Some("B"), "C.c")];
+        let links = links.map(|(caller, method)| outgoing(caller, method, "timeout", 50, 10));
+        survey(json!({ "outgoing": links }), Vec::new())
+    };
+    assert_found(&chain(None), &["✗ calls: `C.c` times out…makes `A.a`, `B.b` time out"]);
+    assert_found(&chain(Some("C")), &["`A.a` times out", "`B.b` times out", "`C.c` times out"]);
+}
+
+#[test]
+fn errors_are_a_finding_only_if_they_stand_out_from_the_peers() {
+    let errors_on = |a: u64, b: u64| {
+        let report = |name, errors| {
+            let method = json!({
+                "service": "Users", "method": "find", "calls": 100, "failed": 0, "errors": errors,
+                "p50": seconds(0), "p99": seconds(0),
+            });
+            response(name, json!({ "methods": [method] }))
+        };
+        Survey { responses: vec![report("a", a), report("b", b)], ..survey(json!({}), Vec::new()) }
+    };
+    assert_found(&errors_on(90, 2), &["! calls: `Users.find` returns far more errors on a"]);
+    for (a, b) in [(30, 30), (100, 100), (45, 20), (8, 0)] {
+        assert_found(&errors_on(a, b), &[]);
+    }
+}
+
+#[test]
+fn long_calls_are_stuck_only_if_the_others_finish_far_sooner() {
+    for (p99, expected) in [(0, Some("! stuck calls: 5 calls of `Users.export` on a")), (30, None)]
+    {
+        let method = json!({
+            "service": "Users", "method": "export", "calls": 9, "failed": 0, "p50": seconds(0),
+            "p99": seconds(p99), "running": 5, "long_running": 5, "oldest": seconds(25),
+        });
+        assert_found(&survey(json!({ "methods": [method] }), Vec::new()), expected.as_slice());
     }
 }

@@ -6,7 +6,7 @@ use nebula::diagnostics::IncidentKind;
 
 use super::finding::{Finding, notice, passed};
 use crate::output::{age, join_limited};
-use crate::rows::IncidentRow;
+use crate::rows::{IncidentRow, MemberState, NodeRow};
 use crate::survey::{Survey, reports};
 
 pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
@@ -17,6 +17,9 @@ const SECRET_REMEDY: &str = "give that node the realm and secret of this cluster
 const ONGOING_SECONDS: u64 = 5;
 /// Seconds for which a warning is still shown after it is over.
 const RETENTION_SECONDS: u64 = 300;
+
+/// Through a relay, a duplicate node key is detected once a minute.
+const SAME_KEY_SECONDS: u64 = 70;
 
 /// How warnings of one kind are classified.
 struct WarningRule {
@@ -46,10 +49,9 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         IncidentKind::NoSeed => ("seeds", Some(ONGOING_SECONDS), ONGOING_SECONDS, correct_seed),
         IncidentKind::SilentSeed => ("seeds", None, ONGOING_SECONDS, correct_seed),
         IncidentKind::NoRelay => ("relays", Some(ONGOING_SECONDS), ONGOING_SECONDS, RELAY_REMEDY),
-        // Through a relay, a duplicate node key is detected once a minute.
         IncidentKind::SameKey => (
             "keys",
-            Some(70),
+            Some(SAME_KEY_SECONDS),
             RETENTION_SECONDS,
             "only one of the nodes receives calls: stop one, delete its key file or give it \
              a unique key, and restart it",
@@ -90,6 +92,20 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
              of the remote cluster is running and exports it, and that both bridges have \
              the same outer realm and secret",
         ),
+        IncidentKind::LoopbackAddress => (
+            "addresses",
+            None,
+            ONGOING_SECONDS,
+            "if other machines should reach the node, set `advertise` to an address that they can \
+             dial; otherwise listen on loopback",
+        ),
+        IncidentKind::Stalled => (
+            "handlers",
+            None,
+            RETENTION_SECONDS,
+            "unless the process was frozen, move the blocking code into `spawn_blocking`, or mark \
+             the method `#[api(spawn)]` and start the node with `Io::Thread`",
+        ),
         IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
         _ => return None,
     };
@@ -107,15 +123,26 @@ pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
+/// Whether a node of this name runs, but another node with the same key has taken its place.
+pub(super) fn is_displaced(survey: &Survey, name: &str) -> bool {
+    let mut incidents = survey.incidents.iter().filter(|it| it.kind == IncidentKind::SameKey);
+    incidents.any(|it| it.detail == name && it.last_ms / 1000 <= SAME_KEY_SECONDS)
+}
+
 fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let (first, last) = (incident.first_ms / 1000, incident.last_ms / 1000);
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
+    // After an outage, a node retries its seeds only when its backoff has passed.
+    let is_seed =
+        |node: &NodeRow| node.address.is_some_and(|it| it.to_string() == incident.subject);
+    let is_seed_up = survey.nodes.iter().any(|it| it.state == MemberState::Up && is_seed(it));
     let is_excused = match incident.kind {
         // Shedding load during a burst is expected.
         IncidentKind::Overloaded => {
             let lasted = first.saturating_sub(last);
             lasted < 2 || incident.count < lasted / 4
         }
+        IncidentKind::NoSeed if is_seed_up => true,
         // The seed's node is already listed as lost or left.
         IncidentKind::NoSeed => survey.departures.iter().any(|gone| {
             !gone.is_forgotten && gone.addr.is_some_and(|addr| addr.to_string() == incident.subject)

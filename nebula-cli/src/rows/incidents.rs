@@ -114,12 +114,13 @@ fn is_part_of_start(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed, Storage, VoterStopped,
-        VoterWaits,
+        LoopbackAddress, MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed,
+        Storage, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
         NoRelay
+            | LoopbackAddress
             | MissingImport
             | NoSeed
             | SameKey
@@ -156,7 +157,8 @@ impl IncidentRow {
 
     /// Whether the incident concerns the node or service `name`, or a method of that service.
     pub(crate) fn is_about(&self, name: &str) -> bool {
-        let is_of_method = matches!(self.kind, IncidentKind::Overloaded | IncidentKind::HeldThread);
+        use IncidentKind::{HeldThread, Overloaded, Stalled};
+        let is_of_method = matches!(self.kind, Overloaded | HeldThread | Stalled);
         let service = self.subject.rsplit_once('.').filter(|_| is_of_method).map(|(name, _)| name);
         self.subject == name || service == Some(name)
     }
@@ -194,8 +196,17 @@ impl IncidentRow {
             IncidentKind::NoSeed => format!("no seed of {nodes} responds; {subject}: {detail}"),
             IncidentKind::NoRelay => format!("no relay responds to nodes behind a NAT: {nodes}"),
             IncidentKind::SameKey => {
-                format!("the node at {subject} has the same node key as {nodes}")
+                format!("the node at {subject}{place} has the same node key as {nodes}")
             }
+            IncidentKind::LoopbackAddress => {
+                format!("{nodes} listens on all interfaces, but advertises {subject}")
+            }
+            IncidentKind::Stalled if subject.is_empty() => {
+                format!("{nodes} was declared dead because it stalled for {detail}{times}")
+            }
+            IncidentKind::Stalled => format!(
+                "{nodes} was declared dead because `{subject}` blocked its thread for {detail}{times}"
+            ),
             IncidentKind::Overloaded => {
                 format!("`{subject}` is overloaded on {nodes}; calls rejected: {count}")
             }

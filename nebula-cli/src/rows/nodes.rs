@@ -116,7 +116,7 @@ pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
 }
 
 impl NodeRow {
-    fn live(node: &NodeInfo) -> Self {
+    pub(crate) fn live(node: &NodeInfo) -> Self {
         // The metrics of an unresponsive node are stale.
         let metrics = node.runtime().filter(|_| node.connected()).map(|runtime| NodeMetrics {
             cpu_permille: runtime.cpu_permille,

@@ -170,6 +170,10 @@ impl ProviderQuery<'_> {
         let providers = view.providers(plan.method.wire_id()).iter();
         let mut shapes = providers.filter(|p| p.node == known.id).map(|p| p.key).peekable();
         if shapes.peek().is_none() {
+            let info = own_node.live.nodes().get(known.id);
+            if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {
+                return Some("is drained".into());
+            }
             return Some(others.on_node(record, plan.method.wire_id()));
         }
         signature_mismatch(|key| plan.accepts_signature(key), shapes)
