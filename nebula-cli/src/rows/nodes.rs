@@ -302,7 +302,7 @@ impl NodeRow {
             gauges: BTreeMap::new(),
             gauges_age_ms: None,
             gone_seconds: None,
-            metrics: Some(NodeMetrics::default()),
+            metrics: Some(NodeMetrics { version: "0.1.1".into(), ..NodeMetrics::default() }),
         }
     }
 }

@@ -127,7 +127,7 @@ fn guide_has_the_keys_of_the_configuration() {
 #[test]
 fn documentation_of_config_file_has_the_keys_of_the_configuration() {
     let source = read("nebula/src/bootstrap/builder/config.rs");
-    let documented = names([between(&source, "the methods of this builder:", "The fields of")]);
+    let documented = names([between(&source, "the methods of this builder:", "The keys of the")]);
     assert_same("config_file", &documented, &keys("SettingOverrides"));
 }
 

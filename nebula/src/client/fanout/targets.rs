@@ -18,6 +18,7 @@ use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;
 use crate::client::candidates::{Candidates, NoCandidates, WaitUntil};
 use crate::client::error::CallError;
+use crate::client::error::attempt::Outcome;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::topology_mismatch::TopologyMismatch;
@@ -266,14 +267,37 @@ impl FanoutCall {
     }
 }
 
+/// Counts an attempt that is dropped because its call has timed out.
+struct WatchedAttempt<'p> {
+    attempt: RunningAttempt,
+    plan: &'p CallPlan,
+    has_ended: bool,
+}
+
+impl Drop for WatchedAttempt<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended
+            && self.plan.remaining().is_zero()
+            && let Some(recorder) = self.plan.recorder()
+        {
+            let mut attempt = self.attempt.cancelled_entry();
+            attempt.outcome = Outcome::TimedOut;
+            recorder.unanswered(&attempt);
+        }
+    }
+}
+
 /// Runs the attempt on the target with this index. Its reply is stored in `values`.
 async fn run_attempt(
     index: usize,
-    mut attempt: RunningAttempt,
+    attempt: RunningAttempt,
     mut values: Box<dyn CallPayload>,
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptResult {
-    let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {
+    let mut watched = WatchedAttempt { attempt, plan: &plan, has_ended: false };
+    let result = poll_fn(|task| watched.attempt.poll(&plan, &mut *values, task)).await;
+    watched.has_ended = true;
+    let result = match result {
         Ok(headers) => Ok((values, headers)),
         Err(failed) => {
             plan.recorder().inspect(|recorder| recorder.unanswered(&failed.attempt));

@@ -100,7 +100,8 @@ async fn metrics_plugin_counts_calls_by_method_and_outcome() {
     // The metrics of the node itself are recorded as well.
     let series = || {
         let recorded = recorded.0.lock().unwrap();
-        recorded.keys().filter(|name| name.contains(" Sums ")).count()
+        let of_plugin = recorded.keys().filter(|name| name.starts_with("nebula_call"));
+        of_plugin.filter(|name| name.contains(" Sums ")).count()
     };
     assert_eq!(series(), 5 * 11, "all series are registered at the start");
     for (client, times) in both.each().into_iter().zip([1.0, 2.0]) {
