@@ -45,7 +45,9 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     args.end()?;
     pin(1)?;
     let runtime = tokio::runtime::Runtime::new()?;
-    println!("Goodput as a share of the capacity, and the median latency of successes. In brackets:");
+    println!(
+        "Goodput as a share of the capacity, and the median latency of successes. In brackets:"
+    );
     println!("the seconds of the warm-up in which goodput was below 50 %, if it has recovered.");
     for workload in WORKLOADS.iter().filter(|it| only.as_ref().is_none_or(|id| id == it.id)) {
         let names = CANDIDATES.map(Candidate::name).join(" | ");
