@@ -188,6 +188,11 @@ pub(crate) fn takes_arc(sig: &Signature) -> bool {
     })
 }
 
+pub(crate) fn takes_shared_ref(sig: &Signature) -> bool {
+    sig.receiver()
+        .is_some_and(|receiver| matches!(&receiver.kind, ReceiverKind::Reference(_, _, None)))
+}
+
 fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
     const WHY: &str = "calls run concurrently, so an `#[api]` method must take `&self`";
     match sig.inputs.first() {

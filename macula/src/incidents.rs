@@ -121,6 +121,8 @@ incident_kinds! {
     /// This node was declared dead because its runtime stalled. The subject is the method whose
     /// handler blocked the thread, or empty if no handler is known to be the cause.
     Stalled = "stalled",
+    /// The loader of this keyed service has failed or timed out.
+    ActivationFailed = "activation_failed",
 }
 
 impl IncidentKind {

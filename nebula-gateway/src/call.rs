@@ -20,7 +20,7 @@ use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::descriptions::{DescriptionCache, SCHEMAS_TIMEOUT};
-use crate::keyed::insert_key;
+use crate::keyed::copy_key;
 use crate::response::{CallFailure, json_response};
 use crate::{gzip, response};
 
@@ -183,10 +183,8 @@ impl RequestReader {
             None => Headers::new(),
         };
         // An actor key that the gateway chose for this caller takes precedence.
-        if let Some(key) =
-            parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none())
-        {
-            insert_key(&mut headers, str::from_utf8(key.as_bytes()).ok())?;
+        if headers.get(KEY_HEADER).is_none() {
+            copy_key(&parts.headers, &mut headers)?;
         }
         let body = self.body(&parts.headers, body, is_gzip_encoded).await?;
         let trace = parts.headers.get(TRACEPARENT_HEADER).and_then(|trace| trace.to_str().ok());

@@ -3,20 +3,55 @@
 
 use std::collections::BTreeMap;
 
+use axum::http::HeaderMap;
 use nebula::call::{KEY_HEADER, MAX_KEY_BYTES};
 use nebula::nodes::ServiceDescription;
 use nebula::{Headers, Status};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
+/// Carries any key as percent-encoded UTF-8. A `%` in [`KEY_HEADER`] stands for itself.
+const ENCODED_KEY_HEADER: &str = "nebula-key-encoded";
+
 /// Adds a client's actor key to the headers of its call. `None` stands for a key that is not a
 /// string.
-pub(crate) fn insert_key(headers: &mut Headers, key: Option<&str>) -> Result<(), Status> {
+fn insert_key(headers: &mut Headers, key: Option<&str>) -> Result<(), Status> {
     let key = key.filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len()));
     let inserted = key.and_then(|key| headers.insert(KEY_HEADER, key).ok());
     inserted.ok_or_else(|| {
         Status::new("invalid_key", 400, "the actor key must be a UTF-8 string of 1 to 256 bytes")
     })
+}
+
+/// Copies the actor key of an HTTP request, if it has one, to the headers of its call.
+pub(crate) fn copy_key(request: &HeaderMap, headers: &mut Headers) -> Result<(), Status> {
+    let key = match (request.get(KEY_HEADER), request.get(ENCODED_KEY_HEADER)) {
+        (None, None) => return Ok(()),
+        (Some(_), Some(_)) => {
+            let text = "send either `nebula-key` or `nebula-key-encoded`, not both";
+            return Err(Status::new("invalid_key", 400, text));
+        }
+        (None, Some(encoded)) => percent_decode(encoded.as_bytes()),
+        // Browsers send header values as Latin-1.
+        (Some(key), None) => Some(match str::from_utf8(key.as_bytes()) {
+            Ok(key) => key.to_owned(),
+            Err(_) => key.as_bytes().iter().copied().map(char::from).collect(),
+        }),
+    };
+    insert_key(headers, key.as_deref())
+}
+
+/// Decodes the output of `encodeURIComponent`. Unlike a URL parser, it rejects a stray `%`.
+fn percent_decode(encoded: &[u8]) -> Option<String> {
+    let mut parts = encoded.split(|byte| *byte == b'%');
+    let mut bytes = parts.next()?.to_vec();
+    for part in parts {
+        let ([high, low], rest) = part.split_first_chunk()?;
+        let digit = |byte: &u8| char::from(*byte).to_digit(16);
+        bytes.push(u8::try_from(digit(high)? * 16 + digit(low)?).ok()?);
+        bytes.extend_from_slice(rest);
+    }
+    String::from_utf8(bytes).ok()
 }
 
 fn key_schema() -> Value {

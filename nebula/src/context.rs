@@ -269,6 +269,8 @@ struct AmbientCall {
     /// Whether the handler was dropped before it had a control. A control that destructors or hooks
     /// create later starts out cancelled.
     given_up: bool,
+    /// Whether the handler runs on when its caller leaves, so that it can still make calls.
+    outlives_caller: bool,
     /// The trace headers that calls inherit.
     handed: Headers,
     service: Option<&'static ServiceInfo>,
@@ -301,6 +303,12 @@ fn with_ambient<R>(look: impl FnOnce(&mut AmbientCall) -> R) -> Option<R> {
     AMBIENT.try_with(|cell| cell.borrow_mut().as_mut().map(look)).ok().flatten()
 }
 
+/// Lets the handler that is polled on this thread make calls after its own call is cancelled.
+#[inline]
+pub(crate) fn outlive_caller() {
+    with_ambient(|ambient| ambient.outlives_caller = true);
+}
+
 /// The name of the service whose handler is polled on this thread.
 pub(crate) fn current_service() -> Option<&'static str> {
     with_ambient(|ambient| ambient.service).flatten().map(ServiceInfo::service_name)
@@ -330,8 +338,9 @@ impl OuterCall {
     pub(crate) fn now() -> Option<Self> {
         with_ambient(|ambient| Self {
             deadline: ambient.deadline(),
-            cancelled: ambient.given_up
-                || ambient.control.as_ref().is_some_and(CallControl::is_cancelled),
+            cancelled: !ambient.outlives_caller
+                && (ambient.given_up
+                    || ambient.control.as_ref().is_some_and(CallControl::is_cancelled)),
             handed: ambient.handed.clone(),
         })
     }
@@ -344,7 +353,14 @@ impl HandlerScope {
     /// The scope of the handler of a call. Calls made inside it inherit these trace headers.
     #[inline]
     pub(crate) fn new(term: DeadlineBudget, control: Option<CallControl>, handed: Headers) -> Self {
-        Self(Some(AmbientCall { term, control, given_up: false, handed, service: None }))
+        Self(Some(AmbientCall {
+            term,
+            control,
+            given_up: false,
+            outlives_caller: false,
+            handed,
+            service: None,
+        }))
     }
 
     /// Sets the service that the handler belongs to.

@@ -225,7 +225,7 @@ pub mod __private {
     pub use crate::contract::policy::Policy;
     pub use crate::contract::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::keyed::node::ProvidesKeyed;
-    pub use crate::keyed::objects::Turn;
+    pub use crate::keyed::turn::Turn;
     pub use crate::payload::args::Args;
     pub use crate::payload::method::{Error, Method, Service, Value};
     pub use crate::payload::shape::{Shape, ShapeOf};

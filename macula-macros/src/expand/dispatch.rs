@@ -118,6 +118,7 @@ fn handler(
     let (path, ident, reply) = (service.path(), &method.ident, Reply::variable());
     let turn = service.args.keyed.as_ref().map(|_| turn());
     let receiver = match &turn {
+        Some(turn) if check::takes_shared_ref(&method.sig) => quote!(#turn.begin_shared()),
         Some(turn) => quote!(#turn.begin()),
         None if check::takes_arc(&method.sig) => quote!(::std::sync::Arc::clone(&self.0)),
         None => quote!(&*self.0),

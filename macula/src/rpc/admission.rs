@@ -17,7 +17,8 @@
 mod adaptive;
 mod fair_queue;
 mod flow;
-mod hold_time;
+#[doc(hidden)]
+pub mod hold_time;
 mod method_limits;
 mod permit;
 mod shedding;

@@ -199,6 +199,10 @@ impl std::fmt::Debug for Handled {
     }
 }
 
+/// A reply header in which a handler explains why it has failed with [`HandlerError::Draining`].
+/// It is the only header that is sent with an error.
+pub const REASON_HEADER: &str = "nebula-reason";
+
 /// Runs the calls of one service.
 pub trait Handler: Send + Sync + 'static {
     /// Starts a call. The future is dropped when the caller abandons the call.
@@ -218,6 +222,19 @@ pub trait Handler: Send + Sync + 'static {
             Ok(Poll::Pending) => Handled::Running(running),
             Err(panic) => Handled::Done(Err(panicked(&*panic))),
         }
+    }
+
+    /// Whether the handler must see calls in their order of arrival. If so, a call that needs a
+    /// task of its own is first passed to [`prepare`](Self::prepare).
+    fn keeps_order(&self) -> bool {
+        false
+    }
+
+    /// Like [`start`](Self::start), but must not poll the call, which may block. Called on the
+    /// network reader task.
+    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
+        let _ = key;
+        Handled::Running(self.handle(call))
     }
 
     /// An alternative signature hash for the method at this index in [`Service::methods`], covering

@@ -106,6 +106,12 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "unless the process was frozen, move the blocking code into `spawn_blocking`, or mark \
              the method `#[api(spawn)]` and start the node with `Io::Thread`",
         ),
+        IncidentKind::ActivationFailed => (
+            "actors",
+            None,
+            RETENTION_SECONDS,
+            "check what the service's loader depends on, such as its database",
+        ),
         IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
         _ => return None,
     };

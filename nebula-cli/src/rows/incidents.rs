@@ -213,6 +213,7 @@ impl IncidentRow {
             IncidentKind::HeldThread => {
                 format!("`{subject}` blocked its thread on {nodes} for {detail}{times}")
             }
+            IncidentKind::ActivationFailed => format!("`{subject}` on {nodes}{times}: {detail}"),
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),

@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::select;
 use tokio::time::Instant;
 
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::error::{Error, Result};
+use crate::keyed::report::{ActorList, ErasedActors};
 use crate::node::signals::nth;
 use crate::node::{Node, SharedNodeState};
 #[cfg(feature = "testing")]
@@ -19,6 +20,9 @@ use crate::service::serving_node::ServingNode;
 
 /// The minimum time for flushing the replies of calls that have just finished.
 const MIN_REPLY_FLUSH_TIME: Duration = Duration::from_millis(200);
+
+/// The part of the grace period that other services get even if keyed services have used it up.
+const MIN_GRACE_LEFT: Duration = Duration::from_secs(2);
 
 /// The time that plugins have to stop after the grace period.
 const PLUGIN_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,13 +36,16 @@ impl Node {
     /// ([`Stragglers::Finish`](crate::Stragglers::Finish)) get the same grace period, and are then
     /// cancelled.
     ///
+    /// [Keyed](crate::keyed) services are drained first, within the same grace period, so that
+    /// `on_leave` can still make calls and publish events.
+    ///
     /// If this node has shared state that other nodes lack, it first waits for that state to
     /// replicate: at most a minute, or 5 seconds without progress.
     ///
     /// # Errors
     ///
-    /// Returns an error if calls are still running at the end of the grace period. The node has
-    /// stopped anyway.
+    /// Returns an error if calls are still running, or actors remain, at the end of the grace
+    /// period. The node has stopped anyway.
     pub async fn shutdown(&self) -> Result<()> {
         self.shutdown_boxed().await
     }
@@ -49,6 +56,8 @@ impl Node {
             let SharedNodeState { calls, server, .. } = &*self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
             let CallingNode { mesh, slots, follower, background, .. } = &**calls;
+            let (began, actors) = (Instant::now(), self.drain_keyed_services(*grace).await);
+            let grace_left = grace.saturating_sub(began.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             crate::shared::hand_over(self).await;
             mesh.drain();
             // The draining status covers all services, so their withdrawal is not announced one by
@@ -72,7 +81,7 @@ impl Node {
                     served.idle().await;
                 }
             };
-            let over = Instant::now() + *grace;
+            let over = Instant::now() + grace_left;
             // Running handlers may still start background calls, so wait for the handlers first.
             let ended = tokio::time::timeout_at(over, idle).await;
             background.finish(over).await;
@@ -83,6 +92,7 @@ impl Node {
                     "timed out waiting for a service's plugins to stop"
                 );
             }
+            let actors_left: usize = actors.iter().map(|actors| actors.count()).sum();
             let left = over.saturating_duration_since(Instant::now());
             mesh.shutdown(left.max(MIN_REPLY_FLUSH_TIME)).await;
             calls.stopped.store(true, Ordering::SeqCst);
@@ -91,6 +101,13 @@ impl Node {
             self.shared.extensions.clear();
             server.events.close();
             server.service_changed();
+            if ended.is_ok() && actors_left > 0 {
+                return Err(Error::msg(format!(
+                    "{actors_left} actors on `{}` were not deactivated within the grace period of \
+                     {grace:?}; increase it with `.grace(..)`, or make `on_leave` faster",
+                    self.name(),
+                )));
+            }
             ended.map_err(|_| {
                 Error::msg(format!(
                     "calls on `{}` were still in flight after the grace period of {grace:?}; \
@@ -99,6 +116,20 @@ impl Node {
                 ))
             })
         }))
+    }
+
+    /// Deactivates all actors while the rest of the node still runs, because `on_leave` may use it.
+    /// Returns the actors of each keyed service.
+    async fn drain_keyed_services(&self, grace: Duration) -> Vec<Arc<dyn ErasedActors>> {
+        let (services, actors): (Vec<_>, Vec<_>) = (self.local_services().into_iter())
+            .filter_map(|service| {
+                let actors = service.extensions().get::<ActorList>()?.0.upgrade()?;
+                Some((service, actors))
+            })
+            .unzip();
+        // The actors that a drain leaves behind are reported at the end of the shutdown.
+        join_all(services.iter().map(|service| service.drain(grace).boxed())).await;
+        actors
     }
 
     /// Simulates a crash: stops immediately, without leaving the cluster.

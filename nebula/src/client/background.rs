@@ -5,8 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::sync::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -14,6 +16,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
+
+/// The minimum interval between two warnings about failed casts.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A node's detached calls. Each is bounded by its own deadline, and all are cancelled when the
 /// node stops.
@@ -107,9 +112,19 @@ pub(crate) struct CastCounters {
     begun: AtomicU64,
     answered: AtomicU64,
     failed: AtomicU64,
+    last_warning: Mutex<Option<Instant>>,
 }
 
 impl CastCounters {
+    /// If a warning about a failed cast is due, returns the total of failures including that cast.
+    fn take_warning(&self) -> Option<u64> {
+        let (mut last, now) = (self.last_warning.lock(), Instant::now());
+        last.is_none_or(|last| now >= last + WARNING_INTERVAL).then(|| {
+            *last = Some(now);
+            self.failed.load(Relaxed) + 1
+        })
+    }
+
     pub(crate) fn read(&self) -> CastCounts {
         // Read the results before `begun`, so that there are never more results than calls.
         let (answered, failed) = (self.answered.load(Relaxed), self.failed.load(Relaxed));
@@ -148,13 +163,18 @@ impl CastCountGuard {
             }
             Err(error) => {
                 let (service, method) = self.method.names();
-                tracing::debug!(
-                    target: "nebula::client::background",
-                    service,
-                    method,
-                    %error,
-                    "cast failed"
-                );
+                match self.counts.as_ref().and_then(|counts| counts.take_warning()) {
+                    Some(failed) => tracing::warn!(
+                        target: "nebula::client::background",
+                        service, method, %error, failed,
+                        "cast failed; further failures are logged at the debug level for 10 s"
+                    ),
+                    None => tracing::debug!(
+                        target: "nebula::client::background",
+                        service, method, %error,
+                        "cast failed"
+                    ),
+                }
             }
         }
     }

@@ -350,7 +350,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        Cast(self.unsent())
+        Cast::new(self.unsent())
     }
 
     /// Sends the call to every target, and returns as soon as enough nodes have succeeded or the

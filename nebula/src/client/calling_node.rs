@@ -21,6 +21,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use crate::client::background::BackgroundCalls;
+use crate::client::cast_window::CastWindows;
 use crate::client::error::CallError;
 use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::intercept::InterceptorChain;
@@ -34,6 +35,7 @@ use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 use crate::contract::policy::Policy;
+use crate::service::sequencer::Sequencer;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;
 
@@ -68,6 +70,9 @@ pub(crate) struct CallingNode {
     pub(crate) failed_calls: FailedCallLog,
     /// Detached calls.
     pub(crate) background: BackgroundCalls,
+    pub(crate) cast_windows: Arc<CastWindows>,
+    /// Orders the calls to each actor.
+    pub(crate) order: Arc<Sequencer>,
     pub(crate) defaults: NodeCallDefaults,
     /// Whether local calls encode and decode their values, as remote calls do.
     pub(crate) encodes_local_calls: bool,

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 
 use super::background::CastCountGuard;
+use super::cast_window::WindowPermit;
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, UnsentCall};
 use crate::client::calling_node::{CallingNode, spawn};
@@ -25,12 +26,46 @@ use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{outcome, span_of, within};
 use crate::client::plan::{CallPlan, CallStart};
+use crate::contract::policy::Policy;
+use crate::contract::sticky_key::StickyKey;
 use crate::payload::method::Method;
 use crate::payload::values::{CallPayload, CallValues};
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]
-pub struct Cast<'a, M: Method>(pub(super) UnsentCall<'a, M>);
+pub struct Cast<'a, M: Method> {
+    call: UnsentCall<'a, M>,
+    max_in_flight: Option<usize>,
+}
+
+impl<'a, M: Method> Cast<'a, M> {
+    pub(super) fn new(call: UnsentCall<'a, M>) -> Self {
+        Self { call, max_in_flight: None }
+    }
+
+    /// Applies backpressure: waits until fewer than `calls` (at least 1) such casts from this node
+    /// to the same service and actor are in flight. The timeout starts after that wait.
+    ///
+    /// Without it, a sender that is faster than its receiver gets `Ok` for casts that are then
+    /// rejected as overloaded. Choose a number that the receiver can queue and handle within the
+    /// timeout. Only casts with the same number share a window, and a client without a node has
+    /// none. An actor that casts to itself must not use it.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global, keyed)]
+    /// # trait Meter { #[api] async fn record(&mut self, value: u32); }
+    /// # async fn example(meters: MeterClient) -> nebula::Result<()> {
+    /// for value in 0..100_000 {
+    ///     meters.key("hall").record(value).cast().max_in_flight(32).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn max_in_flight(self, calls: usize) -> Self {
+        Self { max_in_flight: Some(calls), ..self }
+    }
+}
 
 not_a_future!([M: Method] Cast<'a, M>);
 
@@ -39,22 +74,30 @@ impl<'a, M: Method> IntoFuture for Cast<'a, M> {
     type IntoFuture = BoxFuture<'a, Result<(), CallError>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        cast(self.0.spec, Box::new(CallValues::<M>::new(self.0.args, self.0.input)))
+        let UnsentCall { spec, args, input } = self.call;
+        cast(spec, Box::new(CallValues::<M>::new(args, input)), self.max_in_flight)
     }
 }
 
 impl<M: Method> fmt::Debug for Cast<'_, M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Cast").field(&self.0).finish()
+        f.debug_tuple("Cast").field(&self.call).finish()
     }
 }
 
 fn cast(
     mut spec: CallSpec<'_>,
     mut payload: Box<dyn CallPayload>,
+    max_in_flight: Option<usize>,
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
+        let mut window = None;
+        if let Some((own_node, size)) = spec.node().zip(max_in_flight) {
+            let actor = if let Policy::Keyed(key) = spec.policy() { key.number() } else { 0 };
+            let target = StickyKey::of(&(spec.method.names().0, actor)).number();
+            window = Some(own_node.cast_windows.acquire(target, size).await);
+        }
         let mut span = span_of(&mut spec, &mut *payload, "cast");
         let begun = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
         if let (Err(_), Some(span)) = (&begun, &mut span) {
@@ -65,7 +108,7 @@ fn cast(
             // The span moves to the task together with the call.
             Some(span) => UnicastState::Observed(Box::new((begun?, span))),
         };
-        send(call, payload, spec.method.clone(), spec.node()).await
+        send(call, payload, spec.method.clone(), (spec.node(), window)).await
     }
     .boxed()
 }
@@ -77,8 +120,14 @@ async fn begin(
     payload: &mut dyn CallPayload,
 ) -> Result<UnicastState<'static>, CallError> {
     spec.is_cast = true;
-    let (start, may_begin) = CallStart::now(spec);
+    let (mut start, may_begin) = CallStart::now(spec);
     may_begin.inspect_err(|error| spec.note_failure(error))?;
+    if spec.policy().is_keyed() && spec.shared.within.is_none() {
+        // A message to an actor inherits no deadline, or a chain of messages would end with it.
+        let (limits, options) = (&spec.defaults().limits, &spec.options);
+        let own = limits.with(options.timeout, options.max_extensions);
+        start.term = own.as_ref().unwrap_or(limits).term(start.started, None);
+    }
     let mut plan = CallPlan::new(spec, start, spec.types(payload));
     (plan.cancellation, plan.metadata) = (None, None);
     let driver = match CallRoute::choose(spec) {
@@ -88,6 +137,9 @@ async fn begin(
         CallRoute::Cluster { local, .. } => {
             plan.local = local;
             let (mut driver, mut pick) = (CallDriver::new(spec.node(), plan), spec.take_pick());
+            if driver.must_wait_in_line() {
+                return Ok(UnicastState::Searching(driver.wait_in_line()));
+            }
             match driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
                 true => driver,
                 false => driver.search(None, pick).await?,
@@ -102,7 +154,7 @@ async fn send(
     mut call: UnicastState<'static>,
     mut payload: Box<dyn CallPayload>,
     method: CalledMethod,
-    own_node: Option<Arc<CallingNode>>,
+    (own_node, window): (Option<Arc<CallingNode>>, Option<WindowPermit>),
 ) -> Result<(), CallError> {
     let (begun, has_begun) = oneshot::channel();
     let counts = own_node.as_ref().map(|own_node| own_node.background.counts());
@@ -121,6 +173,7 @@ async fn send(
             polled
         });
         let ended = ended.await;
+        drop(window);
         let Some(begun) = begun else { return one_way.ends(ended) };
         let _ = begun.send(match ended {
             Err(error) if error.executed() == Executed::No => Err(error),

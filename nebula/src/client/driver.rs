@@ -6,6 +6,7 @@
 
 mod confirm;
 mod far;
+mod order;
 mod repick;
 
 use std::pin::Pin;
@@ -34,6 +35,7 @@ use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
 use crate::cluster::choices::CallRandom;
 use crate::payload::values::CallPayload;
+use crate::service::sequencer::Ticket;
 use crate::service::served::ServedService;
 
 /// A call from its first poll to its completion.
@@ -48,6 +50,8 @@ pub(crate) struct CallDriver {
     draw: Option<CallRandom>,
     /// The call's pick closure, if it can run again.
     repick: Option<Box<RepeatedPick>>,
+    /// Makes later calls to the same actor wait.
+    ticket: Option<Box<Ticket>>,
     args: EncodedArgs,
     failover: FailoverMachine,
     log: AttemptLog,
@@ -87,6 +91,7 @@ impl CallDriver {
             order: None,
             draw: None,
             repick: None,
+            ticket: None,
             args: EncodedArgs::default(),
             failover,
             log: AttemptLog::default(),
@@ -134,6 +139,7 @@ impl CallDriver {
         after: Option<Duration>,
         pick: Option<NodePicker<'a>>,
     ) -> CandidateSearch<'a> {
+        self.take_ticket();
         let node = self.own_node.clone();
         let search = async move {
             let Some(own_node) = self.own_node.clone() else {
@@ -192,12 +198,14 @@ impl CallDriver {
         task: &mut Context<'_>,
     ) -> Poll<NextStep> {
         loop {
-            if std::mem::take(&mut self.starts_next)
-                && let Err(error) = self.start_attempt(payload, task)
-            {
+            let starts = std::mem::take(&mut self.starts_next);
+            if starts && let Err(error) = self.start_attempt(payload, task) {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
             let ended = self.poll_attempts(payload, task);
+            if starts && self.plan.policy.is_keyed() {
+                self.keep_order();
+            }
             let next = match ended.or_else(|| self.abandon_unresponsive_node(payload).map(Err)) {
                 Some(Ok(())) => {
                     if self.failover.charged() > 0 {

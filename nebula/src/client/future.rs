@@ -248,6 +248,9 @@ fn begin<'a>(
             plan.local = local;
             let (mut driver, mut pick) =
                 (CallDriver::new(Some(Arc::clone(own_node)), plan), spec.take_pick());
+            if driver.must_wait_in_line() {
+                return ControlFlow::Continue(UnicastState::Searching(driver.wait_in_line()));
+            }
             match driver.adopt_known(&mut pick) {
                 Ok(true) => ControlFlow::Continue(UnicastState::Driven(driver)),
                 Ok(false) => {

@@ -15,6 +15,7 @@ pub(crate) mod call_spec;
 pub(crate) mod calling_node;
 pub(crate) mod candidates;
 pub(crate) mod cast;
+pub(crate) mod cast_window;
 mod counters;
 pub(crate) mod declared;
 pub(crate) mod driver;

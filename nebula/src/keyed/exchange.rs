@@ -18,9 +18,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::logic::claims::{MAX_STRAYS, Question};
+use super::logic::claims::Question;
+use super::logic::handoff::MAX_STRAYS;
 use super::objects::{Actors, place};
 use super::upkeep::Site;
+use crate::client::key::check_key;
 use crate::contract::sticky_key::StickyKey;
 
 pub(super) const PREFIX: &str = "nebula.keys.";
@@ -42,6 +44,9 @@ pub(crate) enum Message<'m> {
     /// The sender has actors for these keys, although the receiver ranks higher for them. The reply
     /// is whether the receiver is serving.
     Strays(#[serde(borrow)] Vec<&'m str>),
+    /// The sender has deactivated the actor of this key, which the receiver should activate. The
+    /// reply is empty. Releases up to 0.1.0 reject it as malformed.
+    Activate(&'m str),
 }
 
 /// Reads a request.
@@ -97,17 +102,23 @@ impl<T: Send + 'static> ClaimHandler<T> {
         let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
         let (is_exclusive, message) = read(body).ok_or_else(|| malformed("unknown message"))?;
         objects.read_status();
-        let written = objects.with_table(|table| {
-            let settings = table.settings();
-            (is_exclusive == settings.is_exclusive).then(|| match message {
-                Message::Claim(key, question) => {
-                    postcard::to_stdvec(&table.answer(from, (key, place(key, settings)), question))
-                }
-                Message::Strays(keys) => postcard::to_stdvec(&table.had(from, &keys)),
-            })
-        });
-        let written =
-            written.ok_or_else(|| malformed("only one of the two nodes has `.exclusive()`"))?;
+        let settings = objects.table.lock().settings();
+        if is_exclusive != settings.is_exclusive {
+            return Err(malformed("only one of the two nodes has `.exclusive()`"));
+        }
+        let written = match message {
+            Message::Claim(key, question) => {
+                let key = (key, place(key, settings));
+                postcard::to_stdvec(&objects.with_table(|table| table.answer(from, key, question)))
+            }
+            Message::Strays(keys) => {
+                postcard::to_stdvec(&objects.with_table(|table| table.had(from, &keys)))
+            }
+            Message::Activate(key) => {
+                objects.activate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?);
+                Ok(Vec::new())
+            }
+        };
         written.map(Bytes::from).map_err(|error| HandlerError::Unwritable(error.to_string()))
     }
 }

@@ -1,10 +1,18 @@
 //! [`Key`], the input to the activation of an actor.
 
+use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
+use tokio_util::sync::CancellationToken;
+
+use super::objects::Actors;
+use crate::error::{Error, Result};
 use crate::lock::FencingToken;
+use crate::node::Node;
+use crate::service::plugin::Host;
 
 /// The key of an actor, with related state that the actor may need. The factory of
 /// [`Service::keyed`](nebula::Service::keyed) takes this or a `String`. Clones refer to the same
@@ -21,29 +29,99 @@ use crate::lock::FencingToken;
 ///     Err("try again".into())
 /// }
 /// ```
-#[derive(Clone, Debug)]
-pub struct Key {
+#[derive(Clone)]
+pub struct Key(Arc<KeyState>);
+
+struct KeyState {
     text: Arc<str>,
     token: Option<FencingToken>,
-    is_discarded: Arc<AtomicBool>,
+    is_discarded: AtomicBool,
+    deactivated: CancellationToken,
+    /// `None` for a detached key. These references are weak, and are only read.
+    home: Option<AssertUnwindSafe<(Host, Weak<dyn Any + Send + Sync>)>>,
 }
 
 impl Key {
     /// Creates a key without a node or fencing token, for an actor that a test constructs directly.
     #[inline]
     pub fn detached(text: &str) -> Self {
-        Self::new(text.into(), None)
+        Self::new(text.into(), None, None)
+    }
+
+    pub(super) fn of_actor<T: Send + 'static>(
+        text: Arc<str>,
+        token: Option<FencingToken>,
+        objects: &Arc<Actors<T>>,
+    ) -> Self {
+        let actors: Weak<Actors<T>> = Arc::downgrade(objects);
+        Self::new(text, token, objects.site().map(|site| (site.host.clone(), actors as _)))
     }
 
     #[inline]
-    pub(super) fn new(text: Arc<str>, token: Option<FencingToken>) -> Self {
-        Self { text, token, is_discarded: Arc::default() }
+    fn new(
+        text: Arc<str>,
+        token: Option<FencingToken>,
+        home: Option<(Host, Weak<dyn Any + Send + Sync>)>,
+    ) -> Self {
+        let (is_discarded, deactivated) = Default::default();
+        Self(Arc::new(KeyState {
+            text,
+            token,
+            is_discarded,
+            deactivated,
+            home: home.map(AssertUnwindSafe),
+        }))
+    }
+
+    /// The node that hosts the actor, for making calls and publishing events.
+    ///
+    /// ```
+    /// # use nebula::{keyed::Key, prelude::*};
+    /// # #[service(global)]
+    /// # trait Prices { #[api] async fn of(&self, item: String) -> u32; }
+    /// async fn load_price(key: Key) -> nebula::Result<u32> {
+    ///     Ok(PricesClient::new(&key.node()?).of(key.to_string()).await?)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The key is [detached](Self::detached), or the node has stopped.
+    #[inline]
+    pub fn node(&self) -> Result<Node> {
+        let home = self.0.home.as_ref();
+        let home = home.ok_or_else(|| Error::msg("a detached key has no node"))?;
+        home.0.0.node().ok_or_else(|| Error::msg("the node has stopped"))
+    }
+
+    /// The current [configuration](nebula::Service::config) of the actor's service. `None` if it
+    /// has none of this type, or if the key has no [node](Self::node).
+    pub fn config<C: Send + Sync + 'static>(&self) -> Option<Arc<C>> {
+        let (host, _) = &self.0.home.as_ref()?.0;
+        host.node()?.service(host.service())?.config()
+    }
+
+    #[inline]
+    pub(super) fn actors(&self) -> Option<Arc<dyn Any + Send + Sync>> {
+        self.0.home.as_ref()?.0.1.upgrade()
+    }
+
+    /// Cancelled when the actor has been dropped, or its loader has failed.
+    #[inline]
+    pub(super) fn deactivated(&self) -> &CancellationToken {
+        &self.0.deactivated
+    }
+
+    /// Whether both keys belong to one activation.
+    #[inline]
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// The string that callers passed to `key(..)`.
     #[inline]
     pub fn as_str(&self) -> &str {
-        &self.text
+        &self.0.text
     }
 
     /// The fencing token of the actor's lock, if the service is
@@ -53,7 +131,7 @@ impl Key {
     /// it is on another node.
     #[inline]
     pub fn token(&self) -> Option<FencingToken> {
-        self.token
+        self.0.token
     }
 
     /// Drops the actor without calling `on_leave`, after the current call or else before the next,
@@ -63,20 +141,28 @@ impl Key {
     /// meantime.
     #[inline]
     pub fn discard(&self) {
-        self.is_discarded.store(true, Ordering::Relaxed);
+        self.0.is_discarded.store(true, Ordering::Relaxed);
     }
 
     /// Whether [`discard`](Self::discard) was called.
     #[inline]
     pub fn is_discarded(&self) -> bool {
-        self.is_discarded.load(Ordering::Relaxed)
+        self.0.is_discarded.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let KeyState { text, token, is_discarded, .. } = &*self.0;
+        let mut key = f.debug_struct("Key");
+        key.field("text", text).field("token", token).field("is_discarded", is_discarded).finish()
     }
 }
 
 impl fmt::Display for Key {
     #[inline]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.text)
+        f.pad(&self.0.text)
     }
 }
 

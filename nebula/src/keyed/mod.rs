@@ -37,15 +37,21 @@
 // Nearly all of this module is generic over the actor type, so that it generates no machine code in
 // programs without keyed services.
 
+mod activation;
+mod claim;
 pub(crate) mod exchange;
+mod handler;
 mod key;
 pub(crate) mod logic;
-mod making;
 pub(crate) mod node;
 pub(crate) mod objects;
 pub(crate) mod report;
+mod supervise;
+mod timer;
+pub(crate) mod turn;
 pub(crate) mod upkeep;
 
 pub use key::Key;
 pub use logic::table::LeaveReason;
 pub use report::{ObjectReport, ObjectsReport};
+pub use timer::{Timer, TimerMethod};

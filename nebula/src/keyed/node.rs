@@ -2,35 +2,34 @@
 
 use std::any::{Any, TypeId};
 use std::fmt::Display;
-use std::future::pending;
 use std::marker::PhantomData;
-use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::rpc::{RpcError, StopReason};
 use macula::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::client::handle::Handle;
 use crate::client::key::EXCLUSIVE_METADATA;
-use crate::context::Context;
 use crate::contract::ServiceInfo;
+use crate::keyed::activation::activation_failed;
+use crate::keyed::handler::KeyedHandler;
 use crate::keyed::logic::table::Settings;
-use crate::keyed::objects::{Actors, Entering, Make, Turn};
+use crate::keyed::objects::{Actors, Entering, Make};
+use crate::keyed::turn::Turn;
 use crate::keyed::upkeep::KeyedPlugin;
 use crate::keyed::{Key, LeaveReason};
 use crate::payload::method::Service as Contract;
-use crate::payload::values::TypedPayload;
-use crate::service::failure::Failure;
-use crate::service::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
+use crate::service::input::{DispatchResult, Input, Started};
 use crate::service::instance::Service;
 use crate::service::plugin::Refusal;
 use crate::service::serve::{Described, Dispatch, Provider};
 use crate::status::Status;
+
+/// The capacity of a mailbox in 0.1.0. A service's `queue` never lowers it.
+const MIN_DEFAULT_MAILBOX: usize = 64;
 
 /// The methods of the keyed service `S` on actors of type `T`. Generated once per trait, for
 /// `Provider<T>`.
@@ -67,9 +66,11 @@ impl Service {
     /// `make` is called when a key has no actor: on its first call, and after the actor was
     /// deactivated or its node was lost. It takes the key as a `String` or as a [`Key`].
     ///
-    /// `make` runs under the call's deadline. If it fails, nothing is cached, and the call fails
-    /// with [`CallError::Denied`](crate::CallError::Denied). That carries the error if it is a
-    /// [`Status`], and otherwise an internal error with its message.
+    /// `make` runs in a task of its own, under the [activation timeout](Self::activation_timeout).
+    /// If it fails, nothing is cached, and all waiting calls fail without having run: with
+    /// [`CallError::Denied`](crate::CallError::Denied) if the error is a [`Status`], and otherwise
+    /// with the retryable [`CallError::NoProvider`](crate::CallError::NoProvider), which has the
+    /// error's message.
     ///
     /// ```
     /// # use nebula::{Service, prelude::*};
@@ -97,12 +98,14 @@ impl Service {
         let make: Make<T> = Box::new(move |key| {
             make(key.into()).map(|made| made.map_err(activation_error)).boxed()
         });
-        let objects = Arc::new(Actors::new(make, T::Provider::leave));
-        let settings = Arc::new(Mutex::new(Settings::DEFAULT));
+        let info = <T::Provider as Described<S>>::info();
+        let objects = Arc::new(Actors::new(info, make, T::Provider::leave));
+        let queue = info.queue_len().map(|queue| (queue as usize).max(MIN_DEFAULT_MAILBOX));
+        let mailbox = queue.unwrap_or(Settings::DEFAULT.mailbox);
+        let settings = Arc::new(Mutex::new(Settings { mailbox, ..Settings::DEFAULT }));
         let mut service = Self::from_erased(KeyedDispatch::<S, T>::erase(Arc::clone(&objects)));
         service.keyed = Some(Arc::clone(&settings) as _);
-        let is_global = <T::Provider as Described<S>>::info().is_global();
-        service.plugin(KeyedPlugin { objects, settings, is_global, began: Instant::now() })
+        service.plugin(KeyedPlugin { objects, settings, began: Instant::now() })
     }
 
     /// Sets the maximum number of actors of a [keyed](Self::keyed) service on this node: 100,000 by
@@ -126,6 +129,52 @@ impl Service {
     #[inline]
     pub fn idle_after(self, time: Duration) -> Self {
         self.set_keyed("idle_after", |settings| settings.idle_after = time)
+    }
+
+    /// Sets how many calls may wait for one actor of a [keyed](Self::keyed) service. The default is
+    /// the service's `queue`, which is 1,024 unless it is set, but at least 64.
+    ///
+    /// Further calls are rejected as overloaded, as are calls that would miss their deadline. All
+    /// mailboxes together hold at most 16 times the larger of `queue` and 1,024.
+    ///
+    /// Any other service fails to start with this setting.
+    #[inline]
+    pub fn mailbox(self, calls: usize) -> Self {
+        self.set_keyed("mailbox", |settings| settings.mailbox = calls)
+    }
+
+    /// Sets the timeout for activating an actor of a [keyed](Self::keyed) service, from 1 ms to 24
+    /// hours. The default is 10 s, or the time that the waiting calls have left if that is longer.
+    ///
+    /// A loader that times out is dropped, and starts again if calls are still waiting.
+    ///
+    /// Any other service fails to start with this setting.
+    #[inline]
+    pub fn activation_timeout(self, timeout: Duration) -> Self {
+        let timeout = Some(timeout.max(Duration::from_millis(1)));
+        self.set_keyed("activation_timeout", |settings| settings.activation_timeout = timeout)
+    }
+
+    /// Cancels a running method of a [keyed](Self::keyed) service when its caller leaves, as 0.1.0
+    /// did. That drops the actor if the method takes `&mut self`. By default the method runs on,
+    /// up to its deadline.
+    ///
+    /// Any other service fails to start with this setting.
+    #[inline]
+    pub fn cancel_with_caller(self) -> Self {
+        self.set_keyed("cancel_with_caller", |settings| settings.cancels_with_caller = true)
+    }
+
+    /// Activates an actor of a [keyed](Self::keyed) service on its new node after a planned move,
+    /// without waiting for a call, so that its [timers](Key::every) continue.
+    ///
+    /// This is best effort: it does not happen after a crash, if no other node is serving, or if
+    /// the new node runs 0.1.0.
+    ///
+    /// Any other service fails to start with this setting.
+    #[inline]
+    pub fn reactivate_after_move(self) -> Self {
+        self.set_keyed("reactivate_after_move", |settings| settings.reactivates = true)
     }
 
     /// Limits a [keyed](Self::keyed) service to one actor per key even during a network partition.
@@ -154,14 +203,18 @@ impl Service {
 fn activation_error<E: Display + 'static>(error: E) -> Refusal {
     match (&error as &dyn Any).downcast_ref::<Status>() {
         Some(status) => Refusal::Denied(status.clone()),
-        None => Refusal::Failed(format!("cannot activate the actor: {error}")),
+        None => activation_failed(error),
     }
 }
 
 impl<S: Contract> Handle<S> {
     /// Creates a handle that calls this actor in-process, for any key.
     pub fn local_object<T: ServeKeyed<S>>(object: T) -> Self {
-        let objects = Arc::new(Actors::single(object, T::Provider::leave));
+        let objects = Arc::new(Actors::single(
+            <T::Provider as Described<S>>::info(),
+            object,
+            T::Provider::leave,
+        ));
         Self::without_node(KeyedDispatch::<S, T>::erase(objects))
     }
 }
@@ -196,64 +249,13 @@ impl<S: 'static, T: ServeKeyed<S>> Dispatch for KeyedDispatch<S, T> {
         let start = T::Provider::dispatch;
         let Some(cx) = input.context() else { return start(Turn::NONE, method, input) };
         let Some(objects) = self.objects.upgrade() else { return Started(DispatchResult::Gone) };
-        let turn = match objects.enter(cx) {
-            Ok(Entering::Now(turn)) if turn.lock().is_none() => return start(turn, method, input),
-            Ok(Entering::Now(turn)) => std::future::ready(Ok(turn)).boxed(),
-            Ok(Entering::Later(turn)) => turn,
-            Err(refusal) => std::future::ready(Err(refusal)).boxed(),
-        };
+        let entering = Some(objects.enter(cx, method).unwrap_or_else(Entering::Rejected));
         let Some(cx) = input.take_context() else { return input.unknown() };
-        let handler = KeyedHandler { turn, cx, method, start, running: None, lock_lost: None };
+        let handler = KeyedHandler { objects, entering, running: None, cx, method, start };
         Started(DispatchResult::Handler(Box::pin(handler)))
     }
 
     fn lent(&self) -> Arc<dyn Dispatch> {
         Arc::new(Self { objects: self.objects.clone(), _owner: None, service: PhantomData })
-    }
-}
-
-/// A call that is queued, or runs under a lock. The method takes the arguments only once it has
-/// exclusive access to the actor, so that an in-process caller can still fail over to another node
-/// if the call is rejected.
-struct KeyedHandler<T: Send + 'static> {
-    turn: BoxFuture<'static, Result<Turn<T>, Refusal>>,
-    cx: Context,
-    method: u16,
-    start: fn(Turn<T>, u16, &mut Input<'_>) -> Started,
-    running: Option<Pin<Box<dyn ErasedHandlerFuture>>>,
-    /// Holds the lock, so it must be dropped after the method.
-    lock_lost: Option<BoxFuture<'static, ()>>,
-}
-
-impl<T: Send + 'static> ErasedHandlerFuture for KeyedHandler<T> {
-    fn poll(
-        self: Pin<&mut Self>,
-        task: &mut Task<'_>,
-        values: &mut dyn TypedPayload,
-    ) -> Poll<Result<(), Box<Failure>>> {
-        let this = self.get_mut();
-        let running = match &mut this.running {
-            Some(running) => running,
-            None => {
-                let turn = ready!(this.turn.poll_unpin(task));
-                let turn = turn.map_err(|refusal| Failure::refused(refusal, false))?;
-                this.lock_lost = turn
-                    .lock()
-                    .map(|lock| async move { drop(lock.hold(pending::<()>()).await) }.boxed());
-                let input = &mut Input::start(this.cx.local_clone(), values);
-                let DispatchResult::Handler(handler) = (this.start)(turn, this.method, input).0
-                else {
-                    return Poll::Ready(Err(RpcError::UnknownMethod.into()));
-                };
-                this.running.insert(handler)
-            }
-        };
-        if this.lock_lost.as_mut().is_some_and(|lost| lost.poll_unpin(task).is_ready()) {
-            this.running = None;
-            // A remote caller receives this reason instead of the error.
-            this.cx.control().set_stop_reason(StopReason::Closing);
-            return Poll::Ready(Err(StopReason::Closing.into()));
-        }
-        running.as_mut().poll(task, values)
     }
 }

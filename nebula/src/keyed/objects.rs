@@ -1,29 +1,35 @@
-//! Serializes the calls to each actor.
+//! The actors of a service, and how a call gets exclusive access to one of them.
 
-use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
+use macula::rpc::Headers;
+use macula::rpc::admission::{Admission, Flow, Gate, Permit, Priority};
 use macula::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use super::activation::ActivationRequest;
+use super::logic::mailbox::{Waiter, is_worth_starting};
 use super::logic::peers::Member;
-use super::logic::table::{Arrival, Settings, Table, Waiter};
+use super::logic::table::{Arrival, Availability, Settings, Table};
+use super::turn::{ActiveActor, Turn};
 use super::upkeep::Site;
 use super::{Key, LeaveReason};
 use crate::client::key::check_key;
 use crate::context::Context;
 use crate::context::trace::KEY_HEADER;
+use crate::contract::ServiceInfo;
 use crate::contract::sticky_key::StickyKey;
-use crate::lock::Lock;
+use crate::service::gates::ServiceGates;
 use crate::service::plugin::Refusal;
 
-/// The retry-after hint of an overloaded actor.
+/// The retry-after hint of a node that has too many actors.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// A queued call is rejected at most this long before its deadline, so that the caller learns that
 /// it has not run.
@@ -31,7 +37,9 @@ const REJECTION_MARGIN: Duration = Duration::from_millis(100);
 
 pub(crate) type Make<T> = Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
 pub(crate) type Leave<T> = for<'o> fn(&'o mut T, LeaveReason) -> BoxFuture<'o, ()>;
-pub(super) type ObjectTable<T> = Table<NodeId, Box<ActiveActor<T>>, oneshot::Sender<Turn<T>>>;
+pub(super) type ObjectTable<T> = Table<NodeId, Box<ActiveActor<T>>, Waiting<T>>;
+/// A turn with the mean run time of the waiter's method, or why the actor was not activated.
+type Grant<T> = Result<(Turn<T>, Option<Duration>), Refusal>;
 
 impl Member for NodeId {
     type Place = StickyKey;
@@ -47,22 +55,50 @@ impl Member for NodeId {
     }
 }
 
-impl<T: Send + 'static> Waiter for oneshot::Sender<Turn<T>> {
-    fn has_given_up(&self) -> bool {
-        self.is_closed()
+/// A call or a timer in a mailbox.
+pub(super) struct Waiting<T: Send + 'static> {
+    pub(super) sender: oneshot::Sender<Grant<T>>,
+    kind: WaiterKind,
+}
+
+enum WaiterKind {
+    Call(WaitingCall),
+    Timer(Key),
+}
+
+#[derive(Clone)]
+pub(super) struct WaitingCall {
+    method: u16,
+    timeout: Duration,
+    pub(super) deadline: Instant,
+    /// The headers that nested calls inherit.
+    pub(super) headers: Headers,
+}
+
+impl WaitingCall {
+    fn new(cx: &Context, method: u16) -> Self {
+        let (timeout, deadline) = (cx.remaining(), cx.deadline());
+        Self { method, timeout, deadline, headers: cx.inherited_headers() }
     }
 }
 
-/// An active actor. Fields are dropped in this order, so the lock is released last.
-pub(super) struct ActiveActor<T> {
-    pub(super) value: T,
-    pub(super) key: Key,
-    pub(super) lock: Option<Arc<Lock>>,
+impl<T: Send + 'static> Waiting<T> {
+    pub(super) fn call(&self) -> Option<&WaitingCall> {
+        match &self.kind {
+            WaiterKind::Call(call) => Some(call),
+            WaiterKind::Timer(_) => None,
+        }
+    }
 }
 
-impl<T> ActiveActor<T> {
-    pub(super) fn is_usable(&self) -> bool {
-        !self.key.is_discarded() && self.lock.as_ref().is_none_or(|lock| lock.is_held())
+impl<T: Send + 'static> Waiter for Waiting<T> {
+    fn has_given_up(&self) -> bool {
+        self.sender.is_closed()
+            || matches!(&self.kind, WaiterKind::Timer(key) if key.deactivated().is_cancelled())
+    }
+
+    fn demand(&self) -> Option<(u16, Duration)> {
+        self.call().map(|call| (call.method, call.timeout))
     }
 }
 
@@ -71,39 +107,53 @@ pub(crate) struct Actors<T: Send + 'static> {
     pub(super) table: Mutex<ObjectTable<T>>,
     pub(super) make: Make<T>,
     pub(super) leave: Leave<T>,
+    pub(super) info: &'static ServiceInfo,
+    /// The limits of the service's attributes. A call passes them after it has waited for its actor.
+    pub(super) gates: ServiceGates,
     /// Set while the service runs on a node.
     pub(super) site: Mutex<Option<Arc<Site>>>,
     /// Wakes the service's task when deactivations are pending.
     pub(super) has_endings: Notify,
+    /// A copy of that setting, which calls read without a lock.
+    pub(super) cancels_with_caller: AtomicBool,
     /// Whether all keys map to one actor.
-    is_single: bool,
+    pub(super) is_single: bool,
 }
 
-/// Exclusive access to an actor: granted immediately, or pending.
-pub(crate) enum Entering<T: Send + 'static> {
-    Now(Turn<T>),
-    Later(BoxFuture<'static, Result<Turn<T>, Refusal>>),
+/// Exclusive access to an actor, and a slot of the service.
+pub(super) enum Entering<T: Send + 'static> {
+    Now(Turn<T>, Permit),
+    Later(BoxFuture<'static, Result<(Turn<T>, Permit), Refusal>>),
+    Rejected(Refusal),
 }
 
 impl<T: Send + 'static> Actors<T> {
-    pub(crate) fn new(make: Make<T>, leave: Leave<T>) -> Self {
-        let table = Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0)));
-        let (site, has_endings) = (Mutex::new(None), Notify::new());
-        Self { table, make, leave, site, has_endings, is_single: false }
+    pub(crate) fn new(info: &'static ServiceInfo, make: Make<T>, leave: Leave<T>) -> Self {
+        Self {
+            table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
+            make,
+            leave,
+            info,
+            gates: ServiceGates::new(info),
+            site: Mutex::new(None),
+            has_endings: Notify::new(),
+            cancels_with_caller: AtomicBool::new(false),
+            is_single: false,
+        }
     }
 
     /// A single actor without a node, which receives the calls for all keys.
-    pub(crate) fn single(object: T, leave: Leave<T>) -> Self {
+    pub(crate) fn single(info: &'static ServiceInfo, object: T, leave: Leave<T>) -> Self {
         const ENDED: &str = "the actor of this local client was dropped because one of its calls \
-         panicked or was cancelled";
+         panicked or timed out";
         let object = Mutex::new(Some(object));
         let make: Make<T> = Box::new(move |_| {
             let object = object.lock().take().ok_or_else(|| Refusal::Failed(ENDED.into()));
             std::future::ready(object).boxed()
         });
-        let objects = Self { is_single: true, ..Self::new(make, leave) };
+        let objects = Self { is_single: true, ..Self::new(info, make, leave) };
         objects.with_table(|table| {
-            table.set_serves(true);
+            table.set_availability(Availability::Serving);
             table.peers_are_known();
         });
         objects
@@ -123,48 +173,120 @@ impl<T: Send + 'static> Actors<T> {
         self.site.lock().clone()
     }
 
-    /// Acquires exclusive access to the actor (a [`Turn`]) for a call. A call to an idle actor
-    /// costs one lock and one hash, and no allocation.
-    pub(crate) fn enter(self: Arc<Self>, cx: &Context) -> Result<Entering<T>, Refusal> {
+    pub(super) fn cancels_with_caller(&self) -> bool {
+        self.cancels_with_caller.load(Relaxed)
+    }
+
+    /// Takes a call's place in the order of its actor. A call to an idle actor costs one lock and
+    /// one hash.
+    pub(super) fn enter(
+        self: &Arc<Self>,
+        cx: &Context,
+        method: u16,
+    ) -> Result<Entering<T>, Refusal> {
         let key = check_key(cx.header(KEY_HEADER))?;
         let key = if self.is_single { "" } else { key };
         let mut queued = None;
         let mut arrive = |table: &mut ObjectTable<T>| {
-            let waiter = || {
-                let (sender, turn) = oneshot::channel();
-                queued = Some(turn);
-                sender
+            let mut waiter = || {
+                let ((sender, grant), call) = (oneshot::channel(), WaitingCall::new(cx, method));
+                queued = Some((grant, call.clone()));
+                Waiting { sender, kind: WaiterKind::Call(call) }
             };
             let settings = table.settings();
-            table.arrive(key, || place(key, settings), waiter)
+            let arrival = table.arrive(key, || place(key, settings), &mut waiter);
+            // Without a usable actor, the call waits for the activation like any later one.
+            if let Arrival::Turn(id, object) = &arrival
+                && object.as_ref().is_none_or(|object| !object.is_usable())
+                && let Some(entry) = table.entry(*id)
+            {
+                entry.mailbox.get_or_insert_default().push_front(waiter());
+            }
+            arrival
         };
         let arrival = match self.with_table(&mut arrive) {
             // The service may have just started accepting calls.
             Arrival::NotServing if self.read_status() => self.with_table(arrive),
             arrival => arrival,
         };
-        let waiting = match (arrival, queued) {
-            (Arrival::Turn(id, object), _) => match Turn::new(self, id, object) {
-                turn if turn.is_ready() => return Ok(Entering::Now(turn)),
-                turn => std::future::ready(Some(turn)).left_future(),
-            },
-            (Arrival::Queued, Some(turn)) => turn.map(Result::ok).right_future(),
-            (Arrival::QueueFull | Arrival::TableFull, _) => {
+        let gate = self.gates.of_method(method);
+        let (grant, call) = match (arrival, queued) {
+            (Arrival::Turn(id, object), None) => {
+                let turn = Turn::new(Arc::clone(self), id, object);
+                if let Some(slot) = gate.pass() {
+                    return Ok(Entering::Now(turn, slot.keep()));
+                }
+                (
+                    std::future::ready(Ok(Ok((turn, None)))).left_future(),
+                    WaitingCall::new(cx, method),
+                )
+            }
+            (Arrival::Turn(id, object), Some((grant, call))) => {
+                // Releasing a turn without a usable actor starts the activation.
+                drop(Turn::new(Arc::clone(self), id, object));
+                (grant.right_future(), call)
+            }
+            (Arrival::Queued, Some((grant, call))) => (grant.right_future(), call),
+            (Arrival::Overloaded(retry_after), _) => {
+                return Err(Refusal::Overloaded { retry_after });
+            }
+            (Arrival::TableFull, _) => {
                 return Err(Refusal::Overloaded { retry_after: RETRY_AFTER });
             }
             _ => return Err(not_hosted_here()),
         };
-        let ready = async move { waiting.await.ok_or_else(not_hosted_here)?.with_object().await };
-        let until = cx.deadline() - (cx.remaining() / 20).min(REJECTION_MARGIN);
-        Ok(Entering::Later(within(until, ready.boxed()).boxed()))
+        let (gate, until) =
+            (Arc::clone(gate), call.deadline - (call.timeout / 20).min(REJECTION_MARGIN));
+        let admit = async move {
+            let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;
+            let slot = take_slot(&gate, &call.headers, call.deadline).await?;
+            let (now, run_time) = (Instant::now(), run_time.unwrap_or_default());
+            if !is_worth_starting(
+                run_time,
+                call.deadline.saturating_duration_since(now),
+                call.timeout,
+            ) {
+                return Err(Refusal::Overloaded { retry_after: run_time });
+            }
+            turn.timed = Some((call.method, now));
+            if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
+        };
+        let admit = async move { timeout_at(until, admit).await.unwrap_or(Err(Refusal::Expired)) };
+        Ok(Entering::Later(admit.boxed()))
+    }
+
+    /// Waits for exclusive access to the key's current actor, if it has one.
+    pub(super) async fn enter_for_timer(self: &Arc<Self>, key: &Key) -> Option<Turn<T>> {
+        let (sender, grant) = oneshot::channel();
+        let waiter = Waiting { sender, kind: WaiterKind::Timer(key.clone()) };
+        match self.with_table(|table| table.arrive_for_timer(key.as_str(), waiter)) {
+            Arrival::Turn(id, object) => Some(Turn::new(Arc::clone(self), id, object)),
+            _ => Some(grant.await.ok()?.ok()?.0),
+        }
+    }
+
+    /// Activates the actor of a key without a call, unless it exists.
+    pub(super) fn activate(self: &Arc<Self>, key: &str) {
+        let reserve = |table: &mut ObjectTable<T>| table.reserve(key, place(key, table.settings()));
+        if let Some(id) = self.with_table(reserve) {
+            Turn::new(Arc::clone(self), id, None).activate(ActivationRequest::default());
+        }
     }
 }
 
-async fn within<R>(
-    until: Instant,
-    work: BoxFuture<'static, Result<R, Refusal>>,
-) -> Result<R, Refusal> {
-    timeout_at(until, work).await.unwrap_or(Err(Refusal::Expired))
+/// Waits for a slot of the service, in the priority of the call with these headers.
+pub(super) async fn take_slot(
+    gate: &Arc<Gate>,
+    headers: &Headers,
+    deadline: Instant,
+) -> Result<Permit, Refusal> {
+    let flow = Flow { priority: Priority::from_headers(headers), method: 0, caller: 0 };
+    let slot = match gate.admit(|| (flow, deadline.saturating_duration_since(Instant::now()))) {
+        Admission::Admitted(slot) => Ok(slot),
+        Admission::Queued(slot) => slot.await,
+        Admission::Rejected(retry_after) => Err(retry_after),
+    };
+    slot.map_err(|retry_after| Refusal::Overloaded { retry_after })
 }
 
 /// The hash by which a key is assigned to a node.
@@ -178,81 +300,4 @@ pub(super) fn place(key: &str, settings: Settings) -> StickyKey {
 #[inline]
 pub(super) fn not_hosted_here() -> Refusal {
     Refusal::Unavailable("does not host the actor for this key".into())
-}
-
-/// A guard for the exclusive right to use or activate the actor of a key. Dropping it passes access
-/// to the next queued call. If that happens between [`begin`](Self::begin) and [`end`](Self::end),
-/// the actor may be inconsistent, so it is dropped too.
-pub struct Turn<T: Send + 'static> {
-    pub(super) objects: Option<Arc<Actors<T>>>,
-    pub(super) id: u32,
-    pub(super) object: Option<Box<ActiveActor<T>>>,
-    is_running: bool,
-}
-
-impl<T: Send + 'static> Turn<T> {
-    /// A placeholder for a dispatcher that starts no method.
-    pub(crate) const NONE: Self = Self { objects: None, id: 0, object: None, is_running: false };
-
-    pub(super) fn new(
-        objects: Arc<Actors<T>>,
-        id: u32,
-        object: Option<Box<ActiveActor<T>>>,
-    ) -> Self {
-        Self { objects: Some(objects), id, object, is_running: false }
-    }
-
-    pub(super) fn is_ready(&self) -> bool {
-        self.object.as_ref().is_some_and(|object| object.is_usable())
-    }
-
-    /// The lock that must be held while the actor's code runs.
-    pub(crate) fn lock(&self) -> Option<Arc<Lock>> {
-        self.object.as_ref()?.lock.clone()
-    }
-
-    /// Returns the actor, to run a method on it.
-    pub fn begin(&mut self) -> &mut T {
-        self.is_running = true;
-        &mut self.object.as_mut().expect("the actor is activated before a method starts").value
-    }
-
-    /// Releases the actor after the method has returned.
-    pub fn end(mut self) {
-        self.is_running = false;
-    }
-
-    /// Drops the actor, whose destructor may panic.
-    pub(super) fn drop_actor(&mut self) {
-        let object = self.object.take();
-        if catch_unwind(AssertUnwindSafe(|| drop(object))).is_err() {
-            tracing::error!(
-                target: "nebula::keyed::objects",
-                "actor of a keyed service panicked in `drop`"
-            );
-        }
-    }
-}
-
-impl<T: Send + 'static> Drop for Turn<T> {
-    fn drop(&mut self) {
-        let Some(objects) = self.objects.take() else { return };
-        let is_kept = cfg!(mutant = "object_outlasts_its_panic") && std::thread::panicking();
-        let is_cut_off = self.is_running && !is_kept;
-        if is_cut_off || self.object.as_ref().is_some_and(|object| object.key.is_discarded()) {
-            self.drop_actor();
-        }
-        let (id, object) = (self.id, self.object.take());
-        if let Some((waiter, object)) = objects.with_table(|table| table.finish(id, object)) {
-            // If the waiting call was cancelled, the guard is dropped here and passes to the next
-            // call.
-            let _ = waiter.send(Self::new(objects, id, object));
-        }
-    }
-}
-
-impl<T: Send + 'static> fmt::Debug for Turn<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Turn").field("id", &self.id).finish_non_exhaustive()
-    }
 }

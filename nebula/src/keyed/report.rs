@@ -56,6 +56,9 @@ pub(crate) trait ErasedActors: Send + Sync {
     /// Lists up to `most` actors, or only the actor of `key`.
     fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport;
 
+    /// The number of actors, including those that are activating or deactivating.
+    fn count(&self) -> usize;
+
     /// Starts to deactivate an actor as if its idle timeout had expired. Returns whether the actor
     /// exists.
     #[allow(dead_code, reason = "only the feature `testing` uses it")]
@@ -84,6 +87,10 @@ impl<T: Send + 'static> ErasedActors for Actors<T> {
         });
         let max_objects = table.settings().max_objects as u64;
         ObjectsReport { count: table.len() as u64, max_objects, busiest: busiest.collect() }
+    }
+
+    fn count(&self) -> usize {
+        self.table.lock().len()
     }
 
     fn end(&self, key: &str) -> bool {

@@ -1,33 +1,40 @@
 //! The plugin of a keyed service, and its task, which watches the directory and deactivates actors.
 
 use std::borrow::Cow;
-use std::panic::AssertUnwindSafe;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::identity::NodeId;
+use macula::rpc::Headers;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use macula_macros::plugin;
 use nebula_supervisor::children::{Children, Restart};
+use nebula_supervisor::lifecycle::{DesiredState, ServiceState, ServiceStatus};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::LeaveReason;
 use super::exchange::{self, Message, PREFIX};
 use super::logic::peers::Listing;
-use super::logic::table::{Settings, TICK};
-use super::objects::{Actors, Turn};
+use super::logic::table::{Availability, Settings, TICK};
+use super::objects::Actors;
 use super::report::ActorList;
+use super::supervise::supervise;
+use super::turn::Turn;
 use crate::client::key::EXCLUSIVE_METADATA;
+use crate::contract::ServiceInfo;
+use crate::contract::limits::TIMEOUT_MAX;
 use crate::contract::sticky_key::StickyKey;
 use crate::error::Error;
 use crate::lock::Lock;
-use crate::service::plugin::{Host, Plugin};
+use crate::service::plugin::{Host, KEYED_PLUGIN, Plugin};
 
 /// Timeout of `on_leave`.
 const ON_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +44,9 @@ const MAX_CONCURRENT_DEACTIVATIONS: usize = 256;
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a stopping service polls whether its actors are deactivated.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a stopping service waits for running methods before it aborts them. The stop hook times
+/// out after 60 s, and other nodes may then activate the keys.
+const STOP_PATIENCE: Duration = Duration::from_secs(50);
 /// Maximum length of a service name, so that the names of its hidden service and its locks still
 /// fit.
 const MAX_NAME_BYTES: usize = 128 - PREFIX.len();
@@ -47,6 +57,13 @@ pub(super) struct Site {
     pub(super) host: Host,
     pub(super) hidden_name: String,
     pub(super) settings: Settings,
+    /// The contract, under the name of this service.
+    pub(super) info: &'static ServiceInfo,
+    pub(super) runtime: Handle,
+    /// Aborts the code of all actors.
+    pub(super) stopped: CancellationToken,
+    /// When a failed activation was last logged.
+    pub(super) failure_logged: Mutex<Option<Instant>>,
     is_global: bool,
     /// One per shard, if the service is exclusive.
     pub(super) locks: Vec<ShardLock>,
@@ -64,7 +81,6 @@ pub(super) struct ShardLock {
 pub(crate) struct KeyedPlugin<T: Send + 'static> {
     pub(crate) objects: Arc<Actors<T>>,
     pub(crate) settings: Arc<Mutex<Settings>>,
-    pub(crate) is_global: bool,
     /// The origin of the table's clock.
     pub(crate) began: Instant,
 }
@@ -72,16 +88,17 @@ pub(crate) struct KeyedPlugin<T: Send + 'static> {
 #[plugin]
 impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
     fn name(&self) -> Cow<'static, str> {
-        "keyed".into()
+        KEYED_PLUGIN.into()
     }
 
     async fn start(&self, host: &Host) -> crate::error::Result<Children> {
         let site = Arc::new(self.site(host)?);
-        let life = site.mesh.record(&site.mesh.id()).map_or(0, |record| record.incarnation);
+        let life = incarnation(&site.mesh);
         self.objects.with_table(|table| {
             table.start((site.mesh.id(), life), site.settings);
             table.tick(self.began.elapsed());
         });
+        self.objects.cancels_with_caller.store(site.settings.cancels_with_caller, Relaxed);
         if site.is_global {
             let hidden = exchange::service(&self.objects, &site.hidden_name);
             site.mesh.serve(hidden).map_err(|error| Error::msg(error.to_string()))?;
@@ -102,9 +119,21 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         }))
     }
 
+    async fn drained(&self, _: &Host) -> Result<(), String> {
+        self.objects.with_table(|table| table.set_availability(Availability::Stopped));
+        match self.objects.with_table(|table| table.len()) {
+            0 => Ok(()),
+            count => Err(format!("actors that are still deactivating: {count}")),
+        }
+    }
+
     async fn stop(&self, _: &Host) -> crate::error::Result<()> {
-        self.objects.with_table(|table| table.set_serves(false));
+        self.objects.with_table(|table| table.set_availability(Availability::Stopped));
+        let began = Instant::now();
         while self.objects.with_table(|table| table.len()) > 0 {
+            if let Some(site) = self.objects.site().filter(|_| began.elapsed() >= STOP_PATIENCE) {
+                site.stopped.cancel();
+            }
             sleep(STOP_POLL_INTERVAL).await;
         }
         Ok(())
@@ -136,20 +165,35 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             host: host.clone(),
             hidden_name: format!("{PREFIX}{name}"),
             settings,
-            is_global: self.is_global,
+            info: node.served(name).map_or(self.objects.info, |served| served.info()),
+            runtime: node.runtime().clone(),
+            stopped: CancellationToken::new(),
+            failure_logged: Mutex::default(),
+            is_global: self.objects.info.is_global(),
             locks: (0..parts).map(|_| ShardLock::default()).collect(),
         })
     }
 }
 
 impl<T: Send + 'static> Actors<T> {
-    /// Records in the actor table whether the service accepts calls, and returns that flag.
+    /// Records in the actor table whether the service accepts calls, and returns whether it does.
     pub(super) fn read_status(&self) -> bool {
-        let service = self.site().and_then(|site| site.host.node()?.service(site.host.service()));
+        let service = self.site().and_then(|site| {
+            let (node, name) = (site.host.node()?, site.host.service());
+            Some((node.service(name)?, node.served(name)?, node))
+        });
         self.with_table(|table| {
-            let serves = service.as_ref().is_some_and(|service| service.accepts_calls());
-            table.set_serves(serves);
-            serves
+            table.set_availability(match &service {
+                // The restart of a plugin holds calls back without withdrawing the service.
+                Some((_, served, _)) if !served.is_withdrawn() => Availability::Serving,
+                Some((service, _, node))
+                    if is_expected_back(&service.status()) && !node.mesh().is_draining() =>
+                {
+                    Availability::Suspended
+                }
+                _ => Availability::Stopped,
+            });
+            table.serves()
         })
     }
 
@@ -197,6 +241,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
         let (mut changes, mut ticks) = (self.site.mesh.watch_view(), interval(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut notices, mut told) = (FuturesUnordered::new(), Vec::new());
+        let mut life = incarnation(&self.site.mesh);
         self.read_directory();
         loop {
             tokio::select! {
@@ -209,6 +254,9 @@ impl<T: Send + 'static> MaintenanceTask<T> {
                 }
             }
             self.objects.read_status();
+            if std::mem::replace(&mut life, incarnation(&self.site.mesh)) < life {
+                self.objects.with_table(|table| table.note_renewal());
+            }
             let heirs: Vec<_> = self.objects.with_table(|table| table.heirs().collect());
             for heir in heirs {
                 if !told.contains(&heir) {
@@ -246,13 +294,14 @@ impl<T: Send + 'static> MaintenanceTask<T> {
     /// Hands off the actors for which `heir` outranks this node, if `heir` replies that it is
     /// serving.
     async fn hand_over(&self, heir: NodeId) -> NodeId {
+        let mut next = 0;
         loop {
-            let keys = self.objects.with_table(|table| table.strays(heir));
+            let keys = self.objects.with_table(|table| table.strays(heir, &mut next));
             let notice = Message::Strays(keys.iter().map(|key| &**key).collect());
             if keys.is_empty() || !matches!(self.site.send(heir, notice).await, Ok(true)) {
                 return heir;
             }
-            self.objects.with_table(|table| table.give_up(&keys));
+            self.objects.with_table(|table| table.give_up(heir, &keys));
         }
     }
 
@@ -274,34 +323,65 @@ impl<T: Send + 'static> MaintenanceTask<T> {
 
     /// Runs `on_leave`, unless the actor was discarded or has lost its lock.
     async fn leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
+        let lock = turn.lock();
         let Some(object) = turn.object.as_mut().filter(|object| object.is_usable()) else { return };
+        let (key, now) = (object.key.0.clone(), Instant::now());
+        // Casts of `on_leave` may outlast it, so they inherit no deadline.
+        let scope = self.objects.scope(key.as_str(), now + TIMEOUT_MAX, Headers::new());
         let leave = async { (self.objects.leave)(&mut object.value, reason).await };
-        let leave = timeout(ON_LEAVE_TIMEOUT, leave).map(|ended| ended.is_ok());
-        let leave = AssertUnwindSafe(leave).catch_unwind();
-        let ended = match &object.lock {
-            None => Ok(leave.await),
-            Some(lock) => lock.hold(leave).await,
-        };
-        let fault = match ended {
-            Ok(Ok(true)) => return,
-            Ok(Ok(false)) => "timed out after 5 s",
-            Ok(Err(_)) => "panicked",
-            Err(_) => "lost its lock",
-        };
-        let (service, key) = (self.site.host.service(), Safe(object.key.as_str()));
-        tracing::error!(
-            target: "nebula::keyed::upkeep",
-            service,
-            %key,
-            "an actor's `on_leave` {fault} and did not complete"
-        );
+        if let Err(cause) = supervise(scope, (now + ON_LEAVE_TIMEOUT, lock), leave).await {
+            let (service, key) = (self.site.host.service(), Safe(key.as_str()));
+            tracing::error!(
+                target: "nebula::keyed::upkeep",
+                service, %key, %cause,
+                "an actor's `on_leave` did not complete"
+            );
+        }
+        if self.site.settings.reactivates
+            && matches!(reason, LeaveReason::Moved | LeaveReason::Stopped)
+        {
+            self.reactivate(turn, key.as_str()).await;
+        }
     }
+
+    /// Has the actor activated where it belongs now. The turn is kept until that node has the
+    /// request, so that a drain waits for it.
+    async fn reactivate(&self, mut turn: Turn<T>, key: &str) {
+        turn.drop_actor();
+        let successor = self.objects.table.lock().successor(turn.id);
+        match successor {
+            None => {}
+            Some(node) if node == self.site.mesh.id() => {
+                drop(turn);
+                self.objects.activate(key);
+            }
+            Some(node) => {
+                if let Err(error) = self.site.send::<()>(node, Message::Activate(key)).await {
+                    let (service, key) = (self.site.host.service(), Safe(key));
+                    tracing::warn!(
+                        target: "nebula::keyed::upkeep",
+                        service, %key, %node, %error,
+                        "cannot reactivate a moved actor; its next call will activate it"
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// Whether a service that rejects calls is merely not ready.
+#[inline]
+fn is_expected_back(status: &ServiceStatus) -> bool {
+    status.running == ServiceState::Running
+        && status.admin == DesiredState::Active
+        && !status.draining
 }
 
 impl<T: Send + 'static> Drop for MaintenanceTask<T> {
     fn drop(&mut self) {
         *self.objects.site.lock() = None;
-        self.objects.with_table(|table| table.set_serves(false));
+        self.site.stopped.cancel();
+        self.objects.with_table(|table| table.set_availability(Availability::Stopped));
         while let Some((mut turn, _)) = self.objects.next_ending() {
             turn.drop_actor();
         }
@@ -309,6 +389,11 @@ impl<T: Send + 'static> Drop for MaintenanceTask<T> {
             self.site.mesh.remove_service(&self.site.hidden_name);
         }
     }
+}
+
+#[inline]
+fn incarnation(mesh: &Mesh) -> u64 {
+    mesh.record(&mesh.id()).map_or(0, |record| record.incarnation)
 }
 
 #[inline]

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::common::{ElapsedClock, PluginSettings, require_methods};
 use super::logic::lru::{ExpiringLruCache, LruSizeLimits};
+use crate::context::trace::KEY_HEADER;
 use crate::error::{Error, Result};
 use crate::service::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 
@@ -284,7 +285,8 @@ fn key(call: &Inbound<'_>, config: &CacheConfig) -> Option<ReplyCacheKey> {
     let vary = config.vary.iter().map(|key| (key, call.header(key)));
     // Fields of variable length are encoded with their length, so that different calls have
     // different keys.
-    let known = (call.service(), call.method(), caller, vary.collect::<Vec<_>>());
+    let actor = call.header(KEY_HEADER).filter(|_| call.is_keyed());
+    let known = (call.service(), call.method(), actor, caller, vary.collect::<Vec<_>>());
     let mut key = postcard::to_extend(&known, Vec::with_capacity(128 + args.len())).ok()?;
     key.extend_from_slice(&args);
     Some(key.into())

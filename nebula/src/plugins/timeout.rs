@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
 use crate::error::Result;
+use crate::service::plugin::call::MethodTimeLimit;
 use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
 /// The largest allowed timeout, in milliseconds. Equals the maximum duration of a call.
@@ -26,6 +27,9 @@ const MAX_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;
 /// that [extends](crate::Context::extend) its call does not extend this limit. The caller's
 /// deadline applies as well: a limit never lengthens it. Nested calls are cancelled with the
 /// handler; the remaining time that they see is the caller's.
+///
+/// In a [keyed](crate::keyed) service, the timer starts when the method does, so the wait for the
+/// actor is not included. The limit no longer applies once a method has started to stream.
 ///
 /// Its configuration section, [`TimeoutConfig`], is `[plugins.timeout]`. A change applies to calls
 /// that start after it.
@@ -122,6 +126,10 @@ impl Plugin for Timeout {
         let Some(limit) = self.settings.current().limit(call.method()) else {
             return call.next().await;
         };
+        if call.is_keyed() && !call.has_streams() {
+            call.insert_extension(MethodTimeLimit(limit));
+            return call.next().await;
+        }
         let cx = call.has_streams().then(|| call.context().clone());
         let mut next = pin!(call.next());
         match tokio::time::timeout(limit, &mut next).await {

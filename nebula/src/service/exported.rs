@@ -48,6 +48,7 @@ pub(crate) struct ExportedService {
     callers: CallerDirectory,
     /// Whether the service is internal to nebula.
     is_internal: bool,
+    is_keyed: bool,
 }
 
 /// The properties of an exported service that are not part of its contract.
@@ -92,6 +93,7 @@ pub(crate) fn export(
         samples: info.methods().iter().map(|_| OnceLock::new()).collect(),
         callers: callers.clone(),
         is_internal: is_internal_service(info.service_name()),
+        is_keyed: info.is_keyed(),
     };
     let ExportOptions { version, class, metadata, started, advertised } = offer;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
@@ -101,9 +103,37 @@ pub(crate) fn export(
 }
 
 impl ExportedService {
+    /// Starts a call, and adds the run time and the load to its reply if the caller asks for them.
+    #[inline]
+    fn begin(&self, mut call: Incoming, key: [u8; 8], may_poll: bool) -> Handled {
+        let wants_load = call.headers.get(RUN_TIME_HEADER).map(|value| value == WITH_LOAD);
+        let began = wants_load.map(|_| {
+            call.headers.remove(RUN_TIME_HEADER);
+            Instant::now()
+        });
+        let mut handled =
+            self.try_start(call, key, may_poll).unwrap_or_else(|error| Handled::Done(Err(error)));
+        // A handler that returns `Pending` reports no run time, since it does not occupy its
+        // thread.
+        if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
+            let micros = began.elapsed().as_micros().to_string();
+            // The run time is omitted if the reply headers are full.
+            answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
+        }
+        match wants_load.filter(|wants| *wants).and_then(|_| self.open()) {
+            Some(served) => with_load(handled, served.into_arc()),
+            None => handled,
+        }
+    }
+
     /// Starts a call that has passed the method's admission limits.
     #[inline]
-    fn try_start(&self, mut call: Incoming, key: [u8; 8]) -> Result<Handled, HandlerError> {
+    fn try_start(
+        &self,
+        mut call: Incoming,
+        key: [u8; 8],
+        may_poll: bool,
+    ) -> Result<Handled, HandlerError> {
         // The service may have been closed or replaced after this call was admitted.
         let served = self.open().ok_or(HandlerError::Draining)?;
         match call.headers.get(HEADER) {
@@ -130,7 +160,7 @@ impl ExportedService {
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
             None => call.body,
         };
-        start_call(served.into_arc(), position, cx, encoding, &body)
+        start_call((served.into_arc(), position), cx, (encoding, &body), may_poll)
     }
 
     /// Returns the current service, if it accepts calls.
@@ -242,11 +272,10 @@ impl CallEncoding {
 /// are decoded first, so a call with invalid arguments is guaranteed not to have run.
 #[inline]
 fn start_call(
-    served: Arc<ServedService>,
-    position: u16,
+    (served, position): (Arc<ServedService>, u16),
     mut cx: Context,
-    encoding: CallEncoding,
-    args: &Bytes,
+    (encoding, args): (CallEncoding, &Bytes),
+    may_poll: bool,
 ) -> Result<Handled, HandlerError> {
     let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
         if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
@@ -255,9 +284,15 @@ fn start_call(
         failure.into_handler_error()
     })?;
     if let Some(method) = served.info().at(position).filter(|method| method.has_streams()) {
-        return Ok(start_streaming(served, method, cx, encoding, values));
+        let mut running = start_streaming(served, method, cx, encoding, values);
+        // A short stream that is ready needs no task.
+        let poll = || running.as_mut().poll(&mut task::Context::from_waker(Waker::noop()));
+        return Ok(match may_poll.then(poll) {
+            Some(Poll::Ready(ended)) => Handled::Done(ended),
+            _ => Handled::Running(running),
+        });
     }
-    if wanted() {
+    if wanted() || !may_poll || served.has_earlier_call(&cx) {
         let call = RunningCall::new(served, position, cx, false);
         return Ok(Handled::Running(answer(Box::new(call), encoding, values)));
     }
@@ -281,7 +316,7 @@ fn start_streaming(
     mut cx: Context,
     encoding: CallEncoding,
     mut values: Box<dyn TypedPayload>,
-) -> Handled {
+) -> rpc::HandlerFuture {
     let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
     values.receive_input(&control, codec);
     let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::new(codec, &*values));
@@ -289,7 +324,7 @@ fn start_streaming(
     let call = RunningCall::new(served, position, cx, false);
     let mut call =
         StreamingCall { control, call, values, items, idle: method.idle_timeout(), stop };
-    let mut running: rpc::HandlerFuture = Box::pin(async move {
+    Box::pin(async move {
         match call.run().await? {
             Some(headers) => {
                 call.call.count_reply(&mut *call.values);
@@ -297,12 +332,7 @@ fn start_streaming(
             }
             None => Ok(Bytes::new().into()),
         }
-    });
-    // Fast path: a short stream that completes on the first poll needs no task.
-    match running.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
-        Poll::Ready(ended) => Handled::Done(ended),
-        Poll::Pending => Handled::Running(running),
-    }
+    })
 }
 
 /// Polls a call until it is complete.
@@ -350,25 +380,16 @@ impl rpc::Handler for ExportedService {
         }
     }
 
-    fn start(&self, mut call: Incoming, key: [u8; 8]) -> Handled {
-        let wants_load = call.headers.get(RUN_TIME_HEADER).map(|value| value == WITH_LOAD);
-        let began = wants_load.map(|_| {
-            call.headers.remove(RUN_TIME_HEADER);
-            Instant::now()
-        });
-        let mut handled =
-            self.try_start(call, key).unwrap_or_else(|error| Handled::Done(Err(error)));
-        // A handler that returns `Pending` reports no run time, since it does not occupy its
-        // thread.
-        if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
-            let micros = began.elapsed().as_micros().to_string();
-            // The run time is omitted if the reply headers are full.
-            answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
-        }
-        match wants_load.filter(|wants| *wants).and_then(|_| self.open()) {
-            Some(served) => with_load(handled, served.into_arc()),
-            None => handled,
-        }
+    fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
+        self.begin(call, key, true)
+    }
+
+    fn keeps_order(&self) -> bool {
+        self.is_keyed
+    }
+
+    fn prepare(&self, call: Incoming, key: [u8; 8]) -> Handled {
+        self.begin(call, key, false)
     }
 
     fn types_key(&self, method: usize) -> Option<[u8; 8]> {

@@ -5,7 +5,7 @@ use std::hint::cold_path;
 use std::mem::forget;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll};
+use std::task::{Context as Task, Poll, ready};
 use std::thread;
 
 use bytes::Bytes;
@@ -14,7 +14,9 @@ use macula::rpc::{CallControl, Headers, RpcError};
 use super::activity::RunningGuard;
 use super::failure::Failure;
 use super::input::ErasedHandlerFuture;
+use super::plugin::Refusal;
 use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
+use super::sequencer::Ticket;
 use super::served::ServedService;
 use super::span::ServerSpan;
 use crate::context::{Context, HandlerScope};
@@ -158,6 +160,8 @@ struct UnstartedCall {
     position: u16,
     cx: Context,
     local: bool,
+    /// Released after the first poll, in which a keyed call enters its mailbox.
+    ticket: Option<Ticket>,
 }
 
 impl UnstartedCall {
@@ -168,7 +172,11 @@ impl UnstartedCall {
         execution: &mut Option<HandlerExecution>,
         values: &mut dyn TypedPayload,
     ) -> Result<(), Box<Failure>> {
-        let Self { served, position, cx, local } = self;
+        let Self { served, position, cx, local, .. } = self;
+        if served.info().is_keyed() && cx.remaining().is_zero() {
+            // A method that is cut off would cost its actor.
+            return Err(Failure::refused(Refusal::Expired, false));
+        }
         if !served.chain().has_no_call_hooks() {
             return begin_with_plugins(execution, &served, position, cx, (values, local));
         }
@@ -190,7 +198,8 @@ impl RunningCall {
         let mut scope = cx.scope();
         scope.set_service(served.info());
         let running = served.activity().begin(position);
-        let start = Some(UnstartedCall { served, position, cx, local });
+        let ticket = served.ticket(&cx);
+        let start = Some(UnstartedCall { served, position, cx, local, ticket });
         Self { start, execution: None, scope, span, is_registered: false, running }
     }
 
@@ -231,6 +240,11 @@ impl RunningCall {
         task: &mut Task<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
         let Self { start, execution, scope, .. } = self;
+        let mut _ticket = None;
+        if let Some(UnstartedCall { ticket, .. }) = start {
+            ready!(ticket.as_ref().map_or(Poll::Ready(()), |ticket| ticket.poll_first(task)));
+            _ticket = ticket.take();
+        }
         let poll = || {
             if let Some(start) = start.take() {
                 start.begin(execution, values)?;

@@ -15,13 +15,15 @@ use tokio::sync::Notify;
 use super::activity::ServiceActivity;
 #[cfg(feature = "json")]
 use super::describe::SharedDescription;
+use super::gates::{DEFAULT_CONCURRENT, DEFAULT_QUEUE, ServiceGates};
 use super::plugin::chain::PluginChain;
+use super::sequencer::{Sequencer, Ticket};
 use super::serve::Dispatch;
-use crate::contract::{ServiceInfo, is_internal_service};
+use crate::context::Context;
+use crate::context::trace::KEY_HEADER;
+use crate::contract::ServiceInfo;
+use crate::contract::sticky_key::StickyKey;
 
-/// The default limits of running and of queued calls.
-const DEFAULT_CONCURRENT: u32 = 1024;
-const DEFAULT_QUEUE: u32 = 1024;
 /// The grace period of a service that has no node.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
@@ -45,13 +47,9 @@ pub(crate) struct ServedService {
 
 /// The state that survives plugin changes, shared by every `ServedService` of one service.
 pub(crate) struct ServiceCore {
-    /// The admission gate for methods without a dedicated gate. If the service sets a limit, it
-    /// applies to all methods.
-    shared: Arc<Gate>,
-    /// Each method's dedicated gate, if it has one, by method index.
-    own: Box<[Option<Arc<Gate>>]>,
-    /// The dedicated gates, without duplicates.
-    others: Vec<Arc<Gate>>,
+    gates: ServiceGates,
+    /// Orders the calls of a keyed service.
+    order: Option<Arc<Sequencer>>,
     activity: Arc<ServiceActivity>,
     /// The flags [`CLOSED`] and [`HELD`].
     closed: AtomicU8,
@@ -127,8 +125,19 @@ impl ServedService {
     /// The gate for calls of the method with this index.
     #[inline]
     pub(crate) fn gate(&self, method: u16) -> &Arc<Gate> {
-        let ServiceCore { shared, own, .. } = &*self.core;
-        own.get(usize::from(method)).and_then(Option::as_ref).unwrap_or(shared)
+        self.core.gates.of_method(method)
+    }
+
+    /// Returns the place of a keyed call in the order of its actor, for a call that does not enter
+    /// the mailbox synchronously.
+    pub(super) fn ticket(&self, cx: &Context) -> Option<Ticket> {
+        Some(self.core.order.as_ref()?.ticket(actor_hash(cx)))
+    }
+
+    /// Whether an earlier call to the same actor has not entered the mailbox yet.
+    #[inline]
+    pub(super) fn has_earlier_call(&self, cx: &Context) -> bool {
+        self.core.order.as_ref().is_some_and(|order| order.is_busy(|| actor_hash(cx)))
     }
 
     /// The running calls and the method errors.
@@ -162,6 +171,11 @@ impl ServedService {
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.core.closed.load(SeqCst) != 0
+    }
+
+    /// Whether the service is closed, as opposed to [held](Self::hold).
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.core.closed.load(SeqCst) & CLOSED != 0
     }
 
     /// Rejects new calls from now on.
@@ -207,14 +221,14 @@ impl ServedService {
 
     /// The number of queued calls.
     pub(crate) fn queued(&self) -> usize {
-        let others = self.core.others.iter().map(|gate| gate.queued());
-        others.fold(self.core.shared.queued(), usize::saturating_add)
+        let others = self.core.gates.others.iter().map(|gate| gate.queued());
+        others.fold(self.core.gates.shared.queued(), usize::saturating_add)
     }
 
     /// The number of running and queued calls. Each is counted once, although a call behind a
     /// nested gate also occupies the shared one.
     pub(crate) fn load(&self) -> usize {
-        let ServiceCore { shared, others, .. } = &*self.core;
+        let ServiceGates { shared, others, .. } = &self.core.gates;
         let nested = self.info().concurrency().is_some();
         let load = |gate: &Gate, running: usize| running.saturating_add(gate.queued());
         let others = others.iter().map(|gate| load(gate, if nested { 0 } else { gate.running() }));
@@ -224,12 +238,18 @@ impl ServedService {
     /// Whether any of the service's gates is congested.
     #[inline]
     pub(crate) fn is_congested(&self) -> bool {
-        self.core.shared.is_congested() || self.core.others.iter().any(|gate| gate.is_congested())
+        self.core.gates.shared.is_congested()
+            || self.core.gates.others.iter().any(|gate| gate.is_congested())
     }
 
     /// Turns off adaptive limits and fair load shedding.
     pub(crate) fn disable_overload_protection(&self) {
-        self.core.others.iter().chain([&self.core.shared]).for_each(|gate| gate.make_static());
+        self.core
+            .gates
+            .others
+            .iter()
+            .chain([&self.core.gates.shared])
+            .for_each(|gate| gate.make_static());
     }
 
     /// The concurrency limit and queue capacity for methods that set no limits of their own.
@@ -240,8 +260,8 @@ impl ServedService {
 
     /// Waits until no call is running or queued.
     pub(crate) async fn idle(&self) {
-        self.core.shared.idle().await;
-        for gate in &self.core.others {
+        self.core.gates.shared.idle().await;
+        for gate in &self.core.gates.others {
             gate.idle().await;
         }
     }
@@ -250,39 +270,18 @@ impl ServedService {
 impl ServiceCore {
     fn new(service: Arc<dyn Dispatch>) -> Self {
         let info = service.info();
-        let bounds = |running: Option<u32>, queue: Option<u32>| {
-            let running = running.unwrap_or(DEFAULT_CONCURRENT);
-            (running as usize, queue.unwrap_or(DEFAULT_QUEUE) as usize)
+        let (gates, order) = match info.is_keyed() {
+            true => (ServiceGates::before_mailboxes(info), Some(Arc::default())),
+            false => (ServiceGates::new(info), None),
         };
-        let (running, queue) = bounds(info.concurrency(), info.queue_len());
-        // No adaptive limit for keyed services, because calls to one actor are serialized
-        // regardless of load, or for internal services, which have their own flow control.
-        let is_adaptive = info.concurrency().is_none()
-            && !info.is_keyed()
-            && !is_internal_service(info.service_name());
-        let shared = if is_adaptive { Gate::adaptive } else { Gate::new }(running, queue);
-        // Streams may last for days, and must not use up the permits of short calls.
-        let streams = Gate::new(running, queue);
-        let own = info.by_index(|method| {
-            let bounded = method.concurrency().is_some() || method.queue_len().is_some();
-            let (running, queue) = bounds(method.concurrency(), method.queue_len());
-            match info.concurrency() {
-                Some(_) => bounded.then(|| Gate::within(&shared, running, queue)),
-                None if bounded => Some(Gate::new(running, queue)),
-                None => method.has_streams().then(|| Arc::clone(&streams)),
-            }
-        });
-        let mut others = Vec::from_iter(own.iter().flatten().cloned());
-        others.sort_by_key(Arc::as_ptr);
-        others.dedup_by(|one, next| Arc::ptr_eq(one, next));
+        let positions = info.methods().last().map_or(0, |last| usize::from(last.position()) + 1);
         let closed = AtomicU8::new(0);
         let owner = Mutex::new(Some(service));
         let (closing, version, grace) = (Notify::new(), OnceLock::new(), OnceLock::new());
         Self {
-            shared,
-            activity: ServiceActivity::new(own.len()),
-            own: own.into(),
-            others,
+            gates,
+            order,
+            activity: ServiceActivity::new(positions),
             closed,
             closing,
             owner,
@@ -292,6 +291,10 @@ impl ServiceCore {
             description: OnceLock::new(),
         }
     }
+}
+
+fn actor_hash(cx: &Context) -> u64 {
+    StickyKey::of(&cx.header(KEY_HEADER)).number()
 }
 
 impl fmt::Debug for ServedService {

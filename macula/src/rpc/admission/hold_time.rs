@@ -17,8 +17,8 @@ const MIN_SAMPLES: u32 = 8;
 /// vary in duration.
 ///
 /// Limits: if two samples race, one of them is lost, which is acceptable for an estimate.
-#[derive(Default)]
-pub(super) struct MeanHoldTime {
+#[derive(Debug, Default)]
+pub struct MeanHoldTime {
     /// In nanoseconds; zero before the first sample.
     mean: AtomicU64,
     /// The number of samples, up to [`SMOOTHING`].
@@ -27,7 +27,7 @@ pub(super) struct MeanHoldTime {
 
 impl MeanHoldTime {
     /// Adds the time that a call held its slot.
-    pub(super) fn add(&self, held: Duration) {
+    pub fn add(&self, held: Duration) {
         let held = u64::try_from(held.as_nanos()).unwrap_or(u64::MAX).max(1);
         let samples = (self.samples.load(Relaxed) + 1).min(SMOOTHING);
         let (known, part) = (self.mean.load(Relaxed), u64::from(samples));
@@ -45,12 +45,12 @@ impl MeanHoldTime {
     }
 
     /// The mean, if there is a sample.
-    pub(super) fn mean(&self) -> Option<Duration> {
+    pub fn mean(&self) -> Option<Duration> {
         Some(self.mean.load(Relaxed)).filter(|mean| *mean > 0).map(Duration::from_nanos)
     }
 
     /// The mean, if there are enough samples to reject calls.
-    pub(super) fn reliable_mean(&self) -> Option<Duration> {
+    pub fn reliable_mean(&self) -> Option<Duration> {
         self.mean().filter(|_| self.samples.load(Relaxed) >= MIN_SAMPLES)
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn turn(held: Duration, waiting: usize, slots: usize) -> Duration {
 /// If `held` alone exceeds `left`, it is ignored, because the handler may extend its deadline or be
 /// faster than average; the call then only has to start in time. Whether the caller allows
 /// extensions is not a useful signal, because all callers do by default.
-pub(super) fn fits(wait: Duration, held: Duration, left: Duration) -> bool {
+pub fn fits(wait: Duration, held: Duration, left: Duration) -> bool {
     let held = if held > left { Duration::ZERO } else { held };
     wait.saturating_add(wait / 4).saturating_add(held) <= left
 }

@@ -20,7 +20,7 @@ use crate::rpc::logic::call_counters::{CallCounters, is_nearly_expired};
 use crate::rpc::service::panicked;
 use crate::rpc::{
     Answer, CallControl, Handled, HandlerError, HandlerFuture, HeaderError, Incoming, Method,
-    Service, StopReason,
+    REASON_HEADER, Service, StopReason,
 };
 use crate::transport::link::ProtocolViolation;
 use crate::wire::{Message, ReplyStatus};
@@ -60,7 +60,8 @@ impl IncomingCall {
     ) -> Result<(), ProtocolViolation> {
         let position = incoming.method;
         let may_block = method.polls.count_call();
-        if may_block || method.spawn {
+        let needs_task = may_block || method.spawn;
+        if needs_task && !service.handler.keeps_order() {
             permit.observe(method.id, &self.control);
             self.register()?;
             let owned = Arc::clone(service);
@@ -71,7 +72,7 @@ impl IncomingCall {
         }
         let began = *now;
         let executor = &self.channel.server.executor;
-        let polled = executor.as_handler(|| first_poll(service, incoming, self.key));
+        let polled = executor.as_handler(|| begin(service, incoming, self.key, !needs_task));
         *now = Instant::now();
         // Most polls are too short to be recorded.
         if *now > began + BLOCKING_THRESHOLD {
@@ -88,7 +89,7 @@ impl IncomingCall {
                 self.register()?;
                 let counters = Arc::clone(&method.counters);
                 let needs_timer = !service.handler.passes_calls_on();
-                self.spawn(service, position, false, |call| {
+                self.spawn(service, position, may_block, |call| {
                     call.run_on(run, permit, counters, began, needs_timer)
                 });
             }
@@ -162,7 +163,7 @@ impl IncomingCall {
             return self.refuse(ReplyStatus::Expired, Some(method));
         }
         permit.observe(method.id, &self.control);
-        match first_poll(service, incoming, self.key) {
+        match begin(service, incoming, self.key, true) {
             Handled::Done(ran) => {
                 permit.complete();
                 let status = self.finish(ran);
@@ -214,7 +215,7 @@ impl IncomingCall {
 
     /// Sends the reply. Returns its status.
     fn finish(self, ran: Result<Answer, HandlerError>) -> ReplyStatus {
-        self.control.end();
+        let headers = self.control.end();
         let limit = self.channel.server.limits.max_body;
         let (status, answer) = match ran {
             Ok(answer) if answer.body.len() > limit => {
@@ -246,7 +247,11 @@ impl IncomingCall {
                     return self.end_unknown_for_old_release();
                 }
                 self.channel.server.rejections.note(status);
-                (status, body.into())
+                let mut answer = Answer::from(body);
+                if let (ReplyStatus::Draining, Some(why)) = (status, headers.get(REASON_HEADER)) {
+                    answer.headers.insert_optional(REASON_HEADER, why);
+                }
+                (status, answer)
             }
         };
         self.reply(status, answer);
@@ -381,8 +386,11 @@ impl Drop for IncomingCall {
     }
 }
 
-/// Polls the handler once. The handler may panic during this poll or a later one.
-fn first_poll(service: &Service, incoming: Incoming, key: [u8; 8]) -> Handled {
-    catch_unwind(AssertUnwindSafe(|| service.handler.start(incoming, key)))
+/// Starts the handler, and polls it once if it `may_poll`. It may panic now or in a later poll.
+fn begin(service: &Service, incoming: Incoming, key: [u8; 8], may_poll: bool) -> Handled {
+    let handler = &service.handler;
+    let begin =
+        || if may_poll { handler.start(incoming, key) } else { handler.prepare(incoming, key) };
+    catch_unwind(AssertUnwindSafe(begin))
         .unwrap_or_else(|panic| Handled::Done(Err(panicked(&*panic))))
 }

@@ -187,6 +187,8 @@ impl NodeBuilder {
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
                 background: BackgroundCalls::new(Handle::current()),
+                cast_windows: Arc::default(),
+                order: Arc::default(),
                 defaults,
                 encodes_local_calls: settings.encode_local_calls,
                 follower: follower.abort_handle(),

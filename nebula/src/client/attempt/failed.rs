@@ -124,6 +124,9 @@ fn consequences(
             let retry = RetryFacts { refused: true, ..any_node };
             (Outcome::Draining, Some(retry), no_provider("is not accepting calls"))
         }
+        Failure::Refused { refusal, executed: false } if refusal.activation_failure().is_some() => {
+            (Outcome::Draining, None, no_provider(refusal.activation_failure().unwrap_or_default()))
+        }
         Failure::Refused { refusal: Refusal::Unavailable(reason), executed: false } => {
             let retry = RetryFacts { again: waits, refused: true, ..other_node };
             (Outcome::Draining, Some(retry), no_provider(&reason))

@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use macula::rpc::{
-    self, DeadlineExtension, Headers, Phase, ReplyItems, Response, ResponseFuture, RpcError,
-    SentFlag,
+    self, DeadlineExtension, Headers, Phase, REASON_HEADER, ReplyItems, Response, ResponseFuture,
+    RpcError, SentFlag,
 };
 use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -34,6 +34,7 @@ use crate::payload::load_report::{self, LOAD_HEADER};
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
 use crate::service::failure::Failure;
+use crate::service::plugin::Refusal;
 
 pub(crate) struct RemoteAttempt {
     pub(super) request: RemoteRequest,
@@ -157,6 +158,11 @@ impl RemoteAttempt {
         Poll::Ready(Err(self.failed(failure, plan)))
     }
 
+    /// Whether the request is on the connection's lane, so that later requests cannot overtake it.
+    pub(crate) fn is_on_lane(&self) -> bool {
+        self.calling.is_sent()
+    }
+
     /// Whether the node is unresponsive. Usually a single atomic load.
     pub(crate) fn is_node_unresponsive(&self) -> bool {
         !self.calling.is_node_answering() && {
@@ -273,7 +279,10 @@ impl RemoteAttempt {
                 self.measure_unanswered();
                 // Only an actual reply from the node carries its load.
                 self.report_outcome(outcome_of(&error, load.is_some()));
-                self.failure(error, load.is_some())
+                match headers.get(REASON_HEADER).filter(|_| error == RpcError::Draining) {
+                    Some(why) => *Failure::refused(Refusal::Unavailable(why.to_owned()), false),
+                    None => self.failure(error, load.is_some()),
+                }
             }
         };
         Err(self.failed(failure, plan))

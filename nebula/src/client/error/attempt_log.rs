@@ -27,6 +27,8 @@ struct KeptAttempts {
     executed: Executed,
     /// The call was not retried, because the node's retry budget was exhausted.
     lacks_budget: bool,
+    /// The call went to an actor, as far as the caller knows.
+    is_keyed: bool,
     /// The service and method that were called: `Users.find`.
     method: Option<Box<str>>,
     /// The message of an error that was deserialized, and so has lost its attempts.
@@ -91,10 +93,15 @@ impl AttemptLog {
     /// Takes the log, and labels it with the method name for error messages.
     #[cold]
     pub(crate) fn take(&mut self, method: &CalledMethod) -> Self {
-        let (service, method) = method.names();
-        let mut log = std::mem::take(self);
-        log.0.get_or_insert_default().method = Some(format!("{service}.{method}").into());
+        let ((service, name), mut log) = (method.names(), std::mem::take(self));
+        let kept = log.0.get_or_insert_default();
+        kept.method = Some(format!("{service}.{name}").into());
+        kept.is_keyed = method.contract().is_some_and(|(service, _)| service.is_keyed());
         log
+    }
+
+    pub(crate) fn is_keyed(&self) -> bool {
+        self.0.as_ref().is_some_and(|kept| kept.is_keyed)
     }
 
     /// The service and method of the call, if they are known: `Users.find`.

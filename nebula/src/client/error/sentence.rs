@@ -52,6 +52,17 @@ impl<E> CallError<E> {
                  timeout (or the default){}",
                 retry_advice(ran)
             )?,
+            Self::Deadline(log)
+                if log.is_keyed() && log.attempts().last().is_some_and(Attempt::was_queued) =>
+            {
+                write!(
+                    f,
+                    "the call timed out waiting for its actor on {node}, and the method {ran}; \
+                     the actor is slow to activate, is busy with other calls, or is itself \
+                     waiting for this call{}",
+                    retry_advice(ran)
+                )?
+            }
             Self::Deadline(log) if log.attempts().last().is_some_and(Attempt::was_queued) => {
                 write!(
                     f,

@@ -17,11 +17,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::mailbox::Waiter;
 use super::peers::{Listing, Member, PeerLiveness, Source};
-use super::table::{LeaveReason, Table, Waiter};
-
-/// Maximum number of keys in one report of [misplaced actors](Table::strays).
-pub(crate) const MAX_STRAYS: usize = 256;
+use super::table::{LeaveReason, Table};
 
 /// How long a claim waits for its lock before it restarts: a skipped node may have recovered and
 /// still hold the lock.
@@ -55,7 +53,7 @@ pub(crate) enum Verdict {
     Free,
     /// The actor is being deactivated here: retry.
     Soon,
-    /// This node is serving and ranks higher.
+    /// This node is serving, and ranks higher or must keep the key's shard.
     Mine,
 }
 
@@ -70,6 +68,11 @@ pub(crate) struct Answer<N> {
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Updates the set of peers that the directory lists.
     pub(crate) fn set_listed(&mut self, listed: &[Listing<N>]) {
+        let me = self.me.0;
+        let mut others = listed.iter().filter(|listing| listing.id != me);
+        if others.any(|listing| self.peers.get(listing.id).is_none_or(|peer| !peer.is_listed)) {
+            self.note_reunion();
+        }
         listed.iter().for_each(|listing| self.meet((listing.id, listing.life), Source::Itself));
         self.peers.set_listed(listed);
     }
@@ -95,7 +98,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             !(peer.has_ceded && me.is_ahead(peer.id, entry.place) || agreed.contains(&peer.id))
         });
         let open: Vec<_> = open.map(|peer| peer.id).collect();
-        if !open.is_empty() && !cfg!(mutant = "object_is_made_without_asking") {
+        // The lock of a kept shard excludes the other nodes.
+        let must_ask = !open.is_empty() && !self.kept_shards().contains(&entry.place);
+        if must_ask && !cfg!(mutant = "object_is_made_without_asking") {
             return Claim::Ask(open, Question { life, epoch, digest: self.digest() });
         }
         if self.settings.is_exclusive && !has_lock && !cfg!(mutant = "exclusive_takes_no_lock") {
@@ -128,7 +133,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     ) -> Answer<N> {
         self.meet((from, question.life), Source::Itself);
         let verdict = match self.find(key) {
-            _ if self.serves && self.me.0.is_ahead(from, place) => Verdict::Mine,
+            _ if self.serves() && self.me.0.is_ahead(from, place) => Verdict::Mine,
+            _ if self.kept_shards().contains(&place) => Verdict::Mine,
             None => Verdict::Free,
             Some(id) => {
                 self.end_first(id);
@@ -168,6 +174,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     ) -> bool {
         let is_lost = self.peers.is_lost(by, contact, waited, self.now);
         if is_lost {
+            self.bypass(id, by);
             self.pass_over(id, by);
         }
         is_lost
@@ -177,47 +184,6 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     pub(crate) fn pass_over(&mut self, id: u32, node: N) {
         if let Some(agreed) = self.entry(id).and_then(|entry| entry.agreed.as_mut()) {
             agreed.push(node);
-        }
-    }
-
-    /// The serving peers that outrank this node for some of its keys. They have just joined, or
-    /// were presumed lost.
-    pub(crate) fn heirs(&self) -> impl Iterator<Item = N> {
-        self.peers.0.iter().filter(|peer| peer.serves && peer.keys_ahead > 0).map(|peer| peer.id)
-    }
-
-    /// Some of the keys whose actors are on this node although `heir` ranks higher. That peer is
-    /// [notified](Self::had), and the keys are [released](Self::give_up) if it replies that it is
-    /// serving.
-    pub(crate) fn strays(&self, heir: N) -> Vec<Arc<str>> {
-        let made = self.entries().filter(|entry| entry.agreed.is_none() && entry.leaving.is_none());
-        let strays = made.filter(|entry| heir.is_ahead(self.me.0, entry.place));
-        strays.take(MAX_STRAYS).map(|entry| Arc::clone(&entry.key)).collect()
-    }
-
-    /// Handles the notice that a peer has actors for these keys. The local actors are deactivated,
-    /// since the two nodes were partitioned and each actor may have missed the other's writes.
-    /// Returns whether this node is serving.
-    pub(crate) fn had(&mut self, from: N, keys: &[impl AsRef<str>]) -> bool {
-        if let Some(peer) = self.peers.get(from) {
-            peer.has_ceded = false;
-        }
-        self.epoch += 1;
-        for key in keys.iter().filter(|_| !cfg!(mutant = "second_object_outlasts_a_cut")) {
-            if let Some(id) = self.find(key.as_ref())
-                && self.entry(id).is_some_and(|entry| entry.agreed.is_none())
-            {
-                self.end(id, LeaveReason::Moved);
-            }
-        }
-        self.serves
-    }
-
-    pub(crate) fn give_up(&mut self, keys: &[Arc<str>]) {
-        for key in keys {
-            if let Some(id) = self.find(key) {
-                self.end(id, LeaveReason::Moved);
-            }
         }
     }
 

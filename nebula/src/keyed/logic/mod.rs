@@ -5,5 +5,8 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 pub(crate) mod claims;
+pub(crate) mod entry;
+pub(crate) mod handoff;
+pub(crate) mod mailbox;
 pub(crate) mod peers;
 pub(crate) mod table;

@@ -5,6 +5,8 @@
 //! directory lists them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a peer is still queried after it was last listed, seen or reported.
@@ -18,7 +20,7 @@ const MAX_PEERS: usize = 4096;
 /// The id of a node.
 pub(crate) trait Member: Copy + Ord {
     /// The hash by which a key is assigned to a node.
-    type Place: Copy;
+    type Place: Copy + PartialEq;
 
     /// The rendezvous hashing weight. The node with the highest weight ranks first.
     fn weight(self, place: Self::Place) -> u64;
@@ -65,10 +67,10 @@ pub(super) struct Peer<N> {
     pub(super) id: N,
     life: u64,
     /// When this incarnation became known.
-    since: Duration,
+    pub(super) since: Duration,
     /// Whether the directory has listed this incarnation.
     was_listed: bool,
-    is_listed: bool,
+    pub(super) is_listed: bool,
     pub(super) serves: bool,
     /// When the peer was last listed or last sent a claim request.
     seen: Option<Duration>,
@@ -79,6 +81,8 @@ pub(super) struct Peer<N> {
     pub(super) has_ceded: bool,
     /// Number of keys that this node holds although the peer ranks higher.
     pub(super) keys_ahead: usize,
+    /// The keys that this node has activated while it presumed the peer lost.
+    pub(super) bypassed: BTreeSet<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -112,6 +116,7 @@ impl<N: Member> Peers<N> {
                 mentioned: now,
                 has_ceded: false,
                 keys_ahead: keys_ahead(),
+                bypassed: BTreeSet::new(),
             };
             self.0.insert(at, peer);
         }

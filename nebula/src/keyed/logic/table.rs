@@ -4,23 +4,22 @@
 //! held until [`Table::finish`]. A key stays in the table from before its claim until its actor is
 //! deactivated, so no other node sees it as free in between.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hashlink::LinkedHashSet;
 
+use super::entry::Entry;
+use super::mailbox::Waiter;
 use super::peers::{Member, Peers};
 
-/// Mailbox capacity of an actor.
-pub(crate) const MAX_WAITING: usize = 64;
 /// How many actors beyond the node's limit may still be deactivating.
 const MAX_EXCESS_DEACTIVATING: usize = 1024;
 /// The interval of [`Table::tick`]. Calls read no clock, and use the time of the last tick.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
-/// Length of a statistics window. An actor's calls are counted for the current and the previous
-/// window.
-const WINDOW_SECONDS: u64 = 10;
+/// A gap of this length between two ticks means that the node has stalled.
+const MIN_STALL: Duration = Duration::from_secs(2);
 
 /// Iteration order is never used: lists are built from [`Table::entries`].
 #[allow(clippy::disallowed_types)]
@@ -55,16 +54,32 @@ pub(crate) struct Settings {
     pub(crate) max_objects: usize,
     pub(crate) idle_after: Duration,
     pub(crate) is_exclusive: bool,
+    /// Maximum number of calls that wait for one actor.
+    pub(crate) mailbox: usize,
+    pub(crate) activation_timeout: Option<Duration>,
+    pub(crate) cancels_with_caller: bool,
+    pub(crate) reactivates: bool,
 }
 
 impl Settings {
-    pub(crate) const DEFAULT: Self =
-        Self { max_objects: 100_000, idle_after: Duration::from_secs(600), is_exclusive: false };
+    pub(crate) const DEFAULT: Self = Self {
+        max_objects: 100_000,
+        idle_after: Duration::from_secs(600),
+        is_exclusive: false,
+        mailbox: 1024,
+        activation_timeout: None,
+        cancels_with_caller: false,
+        reactivates: false,
+    };
 }
 
-/// A call in a mailbox. Dropping it rejects the call.
-pub(crate) trait Waiter {
-    fn has_given_up(&self) -> bool;
+/// Whether the service accepts calls on this node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Availability {
+    Serving,
+    /// The service is expected back soon, so it keeps the actors that no other node claims.
+    Suspended,
+    Stopped,
 }
 
 /// The outcome for an incoming call.
@@ -77,60 +92,10 @@ pub(crate) enum Arrival<O> {
     NotServing,
     /// The key is about to move to another node.
     Moving,
-    QueueFull,
+    /// The mailbox is full, or the call would miss its deadline. It may be retried after this delay.
+    Overloaded(Duration),
     /// The node is at its actor limit, and no actor is idle.
     TableFull,
-}
-
-#[derive(Debug)]
-pub(crate) struct Entry<N: Member, O, W> {
-    pub(crate) key: Arc<str>,
-    pub(super) place: N::Place,
-    /// `None` while a call or a deactivation has exclusive access.
-    object: Option<O>,
-    /// The nodes that have agreed to the claim. `None` once the actor may be activated.
-    pub(super) agreed: Option<Vec<N>>,
-    queue: VecDeque<W>,
-    pub(super) leaving: Option<LeaveReason>,
-    /// Another node is waiting for the deactivation.
-    is_wanted: bool,
-    used: Duration,
-    /// Call counts for the statistics window that contains `used`, and for the previous window.
-    calls: [u32; 2],
-}
-
-impl<N: Member, O, W> Entry<N, O, W> {
-    /// Number of running and queued calls.
-    pub(crate) fn load(&self) -> usize {
-        usize::from(self.object.is_none()) + self.queue.len()
-    }
-
-    /// Time since a call last started or finished.
-    pub(crate) fn unused(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.used)
-    }
-
-    /// Number of calls in the last 10 to 20 seconds, and the length of that window.
-    pub(crate) fn recent_calls(&self, now: Duration) -> (u32, Duration) {
-        let [present, last] = self.calls_at(now);
-        let began = Duration::from_secs(now.as_secs() / WINDOW_SECONDS * WINDOW_SECONDS);
-        let span = now - began.saturating_sub(Duration::from_secs(WINDOW_SECONDS));
-        (present.saturating_add(last), span.max(TICK))
-    }
-
-    fn calls_at(&self, now: Duration) -> [u32; 2] {
-        let [present, _] = self.calls;
-        match (now.as_secs() / WINDOW_SECONDS).wrapping_sub(self.used.as_secs() / WINDOW_SECONDS) {
-            0 => self.calls,
-            1 => [0, present],
-            _ => [0, 0],
-        }
-    }
-
-    fn touch(&mut self, now: Duration, calls: u32) {
-        let [present, last] = self.calls_at(now);
-        (self.calls, self.used) = ([present.saturating_add(calls), last], now);
-    }
 }
 
 /// `N` is a node id, `O` an actor, and `W` a queued call.
@@ -138,7 +103,7 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) me: (N, u64),
     pub(super) settings: Settings,
     pub(super) now: Duration,
-    pub(super) serves: bool,
+    availability: Availability,
     /// Whether the peers that existed at startup have been discovered.
     pub(super) knows_peers: bool,
     /// Incremented when other nodes may have taken keys from this node. A peer's `cedes` flag is
@@ -154,6 +119,11 @@ pub(crate) struct Table<N: Member, O, W> {
     leaving: usize,
     /// Entries whose actors await deactivation. May contain duplicates.
     endings: VecDeque<u32>,
+    /// The entries of an exclusive service that run a call, with its start.
+    pub(super) busy: BTreeMap<u32, Duration>,
+    /// When this node last renewed its incarnation, and last met a peer again.
+    pub(super) renewed_at: Option<Duration>,
+    pub(super) reunited_at: Option<Duration>,
 }
 
 impl<N: Member, O, W: Waiter> Table<N, O, W> {
@@ -163,7 +133,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             me,
             settings: Settings::DEFAULT,
             now: Duration::ZERO,
-            serves: false,
+            availability: Availability::Stopped,
             knows_peers: false,
             epoch: 0,
             peers: Peers(Vec::new()),
@@ -173,6 +143,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             idle: LinkedHashSet::new(),
             leaving: 0,
             endings: VecDeque::new(),
+            busy: BTreeMap::new(),
+            renewed_at: None,
+            reunited_at: None,
         }
     }
 
@@ -182,24 +155,29 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         (self.me, self.settings, self.knows_peers) = (me, settings, false);
     }
 
-    /// Sets whether the service accepts calls here. If not, all actors are deactivated.
-    pub(crate) fn set_serves(&mut self, serves: bool) {
-        if std::mem::replace(&mut self.serves, serves) == serves {
-            return;
-        }
+    pub(crate) fn set_availability(&mut self, availability: Availability) {
+        let (did_serve, before) =
+            (self.serves(), std::mem::replace(&mut self.availability, availability));
         // Other nodes take over this node's keys while it is not serving.
-        if !cfg!(mutant = "ceded_keys_outlast_a_pause") {
+        if did_serve != self.serves() && !cfg!(mutant = "ceded_keys_outlast_a_pause") {
             self.epoch += 1;
             self.peers.0.iter_mut().for_each(|peer| peer.has_ceded = false);
         }
-        if !serves {
+        if availability == Availability::Stopped && before != availability {
             (0..self.slots.len() as u32).for_each(|id| self.end(id, LeaveReason::Stopped));
         }
     }
 
+    pub(crate) fn serves(&self) -> bool {
+        self.availability == Availability::Serving
+    }
+
     /// Sets the time, and deactivates actors that have been idle for too long.
     pub(crate) fn tick(&mut self, now: Duration) {
-        self.now = now;
+        let has_stalled = now.saturating_sub(std::mem::replace(&mut self.now, now)) >= MIN_STALL;
+        if has_stalled && self.knows_peers && !self.peers.0.is_empty() {
+            self.note_reunion();
+        }
         self.peers.forget_old(now);
         let limit = self.settings.idle_after.saturating_add(TICK);
         while let Some(id) = self.idle.front().copied()
@@ -216,36 +194,79 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         place: impl FnOnce() -> N::Place,
         waiter: impl FnOnce() -> W,
     ) -> Arrival<O> {
-        if !self.serves {
+        if !self.serves() {
             return Arrival::NotServing;
         }
         let (now, Some(id)) = (self.now, self.find(key)) else { return self.insert(key, place()) };
+        let arrival = self.join(id, waiter);
+        if let (Arrival::Turn(..) | Arrival::Queued, Some(entry)) = (&arrival, self.entry(id)) {
+            entry.touch(now, 1);
+        }
+        arrival
+    }
+
+    /// Like [`arrive`](Self::arrive), but neither activates an actor nor keeps it alive.
+    pub(crate) fn arrive_for_timer(&mut self, key: &str, waiter: W) -> Arrival<O> {
+        let (now, limit) = (self.now, self.settings.idle_after.saturating_add(TICK));
+        let id = self.find(key).filter(|_| self.serves());
+        let Some((id, entry)) = id.and_then(|id| Some((id, self.entry(id)?))) else {
+            return Arrival::NotServing;
+        };
+        if entry.object.is_some()
+            && now.saturating_sub(*entry.uncalled_since.get_or_insert(entry.used)) >= limit
+        {
+            self.end(id, LeaveReason::Idle);
+        }
+        match self.entry(id).is_some_and(|entry| entry.leaving.is_none()) {
+            true => self.join(id, || waiter),
+            false => Arrival::Moving,
+        }
+    }
+
+    /// Takes exclusive access to a key that is not in the table, in order to activate it.
+    pub(crate) fn reserve(&mut self, key: &str, place: N::Place) -> Option<u32> {
+        let is_new = self.serves() && self.find(key).is_none();
+        match is_new.then(|| self.insert(key, place))? {
+            Arrival::Turn(id, _) => Some(id),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    fn join(&mut self, id: u32, waiter: impl FnOnce() -> W) -> Arrival<O> {
+        let (now, capacity) = (self.now, self.settings.mailbox);
         let Some(entry) = self.entry(id) else { return Arrival::Moving };
-        if entry.leaving.is_none()
+        let leaving = entry.leaving;
+        if leaving.is_none()
             && let Some(object) = entry.object.take()
         {
-            entry.touch(now, 1);
             self.idle.remove(&id);
+            self.note_busy(id);
             return Arrival::Turn(id, Some(object));
         }
-        if entry.leaving.is_some_and(LeaveReason::gives_up_key) {
+        if leaving.is_some_and(LeaveReason::gives_up_key) {
             return Arrival::Moving;
         }
-        if entry.queue.len() >= MAX_WAITING {
-            entry.queue.retain(|waiter| !waiter.has_given_up());
+        if let Err(delay) = entry.mailbox.get_or_insert_default().admit(waiter(), capacity, now) {
+            return Arrival::Overloaded(delay);
         }
-        if entry.queue.len() >= MAX_WAITING {
-            return Arrival::QueueFull;
+        if leaving.is_some() {
+            self.hurry(id);
         }
-        entry.touch(now, 1);
-        entry.queue.push_back(waiter());
         Arrival::Queued
+    }
+
+    fn note_busy(&mut self, id: u32) {
+        if self.settings.is_exclusive {
+            self.busy.insert(id, self.now);
+        }
     }
 
     /// Releases exclusive access to an entry, returning the actor to the table unless it was
     /// deactivated. Returns the next queued call to get access, and its actor.
     pub(crate) fn finish(&mut self, id: u32, object: Option<O>) -> Option<(W, Option<O>)> {
         let now = self.now;
+        self.busy.remove(&id);
         let entry = self.entry(id)?;
         entry.touch(now, 0);
         if object.is_some() && entry.leaving.is_some() {
@@ -256,15 +277,18 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             }
             return None;
         }
-        match (entry.queue.pop_front(), object) {
-            (Some(waiter), Some(object)) => Some((waiter, Some(object))),
+        match (entry.mailbox.as_mut().and_then(|mailbox| mailbox.pop()), object) {
+            (Some(waiter), Some(object)) => {
+                self.note_busy(id);
+                Some((waiter, Some(object)))
+            }
             (Some(waiter), None) => {
-                entry.agreed = Some(Vec::new());
+                (entry.agreed, entry.is_wanted) = (Some(Vec::new()), false);
                 self.leaving -= usize::from(self.entry(id)?.leaving.take().is_some());
                 Some((waiter, None))
             }
             (None, Some(object)) => {
-                entry.object = Some(object);
+                (entry.object, entry.mailbox) = (Some(object), None);
                 self.idle.insert(id);
                 None
             }
@@ -281,7 +305,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let (earlier, is_idle) = (entry.leaving, entry.object.is_some());
         entry.leaving = earlier.filter(|earlier| earlier.gives_up_key()).or(Some(reason));
         if reason.gives_up_key() {
-            entry.queue.clear();
+            entry.mailbox = None;
         }
         if earlier.is_none() {
             self.leaving += 1;
@@ -295,6 +319,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Deactivates an actor that another node is waiting for, ahead of other pending deactivations.
     pub(super) fn end_first(&mut self, id: u32) {
         self.end(id, LeaveReason::Moved);
+        self.hurry(id);
+    }
+
+    fn hurry(&mut self, id: u32) {
         if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_wanted, true)) {
             self.endings.push_front(id);
         }
@@ -369,17 +397,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let key = Arc::<str>::from(key);
         self.ids.insert(Arc::clone(&key), id);
         if let Some(slot) = self.slots.get_mut(id as usize) {
-            *slot = Some(Entry {
-                key,
-                place,
-                object: None,
-                agreed: Some(Vec::new()),
-                queue: VecDeque::new(),
-                leaving: None,
-                is_wanted: false,
-                used: self.now,
-                calls: [1, 0],
-            });
+            *slot = Some(Entry::new(key, place, self.now));
         }
         self.count_ahead(place, 1);
         Arrival::Turn(id, None)

@@ -15,6 +15,7 @@ use tokio::sync::MutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
 use super::{Instance, PluginSet, ServiceError};
+use crate::service::plugin::KEYED_PLUGIN;
 use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::service::plugin::order::resolve;
 
@@ -66,9 +67,21 @@ impl Instance {
         let change_guard = self.lock_changes().await?;
         let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
         let gone = &find_entry(&entries, &name)?.link.plugin;
+        self.check_not_keyed(&name)?;
         check_not_needed(&entries, gone, None)?;
         requested.retain(|kept| !Arc::ptr_eq(kept, gone));
         self.rearrange(change_guard, requested, None).await
+    }
+
+    /// Without the plugin that hosts its actors, a keyed service would answer no call.
+    fn check_not_keyed(&self, plugin: &str) -> Result<(), ServiceError> {
+        if plugin == KEYED_PLUGIN && self.core().info().is_keyed() {
+            return Err(ServiceError::Needed {
+                name: plugin.to_owned(),
+                by: self.name.to_string(),
+            });
+        }
+        Ok(())
     }
 
     /// Replaces the plugin of the same name.
@@ -79,6 +92,7 @@ impl Instance {
         let change_guard = self.lock_changes().await?;
         let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
         let gone = &find_entry(&entries, &plugin.name())?.link.plugin;
+        self.check_not_keyed(&plugin.name())?;
         check_not_needed(&entries, gone, Some(&plugin))?;
         match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, gone)) {
             Some(place) => *place = plugin,

@@ -49,6 +49,11 @@ impl Inbound<'_> {
         self.method.has_streams()
     }
 
+    /// Whether the call goes to an actor of a keyed service.
+    pub(crate) fn is_keyed(&self) -> bool {
+        self.host.is_keyed()
+    }
+
     /// Whether the method is idempotent.
     pub fn is_idempotent(&self) -> bool {
         self.method.is_idempotent()
@@ -315,3 +320,7 @@ impl HookProgress {
         }
     }
 }
+
+/// An extension that limits how long the method of a keyed call may run, excluding the wait for its
+/// actor.
+pub(crate) struct MethodTimeLimit(pub(crate) Duration);

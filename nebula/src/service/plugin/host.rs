@@ -88,6 +88,10 @@ impl Host {
         self.hosted.upgrade()?.node()
     }
 
+    pub(crate) fn is_keyed(&self) -> bool {
+        self.hosted.upgrade().and_then(|service| service.info()).is_some_and(ServiceInfo::is_keyed)
+    }
+
     /// The id of the node that runs the service.
     pub fn node_id(&self) -> NodeId {
         self.node

@@ -30,7 +30,7 @@
 //! The built-in plugins for common needs are in [`plugins`](crate::plugins).
 
 mod around;
-mod call;
+pub(crate) mod call;
 pub(crate) mod chain;
 pub(crate) mod erased;
 mod hooks;
@@ -52,6 +52,9 @@ pub use host::Host;
 pub(crate) use host::ServiceForPlugins;
 pub use order::{MAX_PLUGINS, Order, OrderError};
 pub use refusal::Refusal;
+
+/// The name of the plugin that hosts the actors of a keyed service.
+pub(crate) const KEYED_PLUGIN: &str = "keyed";
 
 /// An extension of a service: see [the module](self).
 pub trait Plugin: Send + Sync + 'static {

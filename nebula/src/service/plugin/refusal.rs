@@ -9,6 +9,9 @@ use macula::text::Safe;
 
 use crate::status::Status;
 
+/// The start of the reason for which a keyed service is unavailable when a loader has failed.
+pub(crate) const ACTIVATION_FAILED: &str = "cannot activate the actor";
+
 /// The reason why a plugin rejects a call. The caller gets no reply from the method.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -44,6 +47,12 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// The reason, if the loader of a keyed service has failed. No other node would do better.
+    pub(crate) fn activation_failure(&self) -> Option<&str> {
+        let Self::Unavailable(reason) = self else { return None };
+        reason.starts_with(ACTIVATION_FAILED).then_some(reason)
+    }
+
     /// Rejects a call because the caller lacks permission: `forbidden`, with a reason.
     pub fn denied(reason: impl Into<Cow<'static, str>>) -> Self {
         Self::Denied(Status::forbidden(reason))

@@ -11,8 +11,9 @@ use rand::RngExt;
 
 use super::world::{Event, KEYS, Local, MAX_LAG, NODES, Record, SHARDS, Scenario, World};
 use crate::logic::claims::Question;
+use crate::logic::mailbox::Waiter;
 use crate::logic::peers::Listing;
-use crate::logic::table::{Settings, TICK, Table, Waiter};
+use crate::logic::table::{Availability, Settings, TICK, Table};
 
 #[derive(Clone, Copy)]
 pub(super) struct Call {
@@ -27,6 +28,10 @@ struct Queued(Arc<Call>);
 impl Waiter for Queued {
     fn has_given_up(&self) -> bool {
         false
+    }
+
+    fn demand(&self) -> Option<(u16, Duration)> {
+        None
     }
 }
 
@@ -110,10 +115,11 @@ impl World {
             max_objects: KEYS.len(),
             idle_after: Duration::from_millis([0, 600_000, 600_000][self.rng.random_range(0..3)]),
             is_exclusive: self.scenario == Scenario::Faults { is_exclusive: true },
+            ..Settings::DEFAULT
         };
         table.start((node as u8, record.life), settings);
         table.tick(Duration::from_millis(self.now));
-        table.set_serves(true);
+        table.set_availability(Availability::Serving);
         let known_from = self.now + MAX_LAG;
         self.nodes[node] = Node { record, table: Some(table), known_from, ..Node::default() };
         self.views[node] = [Record::default(); NODES];
@@ -129,7 +135,14 @@ impl World {
 
     pub(super) fn set_serves(&mut self, node: usize, serves: bool) {
         self.nodes[node].record.serves = serves;
-        self.nodes[node].table().set_serves(serves);
+        let availability = match serves {
+            true => Availability::Serving,
+            false if !self.nodes[node].is_shutting_down && self.rng.random() => {
+                Availability::Suspended
+            }
+            false => Availability::Stopped,
+        };
+        self.nodes[node].table().set_availability(availability);
         self.announce(node, 0);
         self.tidy(node);
     }
@@ -202,7 +215,7 @@ impl World {
             Local::Answer { task, round, by, answer, question } => {
                 self.answered(node, (task, round), by, question, &answer);
             }
-            Local::GiveUp { keys } => self.nodes[node].table().give_up(&keys),
+            Local::GiveUp { heir, keys } => self.nodes[node].table().give_up(heir, &keys),
             Local::LeaseEnds { part, token } => self.lease_expires(node, part, token),
         }
         self.tidy(node);
@@ -233,14 +246,17 @@ impl World {
         }
         if self.nodes[to].table().had(node as u8, &keys) {
             let delay = self.delay();
-            self.after(delay, Event::Local { node, life, what: Local::GiveUp { keys } });
+            self.after(
+                delay,
+                Event::Local { node, life, what: Local::GiveUp { heir: to as u8, keys } },
+            );
         }
         self.tidy(to);
     }
 
     fn notify_successors(&mut self, node: usize) {
         for heir in self.nodes[node].table().heirs().collect::<Vec<_>>() {
-            let keys = self.nodes[node].table().strays(heir);
+            let keys = self.nodes[node].table().strays(heir, &mut 0);
             if !keys.is_empty() {
                 let (from, delay) = ((node, self.nodes[node].record.life), self.delay());
                 self.after(delay, Event::Strays { to: heir.into(), from, keys });

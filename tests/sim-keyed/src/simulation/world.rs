@@ -109,6 +109,7 @@ pub(super) enum Local {
         question: Question,
     },
     GiveUp {
+        heir: u8,
         keys: Vec<Arc<str>>,
     },
     LeaseEnds {

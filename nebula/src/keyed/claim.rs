@@ -1,21 +1,18 @@
-//! Actor activation: claims the key from the other nodes, acquires its lock if the service is
-//! exclusive, and calls the application's factory.
+//! Claims a key from the other nodes, and acquires its lock if the service is exclusive.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
 use macula::rpc::RpcError;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Key;
 use super::exchange::Message;
 use super::logic::claims::{Answer, CLAIM_RESTART_TIMEOUT, Claim, Question, Verdict};
 use super::logic::peers::PeerLiveness;
-use super::objects::{ActiveActor, Actors, Turn, not_hosted_here};
+use super::objects::{Actors, not_hosted_here};
 use super::upkeep::Site;
 use crate::contract::sticky_key::StickyKey;
 use crate::lock::{Lock, LockError};
@@ -26,40 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Initial and maximum backoff before a peer is queried again.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
 
-impl<T: Send + 'static> Turn<T> {
-    /// Activates the actor, unless this [`Turn`] already holds a usable actor.
-    pub(super) async fn with_object(mut self) -> Result<Self, Refusal> {
-        if self.is_ready() {
-            return Ok(self);
-        }
-        self.drop_actor();
-        let (objects, id) = (self.objects.clone().ok_or_else(not_hosted_here)?, self.id);
-        let text = objects.with_table(|table| table.begin_claim(id)).ok_or_else(not_hosted_here)?;
-        let claim = KeyClaim { objects: &objects, id, key: &text };
-        let lock = claim.win().await?;
-        let key = Key::new(text, lock.as_ref().map(|lock| lock.token()));
-        let make = AssertUnwindSafe(async { (objects.make)(key.clone()).await }).catch_unwind();
-        let made = match &lock {
-            None => make.await,
-            Some(lock) => lock.hold(make).await.map_err(|_| not_hosted_here())?,
-        };
-        let panicked =
-            |_| Refusal::Failed("cannot activate the actor: its factory panicked".into());
-        self.object = Some(Box::new(ActiveActor { value: made.map_err(panicked)??, key, lock }));
-        Ok(self)
-    }
-}
-
-/// A claim on a key, made by the call that has exclusive access to the key (its [`Turn`]).
-struct KeyClaim<'c, T: Send + 'static> {
-    objects: &'c Actors<T>,
-    id: u32,
-    key: &'c str,
+/// A claim on a key, made by the activation that has exclusive access to the key.
+pub(super) struct KeyClaim<'c, T: Send + 'static> {
+    pub(super) objects: &'c Actors<T>,
+    pub(super) id: u32,
+    pub(super) key: &'c str,
 }
 
 impl<T: Send + 'static> KeyClaim<'_, T> {
     /// Returns once the actor may be activated, with its lock if it needs one.
-    async fn win(&self) -> Result<Option<Arc<Lock>>, Refusal> {
+    pub(super) async fn win(&self) -> Result<Option<Arc<Lock>>, Refusal> {
         if self.ask_all(false).await? {
             return Ok(None);
         }

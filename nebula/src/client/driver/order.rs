@@ -1,0 +1,72 @@
+//! Sends the calls of one actor key in the order in which they were made.
+//!
+//! Requests on a connection's lane arrive in order. A call that cannot use the lane immediately,
+//! because it needs a connection or a stream of its own, holds a ticket until it ends.
+
+use std::future::poll_fn;
+
+use futures_util::FutureExt as _;
+use tokio::time::timeout_at;
+
+use super::{CallDriver, CandidateSearch};
+use crate::client::attempt::RunningAttempt;
+use crate::client::calling_node::in_runtime;
+use crate::client::error::CallError;
+use crate::contract::policy::Policy;
+use crate::contract::sticky_key::StickyKey;
+use crate::service::sequencer::Sequencer;
+
+impl CallDriver {
+    /// Identifies the actor of a keyed call.
+    fn actor(&self) -> Option<u64> {
+        let Policy::Keyed(key) = self.plan.policy else { return None };
+        Some(key.number() ^ StickyKey::of(self.plan.method.names().0).number())
+    }
+
+    /// Whether an earlier call to the same actor may not have been delivered yet.
+    #[inline]
+    pub(crate) fn must_wait_in_line(&self) -> bool {
+        let is_busy = |order: &Sequencer| order.is_busy(|| self.actor().unwrap_or_default());
+        self.plan.policy.is_keyed() && self.own_node.as_ref().is_some_and(|it| is_busy(&it.order))
+    }
+
+    /// Makes later calls to the same actor wait for this one.
+    pub(super) fn take_ticket(&mut self) {
+        if self.ticket.is_none()
+            && let Some((own_node, actor)) = self.own_node.as_ref().zip(self.actor())
+        {
+            self.ticket = Some(Box::new(own_node.order.ticket(actor)));
+        }
+    }
+
+    /// Waits for the earlier calls to the same actor, and then finds the candidates.
+    #[cold]
+    pub(crate) fn wait_in_line<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
+        self.take_ticket();
+        let node = self.own_node.clone();
+        let wait = async move {
+            if let Some(ticket) = &self.ticket {
+                let first = poll_fn(|task| ticket.poll_first(task));
+                if timeout_at(self.plan.term.deadline(), first).await.is_err() {
+                    let ended = Err(CallError::Deadline(self.log.take(&self.plan.method)));
+                    self.note_failure(&ended);
+                    return ended.map(|()| self);
+                }
+            }
+            if let Some(own_node) = &self.own_node {
+                self.plan.local = own_node.serving(&self.plan.method);
+            }
+            self.search(None, None).await
+        };
+        in_runtime(node, wait).boxed()
+    }
+
+    /// Call after the first poll of an attempt of a keyed call.
+    pub(super) fn keep_order(&mut self) {
+        match &self.running {
+            Some(RunningAttempt::Remote(attempt)) if !attempt.is_on_lane() => self.take_ticket(),
+            Some(_) => self.ticket = None,
+            None => {}
+        }
+    }
+}

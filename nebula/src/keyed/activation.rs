@@ -1,0 +1,147 @@
+//! Activates an actor in a task of its own: claims the key, and calls the application's loader.
+//!
+//! An activation belongs to its key, not to the call that triggered it. It serves all calls in the
+//! mailbox, and continues if they give up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::IncidentKind;
+use macula::rpc::Headers;
+use macula::text::Safe;
+use tokio::time::{Instant, timeout_at};
+
+use super::Key;
+use super::claim::KeyClaim;
+use super::objects::{Actors, Waiting, not_hosted_here, take_slot};
+use super::supervise::{Interruption, supervise};
+use super::turn::{ActiveActor, ActorKey, Turn};
+use crate::contract::limits::TIMEOUT_MAX;
+use crate::service::plugin::Refusal;
+use crate::service::plugin::refusal::ACTIVATION_FAILED;
+
+/// The default timeout of an activation, unless a waiting call has more time left.
+const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The minimum interval between two log lines about failed activations of one service.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What an activation takes from the calls that wait for it.
+#[derive(Default)]
+pub(super) struct ActivationRequest {
+    /// The trace and the call chain of the first call.
+    headers: Headers,
+    latest_deadline: Option<Instant>,
+}
+
+impl ActivationRequest {
+    pub(super) fn for_calls<'w, T: Send + 'static>(
+        waiters: impl Iterator<Item = &'w Waiting<T>>,
+    ) -> Self {
+        let mut calls = waiters.filter_map(Waiting::call).peekable();
+        let headers = calls.peek().map(|first| first.headers.clone()).unwrap_or_default();
+        Self { headers, latest_deadline: calls.map(|call| call.deadline).max() }
+    }
+}
+
+/// The turn of an activation. Dropping it rejects the waiting calls if `rejection` is set, and
+/// otherwise passes the actor, or the next attempt to activate it, on to them.
+struct Activation<T: Send + 'static> {
+    turn: Turn<T>,
+    objects: Arc<Actors<T>>,
+    rejection: Option<Refusal>,
+}
+
+impl<T: Send + 'static> Turn<T> {
+    /// Starts to activate the actor of a turn that has none.
+    pub(super) fn activate(self, request: ActivationRequest) {
+        let Some(objects) = self.objects.clone() else { return };
+        let rejection = Some(not_hosted_here());
+        let activation = Activation { turn: self, objects: Arc::clone(&objects), rejection };
+        objects.spawn(activation.run(request).boxed());
+    }
+}
+
+impl<T: Send + 'static> Activation<T> {
+    async fn run(mut self, request: ActivationRequest) {
+        let (objects, id) = (Arc::clone(&self.objects), self.turn.id);
+        let Some(key) = objects.with_table(|table| table.begin_claim(id)) else { return };
+        let (now, timeout) = (Instant::now(), objects.table.lock().settings().activation_timeout);
+        let deadline = match timeout {
+            Some(timeout) => now + timeout.min(TIMEOUT_MAX),
+            None => request.latest_deadline.unwrap_or(now).max(now + MIN_DEFAULT_TIMEOUT),
+        };
+        let load = load(&objects, (id, &key), deadline, request.headers).boxed();
+        self.rejection = match timeout_at(deadline, load).await {
+            Ok(Ok(actor)) => {
+                self.turn.object = Some(Box::new(actor));
+                None
+            }
+            // Calls that arrived later still have time for another attempt.
+            Ok(Err(Refusal::Expired)) | Err(_) => {
+                objects.report_failure(&key, &activation_failed("timed out"));
+                None
+            }
+            Ok(Err(refusal)) => {
+                objects.report_failure(&key, &refusal);
+                Some(refusal)
+            }
+        };
+    }
+}
+
+async fn load<T: Send + 'static>(
+    objects: &Arc<Actors<T>>,
+    (id, text): (u32, &Arc<str>),
+    deadline: Instant,
+    headers: Headers,
+) -> Result<ActiveActor<T>, Refusal> {
+    let lock = KeyClaim { objects, id, key: text }.win().await?;
+    let _slot = take_slot(&objects.gates.shared, &headers, deadline).await?;
+    let token = lock.as_ref().map(|lock| lock.token());
+    let key = ActorKey(Key::of_actor(Arc::clone(text), token, objects));
+    let (scope, own) = (objects.scope(text, deadline, headers), key.0.clone());
+    let make = async { (objects.make)(own).await };
+    match supervise(scope, (deadline, lock.clone()), make).await {
+        Ok(made) => {
+            Ok(ActiveActor { value: made?, is_single_use: key.0.is_discarded(), key, lock })
+        }
+        Err(Interruption::TimedOut) => Err(Refusal::Expired),
+        Err(Interruption::LostLock) => Err(not_hosted_here()),
+        Err(panicked) => Err(activation_failed(format_args!("the loader {panicked}"))),
+    }
+}
+
+/// The rejection for a loader's failure. The method has not run, and the call may be retried.
+pub(super) fn activation_failed(cause: impl std::fmt::Display) -> Refusal {
+    Refusal::Unavailable(format!("{ACTIVATION_FAILED}: {cause}"))
+}
+
+impl<T: Send + 'static> Drop for Activation<T> {
+    fn drop(&mut self) {
+        let Some(refusal) = &self.rejection else { return };
+        let id = self.turn.id;
+        let waiters =
+            self.objects.with_table(|table| Some(table.entry(id)?.mailbox.take()?.take_all()));
+        for waiter in waiters.into_iter().flatten() {
+            let _ = waiter.sender.send(Err(refusal.clone()));
+        }
+    }
+}
+
+impl<T: Send + 'static> Actors<T> {
+    /// Logs and records a failure of the loader. A lost claim or a `Status` is none.
+    fn report_failure(&self, key: &str, refusal: &Refusal) {
+        let (Some(site), Some(reason)) = (self.site(), refusal.activation_failure()) else {
+            return;
+        };
+        let (service, now) = (site.host.service(), Instant::now());
+        site.mesh.note_incident(IncidentKind::ActivationFailed, service, reason);
+        let mut logged = site.failure_logged.lock();
+        if logged.is_none_or(|at| now >= at + LOG_INTERVAL) {
+            *logged = Some(now);
+            let (key, reason) = (Safe(key), Safe(reason));
+            tracing::warn!(target: "nebula::keyed::objects", service, %key, %reason, "activation failed");
+        }
+    }
+}

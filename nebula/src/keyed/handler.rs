@@ -1,0 +1,201 @@
+//! The handler of a keyed call: waits for the actor and for a slot, and then runs the method.
+//!
+//! A method that has started belongs to its actor. If the caller leaves, the method moves to a task
+//! and runs until its deadline.
+
+use std::future::{pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as Task, Poll, ready};
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::rpc::admission::Permit;
+use macula::rpc::{REASON_HEADER, RpcError, StopReason, run_blocking};
+use macula::text::Safe;
+use tokio::time::{Instant, sleep_until};
+
+use super::objects::{Actors, Entering};
+use super::supervise::{in_scope, lock_lost};
+use super::turn::Turn;
+use crate::context::trace::KEY_HEADER;
+use crate::context::{Context, outlive_caller};
+use crate::lock::Lock;
+use crate::payload::values::TypedPayload;
+use crate::service::failure::Failure;
+use crate::service::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
+use crate::service::plugin::Refusal;
+use crate::service::plugin::call::MethodTimeLimit;
+
+/// The longest cause of a failed activation that is sent to a remote caller, in bytes.
+const MAX_REASON_BYTES: usize = 512;
+
+/// The method takes the arguments only once it has exclusive access to the actor, so that an
+/// in-process caller can still fail over to another node if the call is rejected.
+pub(super) struct KeyedHandler<T: Send + 'static> {
+    pub(super) objects: Arc<Actors<T>>,
+    pub(super) entering: Option<Entering<T>>,
+    pub(super) running: Option<RunningMethod>,
+    pub(super) cx: Context,
+    pub(super) method: u16,
+    pub(super) start: fn(Turn<T>, u16, &mut Input<'_>) -> Started,
+}
+
+/// Fields are dropped in this order, so the lock is released after the actor.
+pub(super) struct RunningMethod {
+    future: Pin<Box<dyn ErasedHandlerFuture>>,
+    _slot: Permit,
+    /// Resolves when the method must stop. Created when the method first waits.
+    stop: Option<BoxFuture<'static, Box<Failure>>>,
+    lock: Option<Arc<Lock>>,
+    /// The end of the time that a plugin allows the method.
+    limit: Option<Instant>,
+}
+
+impl RunningMethod {
+    fn poll<T: Send + 'static>(
+        &mut self,
+        objects: &Actors<T>,
+        task: &mut Task<'_>,
+        values: &mut dyn TypedPayload,
+    ) -> Poll<Result<(), Box<Failure>>> {
+        if let Some(Poll::Ready(failure)) = self.stop.as_mut().map(|stop| stop.poll_unpin(task)) {
+            return Poll::Ready(Err(failure));
+        }
+        let polled = self.future.as_mut().poll(task, values);
+        if polled.is_ready() || self.stop.is_some() {
+            return polled;
+        }
+        let (lock, limit) = (self.lock.clone(), self.limit);
+        let stopped = objects.site().map(|site| site.stopped.clone());
+        let stop = async move {
+            tokio::select! {
+                biased;
+                () = lock_lost(lock) => StopReason::Closing.into(),
+                () = or_never(stopped.as_ref().map(|it| it.cancelled())) => StopReason::Closing.into(),
+                () = or_never(limit.map(sleep_until)) => Failure::refused(Refusal::Expired, true),
+            }
+        };
+        // The method may exhaust the task's coop budget on every poll.
+        self.stop.insert(tokio::task::coop::unconstrained(stop).boxed()).poll_unpin(task).map(Err)
+    }
+}
+
+async fn or_never(event: Option<impl Future<Output = ()>>) {
+    match event {
+        Some(event) => event.await,
+        None => pending().await,
+    }
+}
+
+impl<T: Send + 'static> KeyedHandler<T> {
+    fn poll_start(
+        &mut self,
+        task: &mut Task<'_>,
+        values: &mut dyn TypedPayload,
+    ) -> Poll<Result<RunningMethod, Box<Failure>>> {
+        let admitted = match self.entering.take() {
+            Some(Entering::Now(turn, slot)) => Ok((turn, slot)),
+            Some(Entering::Later(mut waiting)) => match waiting.poll_unpin(task) {
+                Poll::Ready(admitted) => admitted,
+                Poll::Pending => {
+                    self.entering = Some(Entering::Later(waiting));
+                    return Poll::Pending;
+                }
+            },
+            Some(Entering::Rejected(refusal)) => Err(refusal),
+            None => return Poll::Ready(Err(RpcError::Aborted.into())),
+        };
+        let (turn, _slot) = admitted.map_err(|refusal| self.rejected(refusal))?;
+        if self.outlives_caller() {
+            outlive_caller();
+        }
+        let limit = self.cx.extension::<MethodTimeLimit>().map(|limit| Instant::now() + limit.0);
+        let (lock, input) = (turn.lock(), &mut Input::start(self.cx.local_clone(), values));
+        Poll::Ready(match (self.start)(turn, self.method, input).0 {
+            DispatchResult::Handler(future) => {
+                Ok(RunningMethod { future, _slot, stop: None, lock, limit })
+            }
+            _ => Err(RpcError::UnknownMethod.into()),
+        })
+    }
+
+    #[cold]
+    fn rejected(&self, refusal: Refusal) -> Box<Failure> {
+        if let Some(reason) = refusal.activation_failure() {
+            let reason = Safe(reason).to_string();
+            let reason = &reason[..reason.floor_char_boundary(MAX_REASON_BYTES)];
+            // Without the header, the caller retries as it does for a node that is draining.
+            let _ = self.cx.control().reply_header(REASON_HEADER, reason);
+        }
+        Failure::refused(refusal, false)
+    }
+
+    /// A stream cannot continue without its other end.
+    fn outlives_caller(&self) -> bool {
+        !self.objects.cancels_with_caller()
+            && self.objects.info.at(self.method).is_some_and(|method| !method.has_streams())
+    }
+
+    /// Moves the method to a task, which runs it until the call's deadline.
+    #[cold]
+    fn detach(&self, mut running: RunningMethod) {
+        let control = self.cx.control();
+        let values = (self.start)(Turn::NONE, self.method, &mut Input::make_values()).0;
+        let DispatchResult::Values(mut values) = values else { return };
+        if control.deadline() <= Instant::now() {
+            return;
+        }
+        let key = self.cx.header(KEY_HEADER).unwrap_or_default().to_owned();
+        let scope = self.objects.scope(&key, control.deadline(), self.cx.inherited_headers());
+        let objects = Arc::clone(&self.objects);
+        let info = objects.info.at(self.method);
+        let task = async move {
+            let method = poll_fn(|task| running.poll(&objects, task, &mut *values));
+            let method = tokio::time::timeout_at(control.deadline(), in_scope(scope, method));
+            if let Ok(Err(panicked)) = method.await {
+                let (key, method) = (Safe(&key), info.map(|info| info.method_name()));
+                tracing::error!(
+                    target: "nebula::keyed::objects",
+                    service = objects.info.service_name(), method, %key, cause = %panicked,
+                    "an actor's method failed after its caller had left"
+                );
+            }
+        };
+        let may_block = info.is_some_and(|method| method.is_spawned());
+        self.objects.spawn(if may_block { run_blocking(task).boxed() } else { task.boxed() });
+    }
+}
+
+impl<T: Send + 'static> ErasedHandlerFuture for KeyedHandler<T> {
+    fn poll(
+        self: Pin<&mut Self>,
+        task: &mut Task<'_>,
+        values: &mut dyn TypedPayload,
+    ) -> Poll<Result<(), Box<Failure>>> {
+        let this = self.get_mut();
+        // The method is taken out, so that it is dropped rather than detached if it panics.
+        let mut running = match this.running.take() {
+            Some(running) => running,
+            None => ready!(this.poll_start(task, values))?,
+        };
+        let polled = running.poll(&this.objects, task, values);
+        match &polled {
+            Poll::Pending => this.running = Some(running),
+            Poll::Ready(Err(failure)) if matches!(**failure, Failure::Rpc(RpcError::Aborted)) => {
+                // A remote caller receives this reason instead of the error.
+                this.cx.control().set_stop_reason(StopReason::Closing);
+            }
+            Poll::Ready(_) => {}
+        }
+        polled
+    }
+}
+
+impl<T: Send + 'static> Drop for KeyedHandler<T> {
+    fn drop(&mut self) {
+        if let Some(running) = self.running.take().filter(|_| self.outlives_caller()) {
+            self.detach(running);
+        }
+    }
+}

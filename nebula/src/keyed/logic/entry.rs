@@ -1,0 +1,84 @@
+//! The state of one key in the actor table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::mailbox::Mailbox;
+use super::peers::Member;
+use super::table::{LeaveReason, TICK};
+
+/// Length of a statistics window. An actor's calls are counted for the current and the previous
+/// window.
+const WINDOW_SECONDS: u64 = 10;
+
+pub(crate) struct Entry<N: Member, O, W> {
+    pub(crate) key: Arc<str>,
+    pub(super) place: N::Place,
+    /// `None` while a call, an activation or a deactivation has exclusive access.
+    pub(super) object: Option<O>,
+    /// The nodes that have agreed to the claim. `None` once the actor may be activated.
+    pub(super) agreed: Option<Vec<N>>,
+    /// `None` unless a call has had to wait since the actor was last idle.
+    pub(crate) mailbox: Option<Box<Mailbox<W>>>,
+    pub(super) leaving: Option<LeaveReason>,
+    /// A call or another node is waiting for the deactivation.
+    pub(super) is_wanted: bool,
+    /// The end of the last call, if only timers have run since. Timers do not keep an actor alive.
+    pub(super) uncalled_since: Option<Duration>,
+    pub(super) used: Duration,
+    /// Call counts for the statistics window that contains `used`, and for the previous window.
+    calls: [u32; 2],
+}
+
+impl<N: Member, O, W> Entry<N, O, W> {
+    /// Creates the entry of a key that is about to be claimed.
+    pub(super) fn new(key: Arc<str>, place: N::Place, now: Duration) -> Self {
+        Self {
+            key,
+            place,
+            object: None,
+            agreed: Some(Vec::new()),
+            mailbox: None,
+            leaving: None,
+            is_wanted: false,
+            uncalled_since: None,
+            used: now,
+            calls: [1, 0],
+        }
+    }
+
+    /// Number of running and queued calls.
+    pub(crate) fn load(&self) -> usize {
+        usize::from(self.object.is_none()) + self.mailbox.as_ref().map_or(0, |it| it.len())
+    }
+
+    /// Time since a call last started or finished.
+    pub(crate) fn unused(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.used)
+    }
+
+    /// Number of calls in the last 10 to 20 seconds, and the length of that window.
+    pub(crate) fn recent_calls(&self, now: Duration) -> (u32, Duration) {
+        let [present, last] = self.calls_at(now);
+        let began = Duration::from_secs(now.as_secs() / WINDOW_SECONDS * WINDOW_SECONDS);
+        let span = now - began.saturating_sub(Duration::from_secs(WINDOW_SECONDS));
+        (present.saturating_add(last), span.max(TICK))
+    }
+
+    fn calls_at(&self, now: Duration) -> [u32; 2] {
+        let [present, _] = self.calls;
+        match (now.as_secs() / WINDOW_SECONDS).wrapping_sub(self.used.as_secs() / WINDOW_SECONDS) {
+            0 => self.calls,
+            1 => [0, present],
+            _ => [0, 0],
+        }
+    }
+
+    pub(super) fn touch(&mut self, now: Duration, calls: u32) {
+        let [present, last] = self.calls_at(now);
+        (self.calls, self.used) = ([present.saturating_add(calls), last], now);
+        if calls > 0 {
+            self.uncalled_since = None;
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The calls that wait for one actor, with deadline-aware admission.
+//!
+//! A mailbox exists only while its actor is contended, so its estimates never outlive a backlog.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use macula::rpc::admission::hold_time::{MeanHoldTime, fits};
+
+/// The range of the delay that is suggested to a rejected call.
+const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
+
+/// A call or a timer in a mailbox. Dropping it rejects the call.
+pub(crate) trait Waiter {
+    fn has_given_up(&self) -> bool;
+
+    /// The position of the called method, and the call's timeout. A waiter without them is always
+    /// admitted.
+    fn demand(&self) -> Option<(u16, Duration)>;
+}
+
+pub(crate) struct Mailbox<W> {
+    waiters: VecDeque<W>,
+    methods: Vec<MethodLoad>,
+    /// When the waiters that have given up were last removed.
+    purged: Option<Duration>,
+}
+
+struct MethodLoad {
+    position: u16,
+    queued: u32,
+    run_time: MeanHoldTime,
+}
+
+impl<W> Default for Mailbox<W> {
+    fn default() -> Self {
+        Self { waiters: VecDeque::new(), methods: Vec::new(), purged: None }
+    }
+}
+
+impl<W> Mailbox<W> {
+    pub(crate) fn len(&self) -> usize {
+        self.waiters.len()
+    }
+}
+
+impl<W: Waiter> Mailbox<W> {
+    /// Appends a waiter, unless the mailbox is full or the call would miss its deadline. The error
+    /// is the suggested delay before a retry.
+    pub(super) fn admit(
+        &mut self,
+        waiter: W,
+        capacity: usize,
+        now: Duration,
+    ) -> Result<(), Duration> {
+        if let Some((method, timeout)) = waiter.demand() {
+            // A scan for each rejected call would make overload quadratic.
+            if !self.has_room(method, timeout, capacity) && self.purged.replace(now) != Some(now) {
+                let waiters = self.take_all().into_iter();
+                waiters.filter(|it| !it.has_given_up()).for_each(|it| self.push_back(it));
+            }
+            if !self.has_room(method, timeout, capacity) {
+                let run_time = self.run_time(method).unwrap_or_default();
+                return Err(run_time.clamp(RETRY_AFTER.0, RETRY_AFTER.1));
+            }
+        }
+        self.push_back(waiter);
+        Ok(())
+    }
+
+    fn has_room(&self, method: u16, timeout: Duration, capacity: usize) -> bool {
+        let mean = |load: &MethodLoad| load.run_time.reliable_mean().unwrap_or_default();
+        let own =
+            self.methods.iter().find(|it| it.position == method).map(mean).unwrap_or_default();
+        let backlog = self.methods.iter().map(|load| mean(load).saturating_mul(load.queued));
+        let wait = backlog.fold(Duration::ZERO, Duration::saturating_add);
+        self.len() < capacity && fits(wait, own, timeout)
+    }
+
+    fn push_back(&mut self, waiter: W) {
+        self.count(&waiter, 1);
+        self.waiters.push_back(waiter);
+    }
+
+    pub(crate) fn push_front(&mut self, waiter: W) {
+        self.count(&waiter, 1);
+        self.waiters.push_front(waiter);
+    }
+
+    /// Removes the oldest waiter that has not given up.
+    pub(super) fn pop(&mut self) -> Option<W> {
+        loop {
+            let waiter = self.waiters.pop_front()?;
+            self.count(&waiter, -1);
+            if !waiter.has_given_up() {
+                return Some(waiter);
+            }
+        }
+    }
+
+    pub(crate) fn take_all(&mut self) -> VecDeque<W> {
+        self.methods.iter_mut().for_each(|load| load.queued = 0);
+        std::mem::take(&mut self.waiters)
+    }
+
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = &W> {
+        self.waiters.iter()
+    }
+
+    /// Records how long a call of this method had the actor.
+    pub(crate) fn add_run_time(&mut self, method: u16, took: Duration) {
+        self.load(method).inspect(|load| load.run_time.add(took));
+    }
+
+    /// The mean of the recorded run times.
+    pub(crate) fn run_time(&self, method: u16) -> Option<Duration> {
+        self.methods.iter().find(|load| load.position == method)?.run_time.mean()
+    }
+
+    fn count(&mut self, waiter: &W, change: i32) {
+        if let Some(load) = waiter.demand().and_then(|(method, _)| self.load(method)) {
+            load.queued = load.queued.saturating_add_signed(change);
+        }
+    }
+
+    fn load(&mut self, position: u16) -> Option<&mut MethodLoad> {
+        if self.methods.iter().all(|load| load.position != position) {
+            self.methods.push(MethodLoad {
+                position,
+                queued: 0,
+                run_time: MeanHoldTime::default(),
+            });
+        }
+        self.methods.iter_mut().find(|load| load.position == position)
+    }
+}
+
+/// Whether a call that has waited should still start, with `left` of its `timeout` remaining. A
+/// method that is cut off costs its actor. One that usually exceeds the whole timeout starts anyway,
+/// because it may extend its deadline.
+pub(crate) fn is_worth_starting(run_time: Duration, left: Duration, timeout: Duration) -> bool {
+    let needed = run_time.saturating_add(run_time / 4);
+    needed <= left || run_time > timeout
+}

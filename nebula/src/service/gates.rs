@@ -1,0 +1,73 @@
+//! The admission gates of a service.
+
+use std::sync::Arc;
+
+use macula::rpc::admission::Gate;
+
+use crate::contract::{ServiceInfo, is_internal_service};
+
+/// The default limits of running and of queued calls.
+pub(crate) const DEFAULT_CONCURRENT: u32 = 1024;
+pub(crate) const DEFAULT_QUEUE: u32 = 1024;
+/// A keyed service holds at most this many times its `queue` in all mailboxes together.
+const FULL_MAILBOXES: usize = 16;
+
+/// The gates of one service. Methods are identified by their position.
+pub(crate) struct ServiceGates {
+    /// The gate for methods without a dedicated gate. If the service sets a limit, it applies to
+    /// all methods.
+    pub(crate) shared: Arc<Gate>,
+    /// The dedicated gates of the other methods.
+    own: Box<[Option<Arc<Gate>>]>,
+    /// The dedicated gates, without duplicates.
+    pub(super) others: Vec<Arc<Gate>>,
+}
+
+impl ServiceGates {
+    /// Creates the gates that the attributes define.
+    pub(crate) fn new(info: &ServiceInfo) -> Self {
+        let (running, queue) = bounds(info.concurrency(), info.queue_len());
+        // Calls of one actor wait for each other however many others run, and internal services
+        // have their own flow control.
+        let is_adaptive = info.concurrency().is_none()
+            && !info.is_keyed()
+            && !is_internal_service(info.service_name());
+        let shared = if is_adaptive { Gate::adaptive } else { Gate::new }(running, queue);
+        // Streams may last for days, and must not use up the permits of short calls.
+        let streams = Gate::new(running, queue);
+        let own = info.by_index(|method| {
+            let bounded = method.concurrency().is_some() || method.queue_len().is_some();
+            let (running, queue) = bounds(method.concurrency(), method.queue_len());
+            match info.concurrency() {
+                Some(_) => bounded.then(|| Gate::within(&shared, running, queue)),
+                None if bounded => Some(Gate::new(running, queue)),
+                None => method.has_streams().then(|| Arc::clone(&streams)),
+            }
+        });
+        let mut others = Vec::from_iter(own.iter().flatten().cloned());
+        others.sort_by_key(Arc::as_ptr);
+        others.dedup_by(|one, next| Arc::ptr_eq(one, next));
+        Self { shared, own: own.into(), others }
+    }
+
+    /// Creates the gate through which calls enter a keyed service. It only bounds their total,
+    /// because a call takes its slot after it has waited for its actor. It has no queue, which
+    /// would reorder calls.
+    pub(super) fn before_mailboxes(info: &ServiceInfo) -> Self {
+        let methods =
+            info.methods().iter().map(|method| method.concurrency().unwrap_or(0) as usize);
+        let (running, queue) = bounds(info.concurrency(), info.queue_len());
+        let waiting = queue.max(DEFAULT_QUEUE as usize).saturating_mul(FULL_MAILBOXES);
+        let total = methods.fold(running.saturating_add(waiting), usize::saturating_add);
+        Self { shared: Gate::new(total, 0), own: Box::default(), others: Vec::new() }
+    }
+
+    #[inline]
+    pub(crate) fn of_method(&self, position: u16) -> &Arc<Gate> {
+        self.own.get(usize::from(position)).and_then(Option::as_ref).unwrap_or(&self.shared)
+    }
+}
+
+fn bounds(running: Option<u32>, queue: Option<u32>) -> (usize, usize) {
+    (running.unwrap_or(DEFAULT_CONCURRENT) as usize, queue.unwrap_or(DEFAULT_QUEUE) as usize)
+}
