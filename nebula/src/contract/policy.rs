@@ -35,9 +35,10 @@ pub enum Policy {
     /// Each node in turn, by name, including this one. All calls of a method from this node with
     /// the same selector share a counter, as do those without a selector. Calls with a single
     /// candidate do not advance the counter. There are counters for 4096 pairs of method and
-    /// selector; further selectors share the counter of the method.
+    /// selector; further selectors share the counter of the method. Calls spill over from an
+    /// overloaded node.
     RoundRobin,
-    /// A random order of all nodes, including this one.
+    /// A random order of all nodes, including this one. Calls spill over from an overloaded node.
     Random,
     /// Power of two choices: the less loaded of two random nodes, and so on, including the local
     /// node.

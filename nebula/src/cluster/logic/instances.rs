@@ -5,7 +5,8 @@
 //! - **Load** is this caller's calls in flight, plus the load of other callers that the instance
 //!   last reported.
 //! - An instance that **rejected** a call is deferred until its `retry_after`.
-//! - A preferred instance that is **congested** is deferred while another has clearly less load.
+//! - An instance that is **congested** is deferred while another has clearly less load. Policies that
+//!   compare loads anyway do not need this.
 //! - A **new** instance is deferred with a probability that falls to zero (slow start).
 //!
 //! It also compares the instances' rates of method errors: see [`InstanceTable::is_error_prone`].
@@ -31,6 +32,9 @@ use crate::contract::policy::Policy;
 /// refresh it.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_TTL: Duration = Duration::from_secs(2);
+/// How long the load at which an instance became congested is remembered. Reports lag, so without
+/// this callers would overload a preferred instance again each time that it recovers.
+const CAPACITY_TTL: Duration = Duration::from_secs(60);
 /// The longest time for which a rejection defers an instance.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// The slack, in calls, added to a preferred instance's load bound.
@@ -76,6 +80,8 @@ struct Instance {
     asked: Option<Instant>,
     /// The last report, without this caller's calls, and its time.
     report: Option<(LoadReport, Instant)>,
+    /// Half the load at which it last became congested, and when that was.
+    capacity: Option<(u32, Instant)>,
     /// The node runs a release that reports no load per service.
     lacks_reports: bool,
     busy_until: Option<Instant>,
@@ -86,6 +92,11 @@ impl Instance {
     fn report(&self, now: Instant) -> Option<LoadReport> {
         self.report.filter(|(_, at)| now < *at + REPORT_TTL).map(|(report, _)| report)
     }
+
+    fn is_congested(&self, load: u32, now: Instant) -> bool {
+        self.report(now).is_some_and(|report| report.is_congested)
+            || self.capacity.is_some_and(|(calls, at)| load >= calls && now < at + CAPACITY_TTL)
+    }
 }
 
 impl InstanceTable {
@@ -95,6 +106,7 @@ impl InstanceTable {
             in_flight: 0,
             asked: None,
             report: None,
+            capacity: None,
             lacks_reports: false,
             busy_until: None,
             errors: ErrorRate::default(),
@@ -131,6 +143,10 @@ impl InstanceTable {
     /// [ends](Self::end). `None` means that the reply had no report.
     pub(crate) fn set_report(&mut self, node: &NodeId, now: Instant, report: Option<LoadReport>) {
         let instance = self.entry(node, now);
+        let was_congested = instance.report(now).is_some_and(|last| last.is_congested);
+        if let Some(report) = report.filter(|report| report.is_congested && !was_congested) {
+            instance.capacity = Some((report.calls.div_ceil(2), now));
+        }
         let foreign = |report: LoadReport| report.calls.saturating_sub(instance.in_flight);
         instance.report = report.map(|it| (LoadReport { calls: foreign(it), ..it }, now));
         instance.lacks_reports = report.is_none();
@@ -195,7 +211,7 @@ impl InstanceTable {
                 candidate.load = instance.in_flight.saturating_add(report.map_or(0, |it| it.calls));
             }
             candidate.deferred = instance.busy_until.is_some_and(|until| now < until);
-            let is_congested = report.is_some_and(|report| report.is_congested);
+            let is_congested = instance.is_congested(candidate.load, now);
             if is_congested || (candidate.itself && call.is_local_congested) {
                 congested.push(at);
             }
@@ -203,7 +219,8 @@ impl InstanceTable {
         if let Policy::StickyBounded(_) = call.policy {
             return bound_load(candidates);
         }
-        if congested.is_empty() && !matches!(call.policy, Policy::RoundRobin | Policy::Random) {
+        let ignores_load = matches!(call.policy, Policy::RoundRobin | Policy::Random);
+        if congested.is_empty() && !ignores_load {
             self.slow_start(candidates, now, rng);
         }
         let last_fallback = candidates.iter().map(|it| it.fallback).max().unwrap_or_default();
@@ -215,9 +232,11 @@ impl InstanceTable {
         let least = candidates.iter().filter(|it| it.is_available()).map(|it| it.load).min();
         let bound = least.map_or(u32::MAX, |least| least.saturating_add(LOAD_MARGIN));
         for (at, candidate) in candidates.iter_mut().enumerate() {
+            let falls_behind = candidate.load > bound && congested.contains(&at);
             if is_preferred(candidate) && candidate.is_available() {
-                candidate.deferred = (candidate.load > bound && congested.contains(&at))
-                    || self.explore(&candidate.node, now);
+                candidate.deferred = falls_behind || self.explore(&candidate.node, now);
+            } else if ignores_load {
+                candidate.deferred |= falls_behind;
             }
         }
     }

@@ -47,6 +47,18 @@ fn calls_avoid_one_bad_node_of_two() {
 }
 
 #[test]
+fn round_robin_avoids_a_slow_node_and_closest_does_not_overload_the_next_one() {
+    for (fault, nodes, policy, timeout) in [
+        (Fault::TenTimesSlower, 2, Policy::RoundRobin, ms(5000)),
+        (Fault::FailsFast, 4, Policy::Closest, ms(1000)),
+    ] {
+        let case = Case { fault, nodes, policy, is_local: false, timeout };
+        let rate = run(1, async |cluster| success_rate(cluster, case).await);
+        assert!(rate >= 0.98, "{case:?}: {rate}");
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn nightly_calls_avoid_one_bad_node_of_two_to_five() {
     let (mut misses, mut cases) = (Vec::new(), 0);
