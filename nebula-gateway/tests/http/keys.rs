@@ -77,6 +77,25 @@ async fn name(router: &Router, key: Option<&[u8]>) -> (u16, String) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn any_key_has_an_ascii_form_and_plain_keys_keep_their_meaning() {
+    let (_cluster, _server, web) = start().await;
+    let router = Gateway::new(&web).expose("Named", ["name"]).router();
+    let encoded = async |key: &str| {
+        let request = Request::post("/Named/name").header("nebula-key-encoded", key);
+        ask(&router, request.body(Body::empty()).unwrap()).await
+    };
+    for (text, key) in [("%E6%9d%8E", "李"), ("%20a+b%0A", " a+b\n"), ("100%25", "100%")] {
+        assert_eq!(encoded(text).await, (200, json!(key).to_string()));
+    }
+    for text in ["", "100%", "%4", "%zz", "%FF", &"%41".repeat(257)] {
+        let (status, body) = encoded(text).await;
+        assert!(status == 400 && body.contains("invalid_key"), "{text}: {body}");
+    }
+    assert_eq!(name(&router, Some(b"a%20b")).await, (200, "\"a%20b\"".into()));
+    assert_eq!(name(&router, Some(b"Jos\xe9")).await, (200, "\"José\"".into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn header_selects_the_actor_unless_the_gateway_chooses_the_key() {
     let (_cluster, _server, web) = start().await;
     let gateway = || Gateway::new(&web).expose("Named", ["name"]);
@@ -84,7 +103,7 @@ async fn header_selects_the_actor_unless_the_gateway_chooses_the_key() {
     assert_eq!(name(&open, Some("zoë".as_bytes())).await, (200, "\"zoë\"".into()));
     let (status, text) = name(&open, None).await;
     assert!(status == 400 && text.contains("the `nebula-key` header"), "{text}");
-    for key in [&b""[..], b"\xff", &[b'x'; 257]] {
+    for key in [&b""[..], &[b'x'; 257]] {
         let (status, text) = name(&open, Some(key)).await;
         assert!(status == 400 && text.contains("invalid_key"), "{text}");
     }

@@ -118,3 +118,31 @@ fn call_error_names_the_remedy_when_the_cluster_has_no_voter() {
         assert!(error.to_string().contains("locks need a Raft voter"), "{error:#}");
     });
 }
+
+#[test]
+fn busy_actors_do_not_block_the_other_keys_of_their_shards_when_a_node_joins() {
+    run(9, async |mut cluster| {
+        let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
+        start(&mut cluster, "a", &ada).await;
+        cluster.settle().await;
+        let accounts = AccountClient::new(&voters[0].0);
+        for key in 0..40 {
+            accounts.key(key).work().cast().await.unwrap();
+        }
+        sleep(SECOND).await;
+        let second = start(&mut cluster, "b", &ada).await;
+        cluster.settle().await;
+        let call_all = async || {
+            join_all((40..140).map(async |key| accounts.key(key).token().await.unwrap())).await
+        };
+        let began = Instant::now();
+        call_all().await;
+        assert!(began.elapsed() < 3 * SECOND, "{:?}", began.elapsed());
+        sleep(60 * SECOND).await;
+        call_all().await;
+        let has_moved = |key: &u32| {
+            cluster.nodes_with_object("Account", &key.to_string())[0].id() == second.id()
+        };
+        assert!((40..140).filter(has_moved).count() > 25);
+    });
+}

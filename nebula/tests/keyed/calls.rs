@@ -114,10 +114,10 @@ fn failed_activation_fails_the_call_and_caches_nothing() {
     run(6, async |mut cluster, database| {
         let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
         for caller in nodes.iter().chain([&shop]) {
-            for (key, code) in [("missing", "not_found"), ("panics", "internal_error")] {
+            for (key, code) in [("missing", Some("not_found")), ("panics", None)] {
                 let error = CounterClient::new(caller).key(key).get().await.unwrap_err();
-                assert_eq!(error.denial().map(|status| status.code()), Some(code), "{error:#}");
-                assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1));
+                assert_eq!(error.denial().map(|status| status.code()), code, "{error:#}");
+                assert_eq!(error.executed(), Executed::No);
                 assert!(cluster.nodes_with_object("Counter", key).is_empty());
             }
         }
@@ -127,8 +127,8 @@ fn failed_activation_fails_the_call_and_caches_nothing() {
 #[test]
 fn call_is_overloaded_when_the_mailbox_is_full() {
     run(7, async |mut cluster, database| {
-        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
-        let ada = CounterClient::new(&shop).key("ada");
+        let node = database.start_with(&mut cluster, "a", |service| service.mailbox(64)).await;
+        let ada = CounterClient::new(&node).key("ada");
         ada.get().await.unwrap();
         let ended = join_all((0..66).map(|_| ada.add(20).into_future())).await;
         assert!(ended[..65].iter().all(Result::is_ok));
@@ -163,6 +163,30 @@ fn call_cycle_between_actors_is_denied() {
             assert_eq!(visit(cycle).await, Ok(Some("call_cycle".into())), "{cycle}");
         }
         assert_eq!(visit("1 2 3 4 5 6 7 8 9 10").await, Ok(None));
+    });
+}
+
+#[test]
+fn call_that_waits_for_a_busy_actor_is_told_so() {
+    run(17, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        for caller in [&shop, &nodes[0]] {
+            let ada = CounterClient::new(caller).key("ada");
+            ada.add(8000).timeout(10 * SECOND).cast().await.unwrap();
+            let error = ada.note().await.unwrap_err().to_string();
+            assert!(error.contains("waiting for its actor"), "{error}");
+        }
+    });
+}
+
+#[test]
+fn chain_of_casts_to_an_actor_outlasts_the_first_deadline() {
+    run(18, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
+        CounterClient::new(&shop).key("ada").step(49).await.unwrap();
+        sleep(25 * SECOND).await;
+        let books = database.books();
+        assert_eq!((books.saved["ada"], books.made.len()), (50, 1));
     });
 }
 
@@ -271,7 +295,7 @@ fn rejection_reports_not_executed_when_a_plugin_wraps_the_call() {
 
 #[tokio::test(start_paused = true)]
 async fn local_client_calls_its_single_actor_for_any_key() {
-    let counters = CounterClient::local(Database::default().load(Key::detached("ada"), "none"));
+    let counters = CounterClient::local(Database::default().load(Key::detached("ada")));
     let (ada, bob) = (counters.key("ada"), counters.key("bob"));
     let both = tokio::join!(ada.add(100).into_future(), bob.add(1).into_future());
     assert_eq!(both, (Ok(1), Ok(2)));

@@ -104,7 +104,7 @@ fn service_has_no_actors_after_a_pause_or_stop() {
         assert_eq!(ada.note().await, Ok(1));
         service.stop().await.unwrap();
         assert_eq!(database.books().left.len(), 3);
-        node.serve(database.service("a")).await.unwrap();
+        node.serve(database.service()).await.unwrap();
         assert_eq!(ada.note().await, Ok(1));
     });
 }

@@ -33,6 +33,12 @@ pub(crate) trait Counter {
     async fn visit(&mut self, keys: Vec<String>) -> Option<String>;
     #[api]
     async fn add_later(&mut self);
+    /// Returns the key after this delay.
+    #[api(idempotent)]
+    async fn name(&self, millis: u64) -> String;
+    /// Increments the counter, and casts this method to itself `steps` more times.
+    #[api]
+    async fn step(&mut self, steps: u32);
 }
 
 #[derive(Default)]
@@ -48,7 +54,9 @@ pub(crate) struct Books {
     pub(crate) refused_writes: u32,
     /// The time that `on_leave` takes.
     pub(crate) leave_time: Duration,
-    nodes: BTreeMap<&'static str, Node>,
+    /// The time that the loader takes, beyond 3 ms.
+    pub(crate) load_time: Duration,
+    pub(crate) loads: u32,
 }
 
 #[derive(Clone, Default)]
@@ -59,31 +67,33 @@ impl Database {
         self.0.lock().unwrap()
     }
 
-    /// Returns the service for the named node. Activation fails for the keys `missing` and
+    /// Returns the service. Activation fails for the keys `missing` and
     /// `panics`.
-    pub(crate) fn service(&self, node: &'static str) -> Service {
+    pub(crate) fn service(&self) -> Service {
         let database = self.clone();
         Service::keyed(move |key: Key| {
             let database = database.clone();
             async move {
-                sleep(ms(3)).await;
+                database.books().loads += 1;
+                let time = database.books().load_time;
+                sleep(ms(3) + time).await;
                 assert_ne!(key.as_str(), "panics");
                 match key.as_str() {
                     "missing" => Err(Status::not_found("no such counter")),
-                    _ => Ok(database.load(key, node)),
+                    _ => Ok(database.load(key)),
                 }
             }
         })
     }
 
-    pub(crate) fn load(&self, key: Key, node: &'static str) -> CounterActor {
+    pub(crate) fn load(&self, key: Key) -> CounterActor {
         let mut books = self.books();
         books.made.push(key.to_string());
         let living = books.living.entry(key.to_string()).or_default();
         *living += 1;
         books.doubles += u32::from(*living > 1);
         let count = books.saved.get(key.as_str()).copied().unwrap_or_default();
-        CounterActor { key, count, node, database: self.clone() }
+        CounterActor { key, count, database: self.clone() }
     }
 
     pub(crate) async fn start(&self, cluster: &mut Cluster, name: &'static str) -> TestNode {
@@ -97,23 +107,19 @@ impl Database {
         set: fn(Service) -> Service,
     ) -> TestNode {
         let database = self.clone();
-        let node =
-            cluster.node(name).serve_fresh(move || set(database.service(name))).start().await;
-        self.books().nodes.insert(name, Node::clone(&node));
-        node
+        cluster.node(name).serve_fresh(move || set(database.service())).start().await
     }
 }
 
 pub(crate) struct CounterActor {
     key: Key,
     count: u64,
-    node: &'static str,
     database: Database,
 }
 
 impl CounterActor {
     fn client(&self) -> CounterClient {
-        CounterClient::new(&self.database.books().nodes[self.node])
+        CounterClient::new(&self.key.node().unwrap())
     }
 }
 
@@ -166,6 +172,18 @@ impl Counter for CounterActor {
 
     async fn add_later(&mut self) {
         self.client().key(&self.key).add(0).cast().await.unwrap();
+    }
+
+    async fn name(&self, millis: u64) -> String {
+        sleep(ms(millis)).await;
+        self.key.to_string()
+    }
+
+    async fn step(&mut self, steps: u32) {
+        self.add(400).await.unwrap();
+        if let Some(steps) = steps.checked_sub(1) {
+            self.client().key(&self.key).step(steps).cast().await.unwrap();
+        }
     }
 
     async fn on_leave(&mut self, reason: LeaveReason) {

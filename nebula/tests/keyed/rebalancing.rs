@@ -142,3 +142,31 @@ fn key_has_one_actor_with_the_saved_state_after_a_partition_heals() {
         });
     }
 }
+
+#[test]
+fn no_stale_actor_remains_when_its_duplicate_ends_before_the_partition_heals() {
+    for (seed, is_killed) in [(6, false), (7, true)] {
+        run(seed, async |mut cluster, database| {
+            let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
+            let ada = CounterClient::new(&shop).key("ada");
+            ada.add(0).await.unwrap();
+            let first = home(&cluster, "ada");
+            let others = nodes.iter().chain([&shop]).filter(|node| node.id() != first.id());
+            cluster.partition(&[&first], &others.collect::<Vec<_>>());
+            sleep(20 * SECOND).await;
+            assert_eq!(ada.add(0).await, Ok(2));
+            let mut hosts = cluster.nodes_with_object("Counter", "ada");
+            hosts.retain(|node| node.id() != first.id());
+            if is_killed {
+                cluster.kill(&hosts[0]);
+            } else {
+                ada.panic().await.unwrap_err();
+            }
+            sleep(5 * SECOND).await;
+            cluster.heal();
+            cluster.settle().await;
+            sleep(SECOND).await;
+            assert_eq!(ada.get().await, Ok(2));
+        });
+    }
+}

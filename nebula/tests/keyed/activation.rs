@@ -1,0 +1,148 @@
+//! An actor's activation and its running method do not depend on the caller.
+
+use futures_util::future::join_all;
+use nebula::keyed::Key;
+use nebula::prelude::*;
+use nebula::testing::ms;
+use nebula::{CallError, Executed, Service};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::fixture::{CounterClient, SECOND, run, start};
+
+#[test]
+fn one_activation_serves_later_calls_when_the_first_callers_time_out() {
+    run(1, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        database.books().load_time = 3 * SECOND;
+        let ada = CounterClient::new(&shop).key("ada");
+        for _ in 0..3 {
+            let error = ada.note().timeout(ms(900)).await.unwrap_err();
+            assert_eq!(error.executed(), Executed::No, "{error:#}");
+        }
+        assert_eq!(ada.note().timeout(ms(900)).await, Ok(1));
+        assert_eq!(database.books().loads, 1);
+    });
+}
+
+/// The stalled loads complete when the database recovers, and then take the usual time.
+#[test]
+fn key_answers_within_two_load_times_after_a_stall() {
+    for (stall, load, gap) in [(4000, 100, 20), (10_000, 300, 200), (47_000, 1500, 500)] {
+        run(stall, async |mut cluster, database| {
+            let recovery = Instant::now() + ms(stall);
+            let make = move |key: Key| {
+                let database = database.clone();
+                async move {
+                    sleep(recovery.saturating_duration_since(Instant::now()) + ms(load)).await;
+                    Ok::<_, String>(database.load(key))
+                }
+            };
+            let node = cluster.node("a").serve_fresh(move || Service::keyed(make.clone()));
+            let ada = CounterClient::new(&*node.start().await).key("ada");
+            let call = async |at| {
+                sleep(ms(at * gap)).await;
+                (Instant::now(), ada.note().await.is_ok(), Instant::now())
+            };
+            let calls = join_all((0..(stall + 5000) / gap).map(call)).await;
+            let first = calls.iter().filter(|(_, is_ok, _)| *is_ok).map(|call| call.2).min();
+            assert!(first.unwrap() <= recovery + 2 * ms(load), "after a stall of {stall} ms");
+            assert!(calls.iter().all(|(sent, is_ok, _)| *is_ok || *sent < recovery));
+        });
+    }
+}
+
+#[test]
+fn hung_loader_is_restarted_after_the_activation_timeout() {
+    run(2, async |mut cluster, database| {
+        let node = database.start_with(&mut cluster, "a", |it| it.activation_timeout(SECOND)).await;
+        database.books().load_time = 1000 * SECOND;
+        let recover = async {
+            sleep(ms(1500)).await;
+            database.books().load_time = ms(0);
+        };
+        let ada = CounterClient::new(&node).key("ada");
+        assert_eq!(tokio::join!(ada.note().into_future(), recover).0, Ok(1));
+        assert_eq!(database.books().loads, 3);
+    });
+}
+
+#[test]
+fn loader_error_is_retryable_and_reaches_the_caller() {
+    run(3, async |mut cluster, database| {
+        let recovery = Instant::now() + 20 * SECOND;
+        let make = move |key: Key| {
+            let loaded = (Instant::now() >= recovery).then(|| database.load(key));
+            std::future::ready(loaded.ok_or("connection refused"))
+        };
+        let node = cluster.node("a").serve_fresh(move || Service::keyed(make.clone()));
+        let (node, shop) = (node.start().await, cluster.node("shop").start().await);
+        cluster.settle().await;
+        for caller in [&node, &shop] {
+            let error = CounterClient::new(caller).key("ada").note().await.unwrap_err();
+            assert!(matches!(error, CallError::NoProvider { .. }), "{error:?}");
+            assert_eq!(error.executed(), Executed::No);
+            assert!(error.to_string().contains("connection refused"), "{error}");
+        }
+        tokio::time::sleep_until(recovery).await;
+        assert_eq!(CounterClient::new(&shop).key("ada").note().await, Ok(1));
+    });
+}
+
+#[test]
+fn method_completes_when_its_caller_leaves() {
+    run(4, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        for (count, caller) in [(1, &shop), (2, &nodes[0])] {
+            let ada = CounterClient::new(caller).key("ada");
+            timeout(ms(300), ada.add(1000).into_future()).await.unwrap_err();
+            assert_eq!(ada.get().await, Ok(count));
+        }
+        let ada = CounterClient::new(&shop).key("ada");
+        ada.add(3000).cast().await.unwrap();
+        sleep(ms(100)).await;
+        cluster.kill(&shop);
+        assert_eq!(CounterClient::new(&nodes[0]).key("ada").get().await, Ok(3));
+        let books = database.books();
+        assert_eq!((books.saved["ada"], books.loads), (3, 1));
+    });
+}
+
+#[test]
+fn method_without_a_caller_stops_at_its_deadline() {
+    run(5, async |mut cluster, database| {
+        let ada = CounterClient::new(&*database.start(&mut cluster, "a").await).key("ada");
+        let began = Instant::now();
+        timeout(ms(300), ada.add(60_000).timeout(2 * SECOND).into_future()).await.unwrap_err();
+        assert_eq!(ada.get().await, Ok(0));
+        assert_eq!(began.elapsed().as_secs(), 2);
+    });
+}
+
+#[test]
+fn cancel_with_caller_stops_the_method_and_drops_the_actor() {
+    run(6, async |mut cluster, database| {
+        let node = database.start_with(&mut cluster, "a", Service::cancel_with_caller).await;
+        let ada = CounterClient::new(&node).key("ada");
+        timeout(ms(300), ada.add(1000).into_future()).await.unwrap_err();
+        assert_eq!(ada.get().await, Ok(0));
+        assert_eq!(database.books().loads, 2);
+    });
+}
+
+#[test]
+fn interrupted_shared_method_keeps_its_actor() {
+    for set in [|service| service, Service::cancel_with_caller] {
+        run(7, async |mut cluster, database| {
+            let node = database.start_with(&mut cluster, "a", set).await;
+            let shop = cluster.node("shop").start().await;
+            cluster.settle().await;
+            for (count, caller) in [(1, &shop), (2, &node)] {
+                let ada = CounterClient::new(caller).key("ada");
+                assert_eq!(ada.note().await, Ok(count));
+                timeout(ms(300), ada.name(1000).into_future()).await.unwrap_err();
+                ada.name(9000).timeout(2 * SECOND).await.unwrap_err();
+                assert_eq!(ada.get().await, Ok(count));
+            }
+        });
+    }
+}
