@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::cli;
-use crate::error::{CommandError, CommandResult, command_error};
+use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, join_limited};
 use crate::rows::{NodeRow, others};
 use crate::survey::{query_all, reports};
@@ -236,6 +236,6 @@ fn admin_error(error: CallError) -> CommandError {
         CallError::NoProvider(_) => CommandError::NotRun(format!(
             "the node is unreachable or runs an older release: {error}"
         )),
-        _ => command_error(error.widen()),
+        _ => request_error(&error),
     }
 }

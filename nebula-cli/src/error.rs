@@ -3,6 +3,9 @@
 use nebula::{CallError, Executed};
 use serde_json::value::RawValue;
 
+/// The clause in the library's timeout errors that refers to the Rust API.
+const TIMEOUT_ADVICE: &str = "; allow more time with `.timeout(..)`";
+
 /// The cause of a failed command.
 pub(crate) enum CommandError {
     /// The method returned an application error, or a check found a problem.
@@ -27,6 +30,13 @@ pub(crate) enum CommandError {
 pub(crate) type CommandResult = Result<(), CommandError>;
 
 impl CommandError {
+    fn from_executed(executed: Executed, text: String) -> Self {
+        match executed {
+            Executed::No => Self::NotRun(text),
+            Executed::Yes | Executed::Unknown => Self::MayHaveRun(text),
+        }
+    }
+
     pub(crate) fn status(&self) -> u8 {
         match self {
             Self::BrokenPipe => 0,
@@ -53,16 +63,22 @@ impl CommandError {
     }
 }
 
-/// Converts a call error into a command error.
+/// Converts the error of a call whose timeout the user sets with `--timeout`.
 pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
     if let CallError::App(own) = &error {
         return CommandError::Failed(format!("the method returned an error: {own}"));
     }
-    let text = error.to_string().replace("`.timeout(..)`", "`--timeout`");
-    match error.executed() {
-        Executed::No => CommandError::NotRun(text),
-        Executed::Yes | Executed::Unknown => CommandError::MayHaveRun(text),
-    }
+    CommandError::from_executed(error.executed(), with_timeout_option(&error.to_string()))
+}
+
+/// Converts the error of a request whose timeout the user cannot set.
+pub(crate) fn request_error(error: &CallError) -> CommandError {
+    CommandError::from_executed(error.executed(), error.to_string().replace(TIMEOUT_ADVICE, ""))
+}
+
+/// Replaces the library's advice on timeouts by advice for the command line.
+pub(crate) fn with_timeout_option(message: &str) -> String {
+    message.replace(TIMEOUT_ADVICE, "; allow more time with `--timeout`")
 }
 
 /// Describes a failed call whose timeout the user cannot set, without the library's advice.
@@ -70,5 +86,23 @@ pub(crate) fn without_advice(error: &CallError) -> String {
     match error {
         CallError::Deadline(_) => "the request timed out".to_owned(),
         error => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nebula::call::AttemptLog;
+
+    use super::*;
+
+    #[test]
+    fn timeout_option_is_advised_only_if_the_command_has_it() {
+        let timed_out = "the call timed out before it was sent, so the method did not run";
+        let request = request_error(&CallError::Deadline(AttemptLog::default()));
+        assert_eq!((request.status(), request.text()), (4, Some(timed_out)));
+
+        let call = command_error(CallError::Deadline(AttemptLog::default()));
+        let advised = format!("{timed_out}; allow more time with `--timeout`");
+        assert_eq!((call.status(), call.text()), (4, Some(advised.as_str())));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use nebula::{CallError, Node};
 use serde_json::json;
 
-use crate::error::{CommandError, CommandResult, command_error};
+use crate::error::{CommandError, CommandResult, request_error};
 use crate::output::{self, Output, age, count_of, join_limited};
 use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_metrics,
@@ -133,7 +133,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
         Err(error @ CallError::NoProvider(_)) => {
             return Err(not_served(node, service, &error).await);
         }
-        Err(error) => return Err(command_error(error.widen())),
+        Err(error) => return Err(request_error(&error)),
     };
     match output {
         Output::Json => output::json(&json!(description), output),

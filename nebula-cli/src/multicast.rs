@@ -15,7 +15,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::cli::{MulticastOptions, QuorumSize};
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, with_timeout_option};
 use crate::output::{self, Output, count_of, join_limited, natural_order};
 
 type Json = Box<RawValue>;
@@ -78,6 +78,10 @@ pub(crate) async fn call(
                 Err(QuorumError::NotReached(all) | QuorumError::Deadline(all)) => {
                     results.add_all(all).map(|()| Some(false))?
                 }
+                Err(QuorumError::Unreachable { workers, required }) => {
+                    let method = format!("{}.{}", why.service(), why.method());
+                    return not_run(&unreachable_quorum_text(&method, workers, required));
+                }
                 Err(error) => return not_run(&error),
             }
         }
@@ -93,6 +97,15 @@ pub(crate) async fn call(
     }
     results.print_groups()?;
     results.tally.result(is_reached)
+}
+
+/// Replaces the library's message, which refers to `.why()` of the Rust API.
+fn unreachable_quorum_text(method: &str, live: usize, required: usize) -> String {
+    format!(
+        "cannot reach a quorum of {required} with {}, so the method did not run; \
+         `nebula why {method}` shows why nodes are excluded",
+        count_of(live, "live node")
+    )
 }
 
 /// Prints results: one JSON line each as they arrive, or grouped at the end.
@@ -212,7 +225,7 @@ fn failure_text(node: &NodeRef, error: &CallError<Json>) -> String {
             Executed::Yes => format!("{}; the method ran", last.outcome),
             Executed::Unknown => format!("{}; the method may have run", last.outcome),
         },
-        (_, None) => error.to_string().replace(&node.to_string(), "the node"),
+        (_, None) => with_timeout_option(&error.to_string()).replace(&node.to_string(), "the node"),
     }
 }
 
@@ -249,5 +262,29 @@ impl Tally {
             Self { application_errors: 1.., .. } => Err(CommandError::Failed(text)),
             _ => Err(CommandError::NotRun(text)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nebula::NodeId;
+    use nebula::call::AttemptLog;
+
+    use super::*;
+
+    #[test]
+    fn unreachable_quorum_refers_to_the_why_command() {
+        assert_eq!(
+            unreachable_quorum_text("Admin.reload", 1, 3),
+            "cannot reach a quorum of 3 with 1 live node, so the method did not run; \
+             `nebula why Admin.reload` shows why nodes are excluded"
+        );
+    }
+
+    #[test]
+    fn timeout_before_sending_advises_the_timeout_option() {
+        let node = NodeRef { id: NodeId::from_bytes([1; 32]), name: "db-1".into() };
+        let text = failure_text(&node, &CallError::Deadline(AttemptLog::default()));
+        assert!(text.ends_with("; allow more time with `--timeout`"), "{text}");
     }
 }

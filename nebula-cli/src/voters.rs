@@ -1,16 +1,18 @@
 //! The `voters` and `locks` commands, which show and change the Raft voters and list their locks.
 
 use nebula::Node;
-use nebula_voter::{VoterError, Voters};
+use nebula_voter::{VoterError, VoterState, Voters};
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::cli::VotersCommand;
 use crate::doctor;
 use crate::doctor::voters::check_voters;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited, size};
-use crate::rows::{VoterRow, voter_rows};
-use crate::survey::{or_lost_voters, query_voters};
+use crate::rows::{VoterRow, incident_rows, voter_rows};
+use crate::survey::{or_lost_voters, query_all, query_voters, reports};
+use crate::why::REPORTS_TIMEOUT;
 
 const RECOVERY_WARNING: &str = "\
     Recovery releases all locks, and a periodic job may repeat its last run. The removed voters \
@@ -27,8 +29,17 @@ pub(crate) async fn voters(
         change(node, command).await?;
     }
     let (voters, locks) = query_voters(node).await;
-    let voters = or_lost_voters(voters, &node.cluster().history().await.departures);
-    let mut findings = check_voters(&voters, &locks);
+    let history = node.cluster().history().await;
+    let voters = or_lost_voters(voters, &history.departures);
+    // Only the nodes' reports show whether a copy of its key has displaced a missing voter.
+    let is_any_missing = voters.iter().any(|voter| voter.state == VoterState::Missing);
+    let responses = if is_any_missing && output == Output::Table {
+        timeout(REPORTS_TIMEOUT, query_all(node)).await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    let incidents = incident_rows(&reports(&responses), &history);
+    let mut findings = check_voters(&voters, &locks, &incidents);
     findings.retain(|finding| finding.remedy.is_some());
     match output {
         Output::Json => output::json(&json!(voters), output)?,

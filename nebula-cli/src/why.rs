@@ -20,7 +20,7 @@ const ELIGIBLE_LABEL: &str = "can be asked";
 /// How long an overload is still reported.
 const OVERLOAD_WINDOW: Duration = Duration::from_secs(5);
 /// Node reports that take longer are omitted.
-const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns an error if no node serves the method. The name may be a typo, so the error suggests
 /// alternatives.

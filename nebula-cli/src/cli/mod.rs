@@ -126,8 +126,12 @@ pub(crate) enum CliCommand {
     /// Each argument is parsed as JSON, or else taken as a string. A streaming response is printed
     /// as one line per item. The server must be built with the `json` Cargo feature.
     ///
-    /// On many nodes, equal results are grouped, and JSON has one line per node. The exit status is
-    /// 0 if all nodes succeeded, or the first or the quorum did, and 6 if only some did.
+    /// By default, the call goes to one eligible node: a node that serves the method and matches
+    /// `--on`. With `--all`, `--first`, `--quorum` or `--batch`, it goes to all eligible nodes. A
+    /// table then groups the nodes with equal results, and JSON output has one line per node.
+    ///
+    /// A call to many nodes exits with 0 if every node succeeded, or as many as `--first` or
+    /// `--quorum` requires. It exits with 6 if some nodes succeeded, but too few.
     Call(CallCommand),
     /// List event types, or follow the events of one type
     Events {
@@ -335,7 +339,10 @@ pub(crate) struct NodeSelection {
     /// Node name or id
     #[arg(add = Names::new(complete::nodes), required_unless_present = "on")]
     pub(crate) node: Option<String>,
-    /// Instead of one node, every node that matches this selector, such as `&rack-2`, one by one
+    /// Select all live nodes that match this selector, such as `&rack-2`, instead of naming a node
+    ///
+    /// The nodes are processed one at a time, and the command stops at the first failure. It then
+    /// exits with 6 if it has already changed other nodes.
     #[arg(long, value_name = "SELECTOR", conflicts_with = "node")]
     pub(crate) on: Option<nebula::Selector>,
 }
@@ -344,10 +351,10 @@ pub(crate) struct NodeSelection {
 pub(crate) struct DrainCommand {
     #[command(flatten)]
     pub(crate) nodes: NodeSelection,
-    /// Maximum time to wait for calls in flight, such as `90s` or `15m`
+    /// Maximum time to wait for the calls in flight on each node, such as `90s` or `15m`
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// Drain the node even if it is the only provider of a service
+    /// Drain even if that leaves a service without a provider
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -7,23 +7,28 @@ use clap::Args;
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Many nodes")]
 pub(crate) struct MulticastOptions {
-    /// Call every eligible node
+    /// Call all eligible nodes concurrently, and print the result of each
     #[arg(long, conflicts_with_all = ["key", "first", "quorum"])]
     all: bool,
-    /// Call every eligible node, and print the first success
+    /// Call all eligible nodes concurrently, and print only the first successful result
     #[arg(long, conflicts_with_all = ["key", "quorum", "batch"])]
     pub(crate) first: bool,
-    /// Call every eligible node, and wait for N successes, a `majority` or an `available-majority`
+    /// Call all eligible nodes concurrently, and succeed as soon as N of them have succeeded
+    ///
+    /// N is a number, `majority` (more than half of the known providers, including those that are
+    /// down) or `available-majority` (more than half of the live providers).
     #[arg(long, value_name = "N", value_parser = quorum, conflicts_with_all = ["key", "batch"])]
     pub(crate) quorum: Option<QuorumSize>,
-    /// Call every eligible node, at most N at a time, and stop at the first failure; `--timeout`
-    /// applies to each node
+    /// Call all eligible nodes, at most N at a time, as in a rolling update
+    ///
+    /// No further node is called once more than `--max-failures` nodes have failed. `--timeout`
+    /// applies to each node separately.
     #[arg(long, value_name = "N", value_parser = batch, conflicts_with = "key")]
     pub(crate) batch: Option<NonZeroUsize>,
-    /// Number of failed nodes that `--batch` tolerates
+    /// Number of nodes that may fail before `--batch` stops
     #[arg(long, value_name = "N", default_value_t = 0, requires = "batch")]
     pub(crate) max_failures: usize,
-    /// List the eligible nodes, and call none
+    /// List the eligible nodes without calling the method
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

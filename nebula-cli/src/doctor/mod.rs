@@ -79,24 +79,13 @@ pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
         setup::check_topology(survey),
         symptoms::check_stuck_calls(survey),
         warnings::check_warnings(survey),
-        check_voters(survey),
+        voters::check_voters(&survey.voters, &survey.locks, &survey.incidents),
         nodes::check_services(survey),
         calls::check_calls(survey),
     ];
     let mut findings = Vec::new();
     for same_check in checks.concat().chunk_by(|a, b| a.check == b.check) {
         findings.extend(shorten(same_check.to_vec()));
-    }
-    findings
-}
-
-/// A voter that another node's copy of its key has displaced is missing, but needs no restart.
-fn check_voters(survey: &Survey) -> Vec<Finding> {
-    let mut findings = voters::check_voters(&survey.voters, &survey.locks);
-    for voter in survey.voters.iter().filter(|it| warnings::is_displaced(survey, &it.name)) {
-        for finding in findings.iter_mut().filter(|finding| finding.text == voter.sentence()) {
-            finding.remedy = Some("stop the node that has a copy of its key".to_owned());
-        }
     }
     findings
 }

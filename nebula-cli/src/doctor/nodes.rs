@@ -35,14 +35,14 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
         }
     }
     let mut findings = Vec::from_iter(unresponsive.into_iter().map(|(host, (names, error))| {
-        let remedy = "check that machine: the process may be frozen, or the machine may be down or \
-            partitioned";
-        // Only nodes of that release share a sample without a version.
-        let is_alpha = |row: &NodeRow| row.metrics.as_ref().is_some_and(|it| it.version.is_empty());
-        let remedy = match live_nodes().any(|row| names.contains(&&row.name) && is_alpha(row)) {
-            true => "upgrade the nodes of 0.1.0-alpha, which never respond to the CLI",
-            false => remedy,
-        };
+        let mut remedy = "check that machine: the process may be frozen, or the machine may be \
+            down or partitioned"
+            .to_owned();
+        // A missing machine name only suggests an old release: the name is also unknown until the
+        // node's first sample arrives.
+        if live_nodes().any(|row| names.contains(&&row.name) && row.machine.is_none()) {
+            remedy += ". If the node runs 0.1.0-alpha, which never responds to the CLI, upgrade it";
+        }
         problem(
             "reach",
             format!("no response from {} on {host}: {error}", join_limited(&names, 8)),
@@ -83,8 +83,10 @@ pub(super) fn check_responses(survey: &Survey) -> Vec<Finding> {
 /// Reports lost nodes, grouped by machine, and drained nodes.
 pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     let mut missed = BTreeMap::<String, Vec<&Departure>>::new();
-    for gone in
-        survey.departures.iter().filter(|it| it.is_missed() && !is_displaced(survey, &it.name))
+    for gone in survey
+        .departures
+        .iter()
+        .filter(|it| it.is_missed() && !is_displaced(&survey.incidents, &it.name))
     {
         missed.entry(NodeRow::gone(gone).host()).or_default().push(gone);
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use nebula::diagnostics::ContractConflict;
 
 use super::finding::{Finding, notice, passed, problem};
+use super::warnings::warns_of_loopback;
 use crate::output::{age, join_limited};
 use crate::rows::NodeRow;
 use crate::survey::{ReportResponse, Survey, reports};
@@ -27,14 +28,18 @@ pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
 pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
     let live_nodes = survey.nodes.iter().filter(|node| node.is_live());
     let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
-    let (local, others): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
+    let (mut local, others): (Vec<_>, Vec<_>) = live_nodes.partition(is_local);
+    // The node's own warning has the more precise remedy.
+    local.retain(|node| !warns_of_loopback(&survey.incidents, &node.name));
     let ips = BTreeSet::from_iter(others.iter().filter_map(|node| Some(node.address?.ip())));
     if local.is_empty() || ips.len() < 2 {
         return Vec::new();
     }
     let names = join_limited(&Vec::from_iter(local.iter().map(|node| &node.name)), 8);
     let text = format!("other machines cannot reach the loopback address of {names}");
-    vec![notice("addresses", text, "set a listen address, such as `[::]:9443`")]
+    let remedy = "set `listen` to an address that other machines can dial, or listen on \
+        `[::]:9443` and set `advertise` to such an address";
+    vec![notice("addresses", text, remedy)]
 }
 
 /// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.

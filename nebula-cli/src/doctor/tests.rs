@@ -5,7 +5,7 @@ use nebula_voter::VoterState;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::rows::{ServiceRow, VoterRow};
+use crate::rows::{ClusterRole, ServiceRow, VoterRow};
 use crate::survey::ReportResponse;
 use crate::survey::samples::{departure, incident, response, seconds};
 
@@ -48,9 +48,11 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("not_admitted", (0, 0), Some("! refusals")),
         ("no_seed", (30, 1), Some("✗ seeds: no seed of a responds; X: why (started 30 s ago)")),
         ("no_seed", (3, 0), None),
+        ("no_seed", (30, 3), Some("! seeds")),
         ("no_seed", (60, 10), None),
         ("silent_seed", (30, 1), Some("! seeds")),
-        ("no_relay", (30, 1), Some("✗ relays")),
+        ("no_relay", (30, 1), Some("✗ relays…start a relay")),
+        ("no_relay", (30, 3), Some("! relays")),
         ("same_key", (5, 5), Some("✗ keys…unique key")),
         ("overloaded", (10, 1), Some("✗ overload…max_concurrent")),
         ("overloaded", (50, 1), Some("! overload")),
@@ -204,9 +206,82 @@ fn unavailable_voter_is_reported_with_a_remedy() {
 }
 
 #[test]
+fn alpha_release_is_suggested_only_for_a_node_without_a_machine_name() {
+    for (machine, is_suggested) in [(None, true), (Some("h1"), false)] {
+        let mut survey = survey(json!({}), Vec::new());
+        survey.nodes[0].machine = machine.map(str::to_owned);
+        survey.responses[0].report = Err("no answer".into());
+        assert_found(&survey, &["✗ reach: no response from a…frozen"]);
+        assert_eq!(found(&survey)[0].contains("0.1.0-alpha"), is_suggested);
+    }
+}
+
+#[test]
+fn loopback_address_gets_one_remedy() {
+    for (incidents, expected) in [
+        (json!([]), "! addresses: other machines cannot reach…set `listen`"),
+        (
+            json!([incident("loopback_address", "127.0.0.1", (60, 0))]),
+            "! addresses: a listens on all interfaces…set `advertise`",
+        ),
+    ] {
+        let mut survey = survey(json!({ "incidents": incidents }), Vec::new());
+        survey.nodes[0].address = Some(([127, 0, 0, 1], 9443).into());
+        survey.nodes.push(NodeRow::sample("c", 3));
+        assert_found(&survey, &[expected]);
+    }
+}
+
+#[test]
 fn seed_that_is_up_again_is_no_problem() {
-    let incidents = json!({ "incidents": [incident("no_seed", "10.0.0.2:9443", (30, 1))] });
-    assert_found(&survey(incidents, Vec::new()), &["! seeds"]);
+    for (seed, expected) in [
+        ("10.0.0.2:9443", "! seeds"),
+        ("10.0.0.2", "! seeds"),
+        ("h2:9443", "! seeds"),
+        ("H2.example", "! seeds"),
+        ("h2:9999", "✗ seeds"),
+        ("h22:9443", "✗ seeds"),
+    ] {
+        let incidents = json!({ "incidents": [incident("no_seed", seed, (30, 1))] });
+        assert_found(&survey(incidents, Vec::new()), &[expected]);
+    }
+}
+
+#[test]
+fn unresolvable_seed_is_a_problem_unless_its_node_has_departed() {
+    let mut unresolved = incident("no_seed", "h2:9443", (30, 1));
+    unresolved["detail"] = json!("cannot resolve the host name: not found");
+    let fields = json!({ "incidents": [unresolved] });
+    assert_found(&survey(fields.clone(), Vec::new()), &["✗ seeds"]);
+    let left = departure("c", json!({ "has_left": true }));
+    assert_found(&survey(fields, vec![left]), &["! seeds"]);
+}
+
+#[test]
+fn unreachable_relay_is_a_problem_unless_it_has_just_started() {
+    for (uptime, expected) in [(5, "! relays"), (600, "✗ relays…a relay is running")] {
+        let incidents = json!({ "incidents": [incident("no_relay", "", (30, 1))] });
+        let mut survey = survey(incidents, Vec::new());
+        survey.nodes[1].roles.push(ClusterRole::Relay);
+        survey.nodes[1].metrics.get_or_insert_default().uptime_seconds = uptime;
+        assert_found(&survey, &[expected]);
+    }
+}
+
+#[test]
+fn displaced_voter_is_not_told_to_restart() {
+    use VoterState::{Follows, Leads, Missing, NoLeader};
+    // With and without a majority.
+    for states in [[Leads, Follows, Missing], [NoLeader, Missing, Missing]] {
+        let mut same_key = incident("same_key", "X", (5, 5));
+        same_key["detail"] = json!("v3");
+        let mut survey = survey(json!({ "incidents": [same_key] }), Vec::new());
+        let voter = |(at, state)| VoterRow { state, ..VoterRow::missing(&format!("v{at}")) };
+        survey.voters = (1..).zip(states).map(voter).collect();
+        assert_found(&survey, &["✗ keys", "✗ voters…v3 is missing…a copy of the node key of v3"]);
+        let advice = found(&survey).remove(1);
+        assert!(!advice.contains("restart") && !advice.contains("recover"), "{advice}");
+    }
 }
 
 #[test]

@@ -3,15 +3,21 @@
 use nebula_voter::VoterState;
 
 use super::finding::{Finding, notice, passed, problem};
-use crate::output::size;
-use crate::rows::VoterRow;
+use super::warnings::is_displaced;
+use crate::output::{join_limited, size};
+use crate::rows::{IncidentRow, VoterRow};
 
 /// A voter needs free space of twice the size of its file, which can reach a megabyte.
 const MIN_FREE_BYTES: u64 = 2 << 20;
 const LOW_FREE_BYTES: u64 = 64 << 20;
 
-/// `locks` is the voters' response to a request to list the locks.
-pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) -> Vec<Finding> {
+/// `locks` is the voters' response to a request to list the locks. `incidents` reveal the voters
+/// that a node with the same key has displaced.
+pub(crate) fn check_voters<T>(
+    voters: &[VoterRow],
+    locks: &Result<T, String>,
+    incidents: &[IncidentRow],
+) -> Vec<Finding> {
     if voters.is_empty() {
         return Vec::new();
     }
@@ -35,11 +41,26 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
             _ => true,
         }
     };
-    let mut findings: Vec<_> =
-        voters.iter().filter(has_own_remedy).filter_map(|it| check_voter(it, voters)).collect();
+    let absent =
+        voters.iter().filter(|it| matches!(it.state, VoterState::Missing | VoterState::Silent));
+    let displaced: Vec<&str> =
+        absent.map(|it| it.name.as_str()).filter(|name| is_displaced(incidents, name)).collect();
+    let mut findings: Vec<_> = voters
+        .iter()
+        .filter(has_own_remedy)
+        .filter_map(|it| check_voter(it, voters, &displaced))
+        .collect();
     let voting = voters.iter().filter(|voter| voter.state.votes()).count();
     let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
     findings.push(match (lacking_majority, locks) {
+        (Some(reason), _) if !displaced.is_empty() => problem(
+            "voters",
+            format!("{none}: {reason}"),
+            format!(
+                "{}. Then check whether a voter is still missing",
+                displaced_remedy(&displaced)
+            ),
+        ),
         (Some(reason), _) if voting == 0 => problem(
             "voters",
             format!("{none}: {reason}"),
@@ -69,9 +90,17 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
     findings
 }
 
-fn check_voter(voter: &VoterRow, all: &[VoterRow]) -> Option<Finding> {
+/// A displaced voter is still running, so a restart would not help.
+fn displaced_remedy(names: &[&str]) -> String {
+    format!("stop each node that has a copy of the node key of {}", join_limited(names, 8))
+}
+
+fn check_voter(voter: &VoterRow, all: &[VoterRow], displaced: &[&str]) -> Option<Finding> {
     let (name, text) = (&voter.name, voter.sentence());
     let remedy = match voter.state {
+        VoterState::Missing | VoterState::Silent if displaced.contains(&name.as_str()) => {
+            displaced_remedy(&[name.as_str()])
+        }
         VoterState::Missing => format!(
             "restart it with its data directory. If the directory is lost, start an empty \
              voter on a node NEW and run `nebula voters replace {name} NEW`"

@@ -1,20 +1,29 @@
 //! Checks the warnings that nodes report about themselves.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
+use macula::DEFAULT_PORT;
 use nebula::diagnostics::IncidentKind;
 
 use super::finding::{Finding, notice, passed};
 use crate::output::{age, join_limited};
-use crate::rows::{IncidentRow, MemberState, NodeRow};
+use crate::rows::{IncidentRow, MemberState};
 use crate::survey::{Survey, reports};
 
 pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
     need one to connect to each other";
+const UNREACHABLE_RELAY_REMEDY: &str = "a relay is running: check that those nodes can reach its \
+    address, and that its port is open";
 const SECRET_REMEDY: &str = "give that node the realm and secret of this cluster, or stop it";
 
 /// Seconds without an occurrence after which an ongoing incident counts as over.
 const ONGOING_SECONDS: u64 = 5;
+/// A node records unresponsive seeds and relays every second, so an older record means that the
+/// node has reconnected.
+const UNRESPONSIVE_SECONDS: u64 = 1;
+/// Nodes retry their relays every 15 s, so they may not yet have found a relay of this age.
+const RELAY_STARTUP_SECONDS: u64 = 20;
 /// Seconds for which a warning is still shown after it is over.
 const RETENTION_SECONDS: u64 = 300;
 
@@ -46,9 +55,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "if this persists, check what connects from that address, and the load on both \
              machines",
         ),
-        IncidentKind::NoSeed => ("seeds", Some(ONGOING_SECONDS), ONGOING_SECONDS, correct_seed),
+        IncidentKind::NoSeed => {
+            ("seeds", Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, correct_seed)
+        }
         IncidentKind::SilentSeed => ("seeds", None, ONGOING_SECONDS, correct_seed),
-        IncidentKind::NoRelay => ("relays", Some(ONGOING_SECONDS), ONGOING_SECONDS, RELAY_REMEDY),
+        IncidentKind::NoRelay => {
+            ("relays", Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
+        }
         IncidentKind::SameKey => (
             "keys",
             Some(SAME_KEY_SECONDS),
@@ -130,36 +143,79 @@ pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Whether a node of this name runs, but another node with the same key has taken its place.
-pub(super) fn is_displaced(survey: &Survey, name: &str) -> bool {
-    let mut incidents = survey.incidents.iter().filter(|it| it.kind == IncidentKind::SameKey);
+pub(super) fn is_displaced(incidents: &[IncidentRow], name: &str) -> bool {
+    let mut incidents = incidents.iter().filter(|it| it.kind == IncidentKind::SameKey);
     incidents.any(|it| it.detail == name && it.last_ms / 1000 <= SAME_KEY_SECONDS)
+}
+
+/// Whether the node itself warns that it listens on all interfaces but advertises loopback.
+pub(super) fn warns_of_loopback(incidents: &[IncidentRow], name: &str) -> bool {
+    incidents.iter().any(|it| {
+        it.kind == IncidentKind::LoopbackAddress
+            && it.last_ms / 1000 <= ONGOING_SECONDS
+            && it.nodes.iter().any(|node| node == name)
+    })
+}
+
+/// Whether `seed` refers to the node at `address` on `machine`. A host name is compared with the
+/// machine name instead of being resolved, because DNS may differ between the CLI and the node.
+fn is_seed_of(seed: &str, address: Option<SocketAddr>, machine: &str) -> bool {
+    let Some(address) = address else { return false };
+    if seed == address.to_string() {
+        return true;
+    }
+    let (host, port) = match seed.split_once(':') {
+        Some((host, port)) => (host, port.parse::<u16>().ok()),
+        None => (seed, Some(DEFAULT_PORT)),
+    };
+    let (host, machine) = (host.to_ascii_lowercase(), machine.to_ascii_lowercase());
+    // Either name may be fully qualified.
+    let is_same_host = host == machine
+        || host.starts_with(&format!("{machine}."))
+        || machine.starts_with(&format!("{host}."));
+    port == Some(address.port()) && (is_same_host || host == address.ip().to_string())
 }
 
 fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let (first, last) = (incident.first_ms / 1000, incident.last_ms / 1000);
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
-    // After an outage, a node retries its seeds only when its backoff has passed.
-    let is_seed =
-        |node: &NodeRow| node.address.is_some_and(|it| it.to_string() == incident.subject);
-    let is_seed_up = survey.nodes.iter().any(|it| it.state == MemberState::Up && is_seed(it));
+    let up_nodes = || survey.nodes.iter().filter(|node| node.state == MemberState::Up);
+    let relays = || up_nodes().filter(|node| node.is_relay());
     let is_excused = match incident.kind {
         // Shedding load during a burst is expected.
         IncidentKind::Overloaded => {
             let lasted = first.saturating_sub(last);
             lasted < 2 || incident.count < lasted / 4
         }
-        IncidentKind::NoSeed if is_seed_up => true,
-        // The seed's node is already listed as lost or left.
-        IncidentKind::NoSeed => survey.departures.iter().any(|gone| {
-            !gone.is_forgotten && gone.addr.is_some_and(|addr| addr.to_string() == incident.subject)
-        }),
+        IncidentKind::NoSeed => {
+            let seed = &incident.subject;
+            // After an outage, a node retries its seeds only when its backoff has passed. A name
+            // that does not resolve is a problem even while the seed's node is up.
+            let is_up = !incident.detail.starts_with("cannot resolve")
+                && up_nodes().any(|node| {
+                    is_seed_of(seed, node.address, node.machine.as_deref().unwrap_or_default())
+                });
+            // The seed's node is already listed as lost or left.
+            let is_gone = survey
+                .departures
+                .iter()
+                .any(|gone| !gone.is_forgotten && is_seed_of(seed, gone.addr, &gone.machine));
+            is_up || is_gone
+        }
+        IncidentKind::NoRelay => relays()
+            .filter_map(|relay| relay.metrics.as_ref())
+            .any(|metrics| metrics.uptime_seconds <= RELAY_STARTUP_SECONDS),
         _ => false,
     };
     let when = match last <= ONGOING_SECONDS && first > last {
         true => format!("started {} ago", age(first)),
         false => format!("{} ago", age(last)),
     };
-    let finding = notice(rule.check, format!("{} ({when})", incident.text), rule.remedy);
+    let remedy = match incident.kind {
+        IncidentKind::NoRelay if relays().next().is_some() => UNREACHABLE_RELAY_REMEDY,
+        _ => rule.remedy,
+    };
+    let finding = notice(rule.check, format!("{} ({when})", incident.text), remedy);
     let is_problem = !is_excused && rule.problem_for.is_some_and(|seconds| last <= seconds);
     Some(Finding { is_problem, ..finding })
 }

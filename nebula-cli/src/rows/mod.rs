@@ -16,7 +16,7 @@ pub(crate) use self::calls::{failure_rows, method_rows, running_rows};
 pub(crate) use self::edges::{Edge, edges, graph_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
-pub(crate) use self::nodes::NodeMetrics;
+pub(crate) use self::nodes::{ClusterRole, NodeMetrics};
 pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_metrics};
 pub(crate) use self::objects::{ActorRow, actor_rows, sort_actors};
 pub(crate) use self::services::{

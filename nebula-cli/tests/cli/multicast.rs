@@ -71,7 +71,7 @@ async fn call_groups_results_and_its_exit_status_tells_all_some_and_none_apart()
         ("Admin.hang --all --timeout 100ms --table", 5, "4 nodes: ", 0),
         ("Admin.reload 1 --all", 4, r#""executed":"no""#, 0),
         ("Admin.reload --quorum majority", 0, r#""ok":true"#, 4),
-        ("Admin.reload --quorum 5", 4, "quorum of 5", 0),
+        ("Admin.reload --quorum 5", 4, "`nebula why Admin.reload` shows", 0),
         ("Admin.reload --batch 1 --table", 6, "2 nodes: not called\n  app-3, app-4", 2),
         ("Admin.reload --batch 2 --max-failures 1", 6, "3 of 4 nodes succeeded", 4),
         ("Admin.reload --batch 2 --dry-run --table", 0, "4 nodes in this order, 2 at a time", 0),
