@@ -218,7 +218,9 @@ impl MethodStatistics {
         message: &mut dyn FnMut() -> String,
     ) {
         let (node, name) = target.unzip();
-        if node == Some(self.shared.own_id) {
+        // As for remote callers, an early cancellation is not a failure of the method.
+        let is_cancelled = calls.ending == CallEnding::Unanswered(FailureCause::Cancelled);
+        if node == Some(self.shared.own_id) && !is_cancelled {
             calls.add_to(&mut state.unflushed.local);
         }
         let [succeeded, errors, failed] = &mut state.unflushed.outcomes;

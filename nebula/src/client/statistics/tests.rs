@@ -77,3 +77,16 @@ fn local_calls_are_counted_exactly_although_few_are_sampled() {
     }
     assert_eq!(all.report(now).1[0].calls, 1065);
 }
+
+#[test]
+fn cancelled_local_call_is_not_a_failure_of_the_method() {
+    let (all, now) = (statistics(), Instant::now());
+    let method = all.get(("Users", "find"), true).unwrap();
+    for cause in [FailureCause::Cancelled, FailureCause::Timeout] {
+        // Node 255 is the local node.
+        record(&method, 255, CallEnding::Unanswered(cause), SECOND, now);
+    }
+    let mut flushed = FlushedCalls::default();
+    all.flush(now, |_, calls| flushed = calls);
+    assert_eq!((flushed.local.ended, flushed.local.failed, flushed.outcomes), (1, 1, [0; 3]));
+}
