@@ -8,7 +8,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::request::Parts;
 use axum::http::{Method, Request};
 use bytes::Bytes;
-use macula::rpc::admission::Gate;
+use macula::rpc::admission::{Gate, PRIORITY_HEADER};
 use macula::rpc::{Handler, HandlerError, HandlerFuture, Method as RpcMethod, Service};
 use nebula::prelude::*;
 use nebula::testing::Cluster;
@@ -306,6 +306,31 @@ async fn token_of_8_kib_reaches_the_method() {
             let token = "j".repeat(length);
             let found = ask(&app, post("/Values/headers", &[("authorization", &token)], "")).await;
             assert_eq!((found.0, found.1.contains(&token)), (status, status == 200), "{length}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_caller_hook_can_set_the_priority() {
+    let mut cluster = Cluster::new(7);
+    let server = cluster.node("server").serve(Echo).start().await;
+    let gateway = cluster.node("gateway").start().await;
+    cluster.settle().await;
+    let demote = async |_: Parts| {
+        let mut headers = Headers::new();
+        headers.insert(PRIORITY_HEADER, "low").map_err(|_| Status::bad_request("too long"))?;
+        Ok(headers)
+    };
+    for node in [&server, &gateway] {
+        let exposed = || Gateway::new(node).expose("Values", METHODS);
+        for (app, expected) in
+            [(exposed().router(), None), (exposed().caller(demote).router(), Some("low"))]
+        {
+            let request = post("/Values/headers", &[(PRIORITY_HEADER, "high")], "");
+            let (status, body) = ask(&app, request).await;
+            assert_eq!(status, 200, "{body}");
+            let headers: BTreeMap<String, String> = serde_json::from_str(&body).unwrap();
+            assert_eq!(headers.get(PRIORITY_HEADER).map(String::as_str), expected);
         }
     }
 }
