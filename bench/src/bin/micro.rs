@@ -34,7 +34,12 @@ async fn main() -> Result<(), Failure> {
     let read = best(1_000_000, || {
         black_box(node.nodes());
     });
-    println!("| snapshot read, `node.nodes()` | {read:?} | 0 | ≤ 25 ns |");
+    let allocated = allocations(async |n| {
+        black_box(node.nodes());
+        n
+    })
+    .await;
+    println!("| snapshot read, `node.nodes()` | {read:?} | {allocated} | ≤ 25 ns |");
 
     let boxed: Box<dyn Fn(u64) -> Boxed> =
         Box::new(|after| Box::pin(async move { Incrementer.next(after).await }));
