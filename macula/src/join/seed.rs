@@ -37,12 +37,12 @@ pub(crate) struct Seed {
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum SeedLocation {
     Address(SocketAddr),
-    /// The addresses of a host.
+    /// A lookup of the host's A and AAAA records.
     Host {
         host: String,
         port: u16,
     },
-    /// The service `_<service>._udp.<host>` in DNS, else the addresses of the host.
+    /// A DNS SRV lookup of `_<service>._udp.<host>`, falling back to the host's A and AAAA records.
     Service {
         service: String,
         host: String,

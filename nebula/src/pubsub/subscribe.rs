@@ -140,9 +140,12 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         })
     }
 
-    /// Sets the buffer capacity in events. The default is 1024, and the buffer never exceeds 4 MiB.
-    /// On overflow the oldest events are dropped, and the subscription yields a
-    /// [`Missed`](super::Missed).
+    /// Sets the buffer capacity in events. The default is 1024, and 0 is treated as 1.
+    ///
+    /// The buffer is also limited to 4 MiB of encoded events, but the newest event always fits. On
+    /// overflow the oldest events are dropped, and the subscription yields a
+    /// [`Missed`](super::Missed). A [`lossless`](Self::lossless) subscription applies backpressure
+    /// at these limits instead, so events that are already in flight may exceed them.
     pub fn buffer(mut self, events: usize) -> Self {
         self.buffer = events;
         self

@@ -206,8 +206,7 @@ pub enum MissedReason {
     SlowConnection,
     /// The two nodes could not reach each other for some time.
     Disconnected,
-    /// The event cannot be decoded on this node, because its type changed in a way that serde does
-    /// not allow.
+    /// The event cannot be deserialized on this node, because of an incompatible schema change.
     Unreadable,
     /// The publisher evicted retained events because it has published too many keys. Reported to a
     /// new subscription to events with `keep_last`.

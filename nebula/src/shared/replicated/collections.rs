@@ -57,11 +57,12 @@ impl<K: Wire, V: Wire> Map<K, V> {
         self.object.put(key.with_key(Encoded::key)?, Encoded::value(&value)?)
     }
 
-    /// Removes a key, if present.
+    /// Removes a key, if present. A concurrent insert on another node wins over the removal.
     ///
     /// # Errors
     ///
-    /// The node has stopped.
+    /// Fails if the key cannot be encoded or exceeds 1 KiB, or the node has stopped. On error, the
+    /// map is unchanged.
     pub fn remove(&self, key: impl IntoKey<K>) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.object.remove(key.with_key(Encoded::key)?)
     }
@@ -177,7 +178,8 @@ impl<T: Wire> Set<T> {
     ///
     /// # Errors
     ///
-    /// The node has stopped.
+    /// Fails if the value cannot be encoded or exceeds 1 KiB, or the node has stopped. On error,
+    /// the set is unchanged.
     pub fn remove(&self, value: impl IntoKey<T>) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.object.remove(value.with_key(Encoded::key)?)
     }

@@ -1,9 +1,9 @@
 //! Load at twice the servers' capacity, then at four fifths of it: the servers must recover when
 //! the load drops.
 //!
-//! The queue is either shorter or longer than the callers' timeout. A long queue would admit calls
-//! so late that they time out while running. Calls that cannot finish in time are therefore shed
-//! instead of queued, and throughput is as high as with a short queue.
+//! The scenarios cover a maximum queueing delay below and above the callers' timeout. With a deep
+//! queue, calls would start so late that they miss their deadlines while running. Deadline-aware
+//! load shedding rejects those calls instead, so goodput is as high as with a shallow queue.
 
 use crate::client::sim::call::{CallMode, Plan};
 use crate::client::sim::cluster::Cluster;
