@@ -2,7 +2,7 @@
 
 #![cfg(unix)]
 
-mod carts;
+mod auction;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream, UdpSocket};
