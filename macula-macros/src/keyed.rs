@@ -109,7 +109,7 @@ pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
     };
     Some(quote! {
         /// Runs for up to 5 s before the actor is deactivated, after its last call. It does not run after a
-        /// crash, a lost lock or an aborted call. By default it does nothing.
+        /// crash, a lost lock, `Key::discard`, or an interrupted `&mut self` method or timer. By default it does nothing.
         fn on_leave #signature {
             let _ = reason;
             #body
