@@ -314,8 +314,9 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     ///
     /// The call continues in the background until its timeout, and fails over like any other call
     /// if a node cannot accept it. A cast made by a handler inherits the handler's deadline, but is
-    /// not cancelled when the handler exits. [`Node::shutdown`](crate::Node::shutdown) waits for it
-    /// during the grace period. The result is dropped, and counted by
+    /// not cancelled when the handler exits. A cast to an [actor](crate::keyed) inherits no
+    /// deadline. [`Node::shutdown`](crate::Node::shutdown) waits for casts during the grace
+    /// period. The result is dropped, and counted by
     /// [`Node::cast_counts`](crate::Node::cast_counts).
     ///
     /// `Ok(())` guarantees only dispatch: the call may still be lost, be rejected or time out, and

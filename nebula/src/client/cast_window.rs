@@ -1,4 +1,4 @@
-//! Backpressure for casts: limits the casts in flight to one method, or to one actor.
+//! Backpressure for casts: limits the casts in flight to one service, or to one actor.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -29,7 +29,8 @@ const MAX_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;
 /// handler; the remaining time that they see is the caller's.
 ///
 /// In a [keyed](crate::keyed) service, the timer starts when the method does, so the wait for the
-/// actor is not included. The limit no longer applies once a method has started to stream.
+/// actor is not included, except for streaming methods. The limit no longer applies once a method
+/// has started to stream.
 ///
 /// Its configuration section, [`TimeoutConfig`], is `[plugins.timeout]`. A change applies to calls
 /// that start after it.

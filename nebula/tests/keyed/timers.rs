@@ -153,3 +153,14 @@ fn timers_continue_after_planned_moves_only_with_reactivation() {
         });
     }
 }
+
+#[test]
+fn late_timer_does_not_restart_the_idle_timeout() {
+    run(6, async |mut cluster, _| {
+        let set: fn(Service) -> Service = |service| service.idle_after(ms(1200));
+        let node = start(&mut cluster, "a", &Ticks::default(), set).await;
+        ClockClient::new(&node).key("ada").hold(0).await.unwrap();
+        sleep(ms(1900)).await;
+        assert!(cluster.nodes_with_object("Clock", "ada").is_empty());
+    });
+}

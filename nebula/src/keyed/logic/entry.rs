@@ -23,8 +23,8 @@ pub(crate) struct Entry<N: Member, O, W> {
     pub(super) leaving: Option<LeaveReason>,
     /// A call or another node is waiting for the deactivation.
     pub(super) is_wanted: bool,
-    /// The end of the last call, if only timers have run since. Timers do not keep an actor alive.
-    pub(super) uncalled_since: Option<Duration>,
+    /// Whether the entry is in the table's idle list. It stays there while only timers run.
+    pub(super) is_idle: bool,
     pub(super) used: Duration,
     /// Call counts for the statistics window that contains `used`, and for the previous window.
     calls: [u32; 2],
@@ -41,7 +41,7 @@ impl<N: Member, O, W> Entry<N, O, W> {
             mailbox: None,
             leaving: None,
             is_wanted: false,
-            uncalled_since: None,
+            is_idle: false,
             used: now,
             calls: [1, 0],
         }
@@ -77,8 +77,5 @@ impl<N: Member, O, W> Entry<N, O, W> {
     pub(super) fn touch(&mut self, now: Duration, calls: u32) {
         let [present, last] = self.calls_at(now);
         (self.calls, self.used) = ([present.saturating_add(calls), last], now);
-        if calls > 0 {
-            self.uncalled_since = None;
-        }
     }
 }

@@ -113,7 +113,7 @@ pub(crate) struct Table<N: Member, O, W> {
     ids: KeyIndex,
     pub(super) slots: Vec<Option<Entry<N, O, W>>>,
     vacant: Vec<u32>,
-    /// The idle actors, least recently used first.
+    /// The actors without a running or queued call, least recently used first.
     idle: LinkedHashSet<u32>,
     /// The number of entries with `leaving`.
     leaving: usize,
@@ -201,22 +201,14 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let arrival = self.join(id, waiter);
         if let (Arrival::Turn(..) | Arrival::Queued, Some(entry)) = (&arrival, self.entry(id)) {
             entry.touch(now, 1);
+            self.set_idle(id, false);
         }
         arrival
     }
 
     /// Like [`arrive`](Self::arrive), but neither activates an actor nor keeps it alive.
     pub(crate) fn arrive_for_timer(&mut self, key: &str, waiter: W) -> Arrival<O> {
-        let (now, limit) = (self.now, self.settings.idle_after.saturating_add(TICK));
-        let id = self.find(key).filter(|_| self.serves());
-        let Some((id, entry)) = id.and_then(|id| Some((id, self.entry(id)?))) else {
-            return Arrival::NotServing;
-        };
-        if entry.object.is_some()
-            && now.saturating_sub(*entry.uncalled_since.get_or_insert(entry.used)) >= limit
-        {
-            self.end(id, LeaveReason::Idle);
-        }
+        let Some(id) = self.find(key).filter(|_| self.serves()) else { return Arrival::NotServing };
         match self.entry(id).is_some_and(|entry| entry.leaving.is_none()) {
             true => self.join(id, || waiter),
             false => Arrival::Moving,
@@ -240,7 +232,6 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if leaving.is_none()
             && let Some(object) = entry.object.take()
         {
-            self.idle.remove(&id);
             self.note_busy(id);
             return Arrival::Turn(id, Some(object));
         }
@@ -256,6 +247,17 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         Arrival::Queued
     }
 
+    /// Adds the entry to the end of the idle list unless it is in that list, or removes it.
+    #[inline]
+    fn set_idle(&mut self, id: u32, is_idle: bool) {
+        if self.entry(id).is_some_and(|it| std::mem::replace(&mut it.is_idle, is_idle) != is_idle) {
+            match is_idle {
+                true => self.idle.insert(id),
+                false => self.idle.remove(&id),
+            };
+        }
+    }
+
     fn note_busy(&mut self, id: u32) {
         if self.settings.is_exclusive {
             self.busy.insert(id, self.now);
@@ -268,7 +270,9 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         let now = self.now;
         self.busy.remove(&id);
         let entry = self.entry(id)?;
-        entry.touch(now, 0);
+        if !entry.is_idle {
+            entry.touch(now, 0);
+        }
         if object.is_some() && entry.leaving.is_some() {
             entry.object = object;
             match entry.is_wanted {
@@ -279,6 +283,10 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
         match (entry.mailbox.as_mut().and_then(|mailbox| mailbox.pop()), object) {
             (Some(waiter), Some(object)) => {
+                let mut queued = entry.mailbox.iter().flat_map(|mailbox| mailbox.waiters());
+                if waiter.demand().is_none() && queued.all(|timer| timer.demand().is_none()) {
+                    self.set_idle(id, true);
+                }
                 self.note_busy(id);
                 Some((waiter, Some(object)))
             }
@@ -289,7 +297,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             }
             (None, Some(object)) => {
                 (entry.object, entry.mailbox) = (Some(object), None);
-                self.idle.insert(id);
+                self.set_idle(id, true);
                 None
             }
             (None, None) => {
@@ -302,18 +310,18 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     /// Deactivates an actor after its current call.
     pub(crate) fn end(&mut self, id: u32, reason: LeaveReason) {
         let Some(entry) = self.entry(id) else { return };
-        let (earlier, is_idle) = (entry.leaving, entry.object.is_some());
+        let (earlier, is_free) = (entry.leaving, entry.object.is_some());
         entry.leaving = earlier.filter(|earlier| earlier.gives_up_key()).or(Some(reason));
         if reason.gives_up_key() {
             entry.mailbox = None;
         }
         if earlier.is_none() {
             self.leaving += 1;
-            if is_idle {
-                self.idle.remove(&id);
+            if is_free {
                 self.endings.push_back(id);
             }
         }
+        self.set_idle(id, false);
     }
 
     /// Deactivates an actor that another node is waiting for, ahead of other pending deactivations.
@@ -404,6 +412,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     fn remove(&mut self, id: u32) {
+        self.set_idle(id, false);
         let Some(entry) = self.slots.get_mut(id as usize).and_then(Option::take) else { return };
         self.ids.remove(&entry.key);
         self.vacant.push(id);

@@ -2,8 +2,8 @@
 //!
 //! Each node runs the real actor table. The directory propagates a change to each node and caller
 //! after a random delay, and the first connection between two nodes takes up to 0.7 s. The database
-//! uses optimistic concurrency control, as in the `carts` example: it rejects a write that does not
-//! follow the saved version, so versions never regress. The simulation counts how often a key's
+//! uses optimistic concurrency control, as in the `auction` example: it rejects a write that does
+//! not follow the saved version, so versions never regress. The simulation counts how often a key's
 //! actor code starts on one node while it is running on another.
 
 mod callers;
