@@ -2,7 +2,6 @@
 
 use futures_util::future::join_all;
 use nebula::keyed::Key;
-use nebula::prelude::*;
 use nebula::testing::ms;
 use nebula::{CallError, Executed, Service};
 use tokio::time::{Instant, sleep, timeout};

@@ -317,9 +317,9 @@ fn service_does_not_start_with_invalid_settings() {
         let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
         let not_keyed = shop.serve(Service::new(Plain).exclusive()).await.unwrap_err();
         assert!(matches!(not_keyed, ServiceError::NotKeyed("exclusive")), "{not_keyed}");
-        let mixed = shop.serve(database.service("shop").exclusive()).await.unwrap_err();
+        let mixed = shop.serve(database.service().exclusive()).await.unwrap_err();
         assert!(mixed.to_string().contains("stop the service on all nodes first"), "{mixed}");
-        let long = shop.serve(database.service("shop").name("n".repeat(117))).await.unwrap_err();
+        let long = shop.serve(database.service().name("n".repeat(117))).await.unwrap_err();
         assert!(long.to_string().contains("at most 116 bytes"), "{long}");
     });
 }

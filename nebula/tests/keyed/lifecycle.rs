@@ -103,7 +103,7 @@ fn check(name: &str, add_plugin: AddPlugin, operation: Operation, moves: bool) {
         };
         check_names().await;
         let (ada, first) = (counters.key("ada"), home(&cluster, "ada"));
-        let add = async |at| {
+        let add = async |at: u64| {
             sleep(ms(at * 50)).await;
             ada.add(100).await.unwrap_or_else(|error| panic!("{case}: {error:#}"))
         };

@@ -77,7 +77,9 @@ trait Printer {
     async fn print(&mut self, millis: u64);
 }
 
-impl Printer for String {
+struct Laser;
+
+impl Printer for Laser {
     async fn print(&mut self, millis: u64) {
         sleep(ms(millis)).await;
     }
@@ -86,7 +88,7 @@ impl Printer for String {
 #[test]
 fn calls_in_a_mailbox_hold_no_slot_and_running_calls_do() {
     run(2, async |mut cluster, _| {
-        let printers = || Service::keyed(|key: String| async { Ok::<_, String>(key) });
+        let printers = || Service::keyed(|_: String| async { Ok::<_, String>(Laser) });
         let node = cluster.node("a").serve_fresh(printers).start().await;
         let shop = cluster.node("shop").start().await;
         cluster.settle().await;

@@ -63,6 +63,12 @@ impl<T> FairQueue<T> {
         self.entries.first_key_value().map(|(_, (_, value))| value)
     }
 
+    /// Whether the oldest entry has a rival that should be evicted before it.
+    pub(super) fn oldest_has_rival(&self) -> bool {
+        let flow = self.entries.first_key_value().and_then(|(_, (flow, _))| *flow);
+        flow.is_some_and(|flow| self.victims(flow, 1, Rivals::Any).is_some())
+    }
+
     pub(super) fn pop_oldest(&mut self) -> Option<T> {
         self.remove(*self.entries.first_key_value()?.0)
     }

@@ -16,12 +16,15 @@ use crate::rpc::CallControl;
 use crate::sync::Mutex;
 
 type Decision = Result<Observation, Duration>;
+/// Sends a queued call its decision. It is type-erased because every client refers to a gate: a
+/// sender's type would make users' `Send` checks so deep that they overflow the recursion limit.
+type Waiter = Box<dyn FnOnce(Decision) + Send>;
 
 /// The limiters of the methods that share a gate.
 pub(super) struct MethodLimits {
     origin: Instant,
     max_queued: usize,
-    limiters: Mutex<BTreeMap<u64, Limiter<oneshot::Sender<Decision>>>>,
+    limiters: Mutex<BTreeMap<u64, Limiter<Waiter>>>,
     /// Totals over all methods, which are read without the lock.
     limited: AtomicUsize,
     congested: AtomicUsize,
@@ -70,7 +73,9 @@ impl MethodLimits {
 
     pub(super) fn arrive(self: &Arc<Self>, flow: Flow, left: Duration) -> Limited {
         let ((sender, decision), method) = (oneshot::channel(), flow.method);
-        match self.update(method, |limiter, now| limiter.arrive(now, flow, left, || sender)) {
+        // If the call is gone, dropping its observation frees the slot.
+        let waiter = || Box::new(move |decision| drop(sender.send(decision))) as Waiter;
+        match self.update(method, |limiter, now| limiter.arrive(now, flow, left, waiter)) {
             Arrival::Start(ticket) => Limited::Decided(Ok(self.observation(method, ticket))),
             Arrival::Rejected { retry_after } => Limited::Decided(Err(retry_after)),
             Arrival::Queued(number) => {
@@ -88,7 +93,7 @@ impl MethodLimits {
     fn update<T>(
         self: &Arc<Self>,
         method: u64,
-        change: impl FnOnce(&mut Limiter<oneshot::Sender<Decision>>, Duration) -> T,
+        change: impl FnOnce(&mut Limiter<Waiter>, Duration) -> T,
     ) -> T {
         let state = |limiter: &Limiter<_>| {
             [limiter.limit().is_some().into(), limiter.is_congested().into(), limiter.queued()]
@@ -107,8 +112,8 @@ impl MethodLimits {
         }
         drop(limiters);
         for (waiter, decision) in decided {
-            // If the call is gone, dropping its observation frees the slot, which needs the lock.
-            let _ = waiter.send(decision.map(|ticket| self.observation(method, ticket)));
+            // A waiter may drop its observation, which needs the lock.
+            waiter(decision.map(|ticket| self.observation(method, ticket)));
         }
         result
     }

@@ -283,8 +283,8 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
         match (entry.mailbox.as_mut().and_then(|mailbox| mailbox.pop()), object) {
             (Some(waiter), Some(object)) => {
-                let mut queued = entry.mailbox.iter().flat_map(|mailbox| mailbox.waiters());
-                if waiter.demand().is_none() && queued.all(|timer| timer.demand().is_none()) {
+                let is_timer = |waiter: &W| waiter.demand().is_none();
+                if is_timer(&waiter) && entry.mailbox.iter().all(|it| it.waiters().all(is_timer)) {
                     self.set_idle(id, true);
                 }
                 self.note_busy(id);

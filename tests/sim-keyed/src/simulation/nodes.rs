@@ -31,7 +31,7 @@ impl Waiter for Queued {
     }
 
     fn demand(&self) -> Option<(u16, Duration)> {
-        None
+        Some((0, Duration::from_secs(3600)))
     }
 }
 

@@ -29,7 +29,8 @@ use self::detector::Detector;
 use super::fair_queue::{FairQueue, Rivals};
 use super::flow::Flow;
 
-/// While load is shed, a call waits for at most this many times the unloaded latency.
+/// While load is shed, a call of the heaviest flow waits for at most this many times the unloaded
+/// latency.
 const MAX_WAIT_FACTOR: u32 = 16;
 
 /// A call is starved if it overruns its deadline by more than this, and by more than a tenth of its
@@ -240,8 +241,12 @@ impl<T> Limiter<T> {
     /// Removes the oldest call if load is shed and that call has waited too long.
     fn pop_stale(&mut self, now: Duration) -> Option<T> {
         let (controller, oldest) = (self.controller.as_mut()?, self.queue.oldest()?);
-        let max_wait = (controller.unloaded_latency()? * MAX_WAIT_FACTOR).min(oldest.timeout / 2);
-        if !controller.sheds_load() || now.saturating_sub(oldest.arrived) <= max_wait {
+        let waited = now.saturating_sub(oldest.arrived);
+        // A light flow has not caused the backlog, so it may use half of its timeout.
+        let may_wait = waited <= oldest.timeout / 2
+            && (waited <= controller.unloaded_latency()? * MAX_WAIT_FACTOR
+                || self.queue.oldest_has_rival());
+        if may_wait || !controller.sheds_load() {
             return None;
         }
         controller.note_shed(now);
