@@ -75,6 +75,16 @@ impl Mesh {
         ResponseFuture::opening(self.0.clone(), node, request, input)
     }
 
+    /// Resolves when the node has received the requests that were [sent](ResponseFuture::is_sent)
+    /// to it so far, or is found unresponsive. Takes a round trip if any call to it is in flight.
+    ///
+    /// A large request has a stream of its own, and may otherwise overtake earlier requests.
+    pub async fn flush(&self, node: NodeId) {
+        if let Some(channel) = self.0.channel(&node).filter(|it| it.calls().len() > 0) {
+            super::refresh::answers_ping(&channel).await;
+        }
+    }
+
     /// Pings the connected nodes among `nodes`, or dials the first if none is connected, and
     /// returns the nodes that respond. Waits up to `within` for the first node in the list. Once
     /// another node has responded, the remaining wait is capped at that response's latency plus 50

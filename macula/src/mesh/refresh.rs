@@ -137,7 +137,7 @@ impl MeshInner {
 }
 
 /// Whether the peer answers a new ping before it is found unresponsive.
-async fn answers_ping(channel: &Channel) -> bool {
+pub(super) async fn answers_ping(channel: &Channel) -> bool {
     // A unique nonce for this ping.
     let number = rand::rng().random_range(1..=u64::MAX);
     let ping = channel.link.pings.open(number);

@@ -76,7 +76,7 @@ impl Channel {
     }
 
     /// The pending requests of this node.
-    pub(super) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, EndedCall>> {
+    pub(crate) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, EndedCall>> {
         self.calls.lock()
     }
 

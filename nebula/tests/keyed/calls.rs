@@ -175,6 +175,7 @@ fn call_that_waits_for_a_busy_actor_is_told_so() {
             ada.add(8000).timeout(10 * SECOND).cast().await.unwrap();
             let error = ada.note().await.unwrap_err().to_string();
             assert!(error.contains("waiting for its actor"), "{error}");
+            sleep(5 * SECOND).await;
         }
     });
 }

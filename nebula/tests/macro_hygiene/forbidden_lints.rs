@@ -4,6 +4,8 @@
 #![forbid(unreachable_pub, unused_imports, unused_mut, unused_qualifications, unused_variables)]
 #![forbid(clippy::manual_async_fn, clippy::unwrap_used, clippy::use_self)]
 #![deny(warnings, clippy::pedantic, clippy::nursery)]
+// Proving that a client is `Send` must leave most of the default limit of 128 to users' types.
+#![recursion_limit = "72"]
 
 extern crate nebula;
 
@@ -56,6 +58,9 @@ macro_rules! queue {
 }
 
 queue!();
+
+const fn assert_send<T: Send>() {}
+const _: () = assert_send::<(FilesClient, nebula::Node, nebula::keyed::Key)>();
 
 fn main() {
     use nebula::api;

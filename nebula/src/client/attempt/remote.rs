@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use macula::rpc::{
     self, DeadlineExtension, Headers, Phase, REASON_HEADER, ReplyItems, Response, ResponseFuture,
     RpcError, SentFlag,
@@ -48,6 +50,8 @@ pub(crate) struct RemoteAttempt {
     /// `None` once the end of the attempt is reported.
     ticket: Option<AttemptTicket>,
     calling: ResponseFuture,
+    /// Delays a keyed request that is not on the lane until the earlier requests have arrived.
+    barrier: Option<BoxFuture<'static, ()>>,
     /// Whether the polling task's waker is already registered, so that the next poll is a no-op.
     is_registered: bool,
     cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
@@ -115,7 +119,9 @@ impl RemoteAttempt {
                 service.end(own_node, target, (ticket, plan.term.deadline()), unsent);
             }
         })?;
+        let needs_barrier = plan.policy.is_keyed() && !calling.is_sent();
         Ok(Self {
+            barrier: needs_barrier.then(|| request.barrier()),
             request,
             began,
             repeats: 0,
@@ -138,6 +144,10 @@ impl RemoteAttempt {
         let own_node = plan.streams.map(|_| Arc::clone(&self.request.own_node));
         let _entered = own_node.as_deref().and_then(|own| enter(Some(own)));
         while !std::mem::take(&mut self.is_registered) {
+            if self.barrier.as_mut().is_some_and(|it| it.poll_unpin(task).is_pending()) {
+                break;
+            }
+            self.barrier = None;
             let Poll::Ready(response) = Pin::new(&mut self.calling).poll(task) else { break };
             let next = match self.next_encoding(&response, plan, payload) {
                 Ok(Some(next)) => next,

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use futures_util::future::BoxFuture;
 use macula::rpc::{
     DeadlineBudget, DeadlineExtension, Phase, Request, ResponseFuture, RpcError, SentFlag,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::encoded_args::EncodedArgs;
 use super::encoding::NegotiatedEncoding;
-use crate::client::calling_node::CallingNode;
+use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::service_history::AttemptOutcome;
@@ -93,6 +94,17 @@ impl RemoteRequest {
                 mesh.open_to(node, request, input.map(start))
             }
         })
+    }
+
+    /// Resolves when the target has received this node's earlier requests, or at the deadline.
+    #[cold]
+    pub(super) fn barrier(&self) -> BoxFuture<'static, ()> {
+        let (own_node, target) = (Arc::clone(&self.own_node), self.target.id);
+        let deadline = self.term.deadline();
+        Box::pin(in_runtime(Some(Arc::clone(&own_node)), async move {
+            // The request reports the timeout.
+            let _ = timeout_at(deadline, own_node.mesh.flush(target)).await;
+        }))
     }
 }
 

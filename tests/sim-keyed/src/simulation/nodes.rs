@@ -95,9 +95,10 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Whether the node has an actor that is not being activated or deactivated.
+    /// Whether the node has an actor that accepts calls. A suspended node keeps its actors, but
+    /// runs none of their code.
     pub(super) fn has_active_actor(&self, key: usize) -> bool {
-        self.table.as_ref().is_some_and(|table| table.find(KEYS[key]).is_some())
+        self.table.as_ref().is_some_and(|table| table.serves() && table.find(KEYS[key]).is_some())
             && self.turns.iter().all(|turn| turn.key != key)
     }
 
