@@ -84,7 +84,7 @@ impl std::error::Error for Error {
 
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        Self::from_display(&status)
+        Self::from_display(&status).with_origin(status)
     }
 }
 

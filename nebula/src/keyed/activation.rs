@@ -10,11 +10,11 @@ use futures_util::FutureExt as _;
 use macula::IncidentKind;
 use macula::rpc::Headers;
 use macula::text::Safe;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Key;
 use super::claim::KeyClaim;
-use super::objects::{Actors, Waiting, not_hosted_here, take_slot};
+use super::objects::{Actors, ObjectTable, Waiting, not_hosted_here, place, take_slot};
 use super::supervise::{Interruption, supervise};
 use super::turn::{ActiveActor, ActorKey, Turn};
 use crate::contract::limits::TIMEOUT_MAX;
@@ -25,6 +25,11 @@ use crate::service::plugin::refusal::ACTIVATION_FAILED;
 const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum interval between two log lines about failed activations of one service.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The maximum number of concurrent reactivations. A move must not flood the database.
+pub(super) const MAX_REACTIVATIONS: usize = 32;
+/// The delay before each attempt of a reactivation, in seconds.
+const REACTIVATION_BACKOFF: [u64; 7] = [0, 1, 2, 4, 8, 16, 32];
 
 /// What an activation takes from the calls that wait for it.
 #[derive(Default)]
@@ -56,16 +61,46 @@ impl<T: Send + 'static> Turn<T> {
     /// Starts to activate the actor of a turn that has none.
     pub(super) fn activate(self, request: ActivationRequest) {
         let Some(objects) = self.objects.clone() else { return };
-        let rejection = Some(not_hosted_here());
-        let activation = Activation { turn: self, objects: Arc::clone(&objects), rejection };
-        objects.spawn(activation.run(request).boxed());
+        objects.spawn(Activation::new(self, &objects).run(request).map(drop).boxed());
+    }
+}
+
+impl<T: Send + 'static> Actors<T> {
+    /// Activates the actor of a moved key without a call, unless it exists.
+    pub(super) fn reactivate(self: &Arc<Self>, key: &str) {
+        let Some(site) = self.site() else { return };
+        // Each pending reactivation holds one reference.
+        if Arc::strong_count(&site.reactivations) > site.settings.max_objects {
+            return;
+        }
+        let (objects, key, permits) =
+            (Arc::clone(self), key.to_owned(), site.reactivations.clone());
+        let reactivate = async move {
+            for delay in REACTIVATION_BACKOFF {
+                sleep(Duration::from_secs(delay)).await;
+                let _permit = permits.acquire().await;
+                let reserve =
+                    |table: &mut ObjectTable<T>| table.reserve(&key, place(&key, table.settings()));
+                let Some(id) = objects.with_table(reserve) else { return };
+                let turn = Turn::new(Arc::clone(&objects), id, None);
+                if !Activation::new(turn, &objects).run(ActivationRequest::default()).await {
+                    return;
+                }
+            }
+        };
+        self.spawn(reactivate.boxed());
     }
 }
 
 impl<T: Send + 'static> Activation<T> {
-    async fn run(mut self, request: ActivationRequest) {
+    fn new(turn: Turn<T>, objects: &Arc<Actors<T>>) -> Self {
+        Self { turn, objects: Arc::clone(objects), rejection: Some(not_hosted_here()) }
+    }
+
+    /// Returns whether the activation has failed for a reason that may be transient.
+    async fn run(mut self, request: ActivationRequest) -> bool {
         let (objects, id) = (Arc::clone(&self.objects), self.turn.id);
-        let Some(key) = objects.with_table(|table| table.begin_claim(id)) else { return };
+        let Some(key) = objects.with_table(|table| table.begin_claim(id)) else { return false };
         let (now, timeout) = (Instant::now(), objects.table.lock().settings().activation_timeout);
         let deadline = match timeout {
             Some(timeout) => now + timeout.min(TIMEOUT_MAX),
@@ -87,6 +122,11 @@ impl<T: Send + 'static> Activation<T> {
                 Some(refusal)
             }
         };
+        match &self.rejection {
+            Some(Refusal::Overloaded { .. }) => true,
+            Some(refusal) => refusal.activation_failure().is_some(),
+            None => self.turn.object.is_none(),
+        }
     }
 }
 
@@ -97,7 +137,7 @@ async fn load<T: Send + 'static>(
     headers: Headers,
 ) -> Result<ActiveActor<T>, Refusal> {
     let lock = KeyClaim { objects, id, key: text }.win().await?;
-    let _slot = take_slot(&objects.gates.shared, &headers, deadline).await?;
+    let _slot = take_slot(&objects.loaders, &headers, deadline).await?;
     let token = lock.as_ref().map(|lock| lock.token());
     let key = ActorKey(Key::of_actor(Arc::clone(text), token, objects));
     let (scope, own) = (objects.scope(text, deadline, headers), key.0.clone());

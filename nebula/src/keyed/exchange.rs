@@ -115,7 +115,7 @@ impl<T: Send + 'static> ClaimHandler<T> {
                 postcard::to_stdvec(&objects.with_table(|table| table.had(from, &keys)))
             }
             Message::Activate(key) => {
-                objects.activate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?);
+                objects.reactivate(check_key(Some(key)).map_err(|_| malformed("invalid key"))?);
                 Ok(Vec::new())
             }
         };

@@ -68,9 +68,9 @@ impl Service {
     ///
     /// `make` runs in a task of its own, under the [activation timeout](Self::activation_timeout).
     /// If it fails, nothing is cached, and all waiting calls fail without having run: with
-    /// [`CallError::Denied`](crate::CallError::Denied) if the error is a [`Status`], and otherwise
-    /// with the retryable [`CallError::NoProvider`](crate::CallError::NoProvider), which has the
-    /// error's message.
+    /// [`CallError::Denied`](crate::CallError::Denied) if the error is a [`Status`], also inside
+    /// a [`nebula::Error`](crate::Error), and otherwise with the retryable
+    /// [`CallError::NoProvider`](crate::CallError::NoProvider), which has the error's message.
     ///
     /// ```
     /// # use nebula::{Service, prelude::*};
@@ -168,8 +168,9 @@ impl Service {
     /// Activates an actor of a [keyed](Self::keyed) service on its new node after a planned move,
     /// without waiting for a call, so that its [timers](Key::every) continue.
     ///
-    /// This is best effort: it does not happen after a crash, if no other node is serving, or if
-    /// the new node runs 0.1.0.
+    /// The new node runs up to 32 such activations at a time, and retries a failed one with backoff
+    /// for about a minute. This is best effort: it does not happen after a crash, if no other
+    /// node is serving, or if the new node runs 0.1.0.
     ///
     /// Any other service fails to start with this setting.
     #[inline]
@@ -201,7 +202,9 @@ impl Service {
 }
 
 fn activation_error<E: Display + 'static>(error: E) -> Refusal {
-    match (&error as &dyn Any).downcast_ref::<Status>() {
+    let any = &error as &dyn Any;
+    let wrapped = || any.downcast_ref::<crate::error::Error>()?.origin()?.downcast_ref();
+    match any.downcast_ref::<Status>().or_else(wrapped) {
         Some(status) => Refusal::Denied(status.clone()),
         None => activation_failed(error),
     }

@@ -14,8 +14,7 @@ use macula::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::activation::ActivationRequest;
-use super::logic::mailbox::{Waiter, is_worth_starting};
+use super::logic::mailbox::{RunTime, Waiter};
 use super::logic::peers::Member;
 use super::logic::table::{Arrival, Availability, Settings, Table};
 use super::turn::{ActiveActor, Turn};
@@ -38,8 +37,8 @@ const REJECTION_MARGIN: Duration = Duration::from_millis(100);
 pub(crate) type Make<T> = Box<dyn Fn(Key) -> BoxFuture<'static, Result<T, Refusal>> + Send + Sync>;
 pub(crate) type Leave<T> = for<'o> fn(&'o mut T, LeaveReason) -> BoxFuture<'o, ()>;
 pub(super) type ObjectTable<T> = Table<NodeId, Box<ActiveActor<T>>, Waiting<T>>;
-/// A turn with the mean run time of the waiter's method, or why the actor was not activated.
-type Grant<T> = Result<(Turn<T>, Option<Duration>), Refusal>;
+/// A turn with the run time of the waiter's method, or why the actor was not activated.
+type Grant<T> = Result<(Turn<T>, RunTime), Refusal>;
 
 impl Member for NodeId {
     type Place = StickyKey;
@@ -110,6 +109,9 @@ pub(crate) struct Actors<T: Send + 'static> {
     pub(super) info: &'static ServiceInfo,
     /// The limits of the service's attributes. A call passes them after it has waited for its actor.
     pub(super) gates: ServiceGates,
+    /// Limits the concurrent loaders. Stalled loaders must not take the slots of active actors, so
+    /// it is the service's gate only if the application has limited both with `max_concurrent`.
+    pub(super) loaders: Arc<Gate>,
     /// Set while the service runs on a node.
     pub(super) site: Mutex<Option<Arc<Site>>>,
     /// Wakes the service's task when deactivations are pending.
@@ -129,12 +131,18 @@ pub(super) enum Entering<T: Send + 'static> {
 
 impl<T: Send + 'static> Actors<T> {
     pub(crate) fn new(info: &'static ServiceInfo, make: Make<T>, leave: Leave<T>) -> Self {
+        let gates = ServiceGates::new(info);
+        let loaders = match info.concurrency() {
+            Some(_) => Arc::clone(&gates.shared),
+            None => ServiceGates::new(info).shared,
+        };
         Self {
             table: Mutex::new(Table::new((NodeId::from_bytes([0; 32]), 0))),
             make,
             leave,
             info,
-            gates: ServiceGates::new(info),
+            gates,
+            loaders,
             site: Mutex::new(None),
             has_endings: Notify::new(),
             cancels_with_caller: AtomicBool::new(false),
@@ -217,7 +225,7 @@ impl<T: Send + 'static> Actors<T> {
                     return Ok(Entering::Now(turn, slot.keep()));
                 }
                 (
-                    std::future::ready(Ok(Ok((turn, None)))).left_future(),
+                    std::future::ready(Ok(Ok((turn, RunTime::default())))).left_future(),
                     WaitingCall::new(cx, method),
                 )
             }
@@ -240,13 +248,10 @@ impl<T: Send + 'static> Actors<T> {
         let admit = async move {
             let (mut turn, run_time) = grant.await.map_err(|_| not_hosted_here())??;
             let slot = take_slot(&gate, &call.headers, call.deadline).await?;
-            let (now, run_time) = (Instant::now(), run_time.unwrap_or_default());
-            if !is_worth_starting(
-                run_time,
-                call.deadline.saturating_duration_since(now),
-                call.timeout,
-            ) {
-                return Err(Refusal::Overloaded { retry_after: run_time });
+            let now = Instant::now();
+            let left = call.deadline.saturating_duration_since(now);
+            if !run_time.is_worth_starting(left, call.timeout) {
+                return Err(Refusal::Overloaded { retry_after: run_time.mean });
             }
             turn.timed = Some((call.method, now));
             if turn.is_ready() { Ok((turn, slot)) } else { Err(not_hosted_here()) }
@@ -262,14 +267,6 @@ impl<T: Send + 'static> Actors<T> {
         match self.with_table(|table| table.arrive_for_timer(key.as_str(), waiter)) {
             Arrival::Turn(id, object) => Some(Turn::new(Arc::clone(self), id, object)),
             _ => Some(grant.await.ok()?.ok()?.0),
-        }
-    }
-
-    /// Activates the actor of a key without a call, unless it exists.
-    pub(super) fn activate(self: &Arc<Self>, key: &str) {
-        let reserve = |table: &mut ObjectTable<T>| table.reserve(key, place(key, table.settings()));
-        if let Some(id) = self.with_table(reserve) {
-            Turn::new(Arc::clone(self), id, None).activate(ActivationRequest::default());
         }
     }
 }

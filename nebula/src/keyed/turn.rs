@@ -3,13 +3,12 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Key;
 use super::activation::ActivationRequest;
-use super::logic::mailbox::Waiter as _;
+use super::logic::mailbox::{RunTime, Waiter as _};
 use super::objects::{Actors, ObjectTable, Waiting};
 use crate::lock::Lock;
 
@@ -52,8 +51,8 @@ pub struct Turn<T: Send + 'static> {
 
 /// What follows a turn.
 enum NextTurn<T: Send + 'static> {
-    /// The waiter gets the actor. Holds the mean run time of its method.
-    Grant(Waiting<T>, Box<ActiveActor<T>>, Option<Duration>),
+    /// The waiter gets the actor. Holds the expected run time of its method.
+    Grant(Waiting<T>, Box<ActiveActor<T>>, RunTime),
     Activate(ActivationRequest),
 }
 
@@ -112,7 +111,7 @@ impl<T: Send + 'static> Turn<T> {
         if let Some((method, began)) = self.timed
             && let Some(mailbox) = &mut table.entry(self.id)?.mailbox
         {
-            mailbox.add_run_time(method, began.elapsed());
+            mailbox.add_run_time(method, began.elapsed(), self.is_mutating);
         }
         let (waiter, object) = table.finish(self.id, self.object.take())?;
         let mailbox = table.entry(self.id)?.mailbox.get_or_insert_default();
@@ -120,8 +119,8 @@ impl<T: Send + 'static> Turn<T> {
             mailbox.push_front(waiter);
             return Some(NextTurn::Activate(ActivationRequest::for_calls(mailbox.waiters())));
         };
-        let run_time = waiter.demand().and_then(|(method, _)| mailbox.run_time(method));
-        Some(NextTurn::Grant(waiter, object, run_time))
+        let run_time = waiter.demand().map(|(method, _)| mailbox.run_time(method));
+        Some(NextTurn::Grant(waiter, object, run_time.unwrap_or_default()))
     }
 }
 

@@ -17,10 +17,12 @@ use macula_macros::plugin;
 use nebula_supervisor::children::{Children, Restart};
 use nebula_supervisor::lifecycle::{DesiredState, ServiceState, ServiceStatus};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::LeaveReason;
+use super::activation::MAX_REACTIVATIONS;
 use super::exchange::{self, Message, PREFIX};
 use super::logic::peers::Listing;
 use super::logic::table::{Availability, Settings, TICK};
@@ -64,6 +66,7 @@ pub(super) struct Site {
     pub(super) stopped: CancellationToken,
     /// When a failed activation was last logged.
     pub(super) failure_logged: Mutex<Option<Instant>>,
+    pub(super) reactivations: Arc<Semaphore>,
     is_global: bool,
     /// One per shard, if the service is exclusive.
     pub(super) locks: Vec<ShardLock>,
@@ -169,6 +172,7 @@ impl<T: Send + 'static> KeyedPlugin<T> {
             runtime: node.runtime().clone(),
             stopped: CancellationToken::new(),
             failure_logged: Mutex::default(),
+            reactivations: Arc::new(Semaphore::new(MAX_REACTIVATIONS)),
             is_global: self.objects.info.is_global(),
             locks: (0..parts).map(|_| ShardLock::default()).collect(),
         })
@@ -353,7 +357,7 @@ impl<T: Send + 'static> MaintenanceTask<T> {
             None => {}
             Some(node) if node == self.site.mesh.id() => {
                 drop(turn);
-                self.objects.activate(key);
+                self.objects.reactivate(key);
             }
             Some(node) => {
                 if let Err(error) = self.site.send::<()>(node, Message::Activate(key)).await {

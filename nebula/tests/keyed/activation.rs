@@ -3,10 +3,10 @@
 use futures_util::future::join_all;
 use nebula::keyed::Key;
 use nebula::testing::ms;
-use nebula::{CallError, Executed, Service};
+use nebula::{CallError, Executed, Service, Status};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fixture::{CounterClient, SECOND, run, start};
+use crate::fixture::{CounterActor, CounterClient, SECOND, run, start};
 
 #[test]
 fn one_activation_serves_later_calls_when_the_first_callers_time_out() {
@@ -144,4 +144,48 @@ fn interrupted_shared_method_keeps_its_actor() {
             }
         });
     }
+}
+
+#[test]
+fn status_of_a_loader_is_a_denial_inside_the_catch_all_error_too() {
+    run(8, async |mut cluster, _| {
+        let load = async |_: String| -> nebula::Result<CounterActor> {
+            Err(Status::not_found("no such counter").into())
+        };
+        let node = cluster.node("a").serve_fresh(move || Service::keyed(load)).start().await;
+        let error = CounterClient::new(&node).key("ada").get().await.unwrap_err();
+        assert_eq!(error.denial().map(Status::code), Some("not_found"), "{error:#}");
+    });
+}
+
+#[test]
+fn stalled_loaders_do_not_delay_an_active_actor() {
+    run(9, async |mut cluster, database| {
+        let counters = CounterClient::new(&*database.start(&mut cluster, "a").await);
+        counters.key("ada").note().await.unwrap();
+        database.books().load_time = 100 * SECOND;
+        for key in 0..1500 {
+            counters.key(key).note().cast().await.unwrap();
+        }
+        sleep(SECOND).await;
+        assert_eq!(counters.key("ada").note().timeout(ms(100)).await, Ok(2));
+    });
+}
+
+#[test]
+fn reactivations_are_paced_and_outlast_an_outage_of_the_database() {
+    run(10, async |mut cluster, database| {
+        let set: fn(Service) -> Service = |service| service.reactivate_after_move();
+        let first = database.start_with(&mut cluster, "a", set).await;
+        for key in 0..200 {
+            CounterClient::new(&first).key(key).get().await.unwrap();
+        }
+        database.books().load_time = 100 * SECOND;
+        database.start_with(&mut cluster, "b", set).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(database.books().loads, 200 + 32);
+        database.books().load_time = ms(100);
+        sleep(15 * SECOND).await;
+        assert!(database.books().living.values().all(|actors| *actors == 1));
+    });
 }

@@ -71,6 +71,24 @@ fn overloaded_key_keeps_its_throughput_and_spares_other_keys() {
     }
 }
 
+#[test]
+fn overloaded_key_with_occasional_slow_calls_keeps_its_actor() {
+    for load in [2, 10] {
+        run(5, async |mut cluster, database| {
+            let hot = CounterClient::new(&*database.start(&mut cluster, "a").await).key("hot");
+            // The mean is 40 ms.
+            let calls = offer(ms(40) / load, 30 * SECOND, |number| {
+                let is_slow = number.wrapping_mul(2_654_435_761) < u32::MAX / 10;
+                let (hot, millis) = (hot.clone(), if is_slow { 310 } else { 10 });
+                async move { hot.add(millis).timeout(SECOND).await.map_or(0, |_| millis) }
+            });
+            let useful: u64 = calls.await.iter().map(|call| call.0).sum();
+            let loads = database.books().loads;
+            assert!(useful >= 27_000 && loads <= 3, "{load} ×: {useful} ms, {loads} loads");
+        });
+    }
+}
+
 #[service(global, keyed, max_concurrent = 2)]
 trait Printer {
     #[api]

@@ -10,6 +10,9 @@ use macula::rpc::admission::hold_time::{MeanHoldTime, fits};
 /// The range of the delay that is suggested to a rejected call.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(10));
 
+/// Each sample lowers a method's peak run time by this fraction.
+const PEAK_DECAY: u32 = 512;
+
 /// A call or a timer in a mailbox. Dropping it rejects the call.
 pub(crate) trait Waiter {
     fn has_given_up(&self) -> bool;
@@ -24,17 +27,29 @@ pub(crate) struct Mailbox<W> {
     methods: Vec<MethodLoad>,
     /// When the waiters that have given up were last removed.
     purged: Option<Duration>,
+    /// Whether a call has been rejected or cut off.
+    is_overloaded: bool,
 }
 
 struct MethodLoad {
     position: u16,
     queued: u32,
     run_time: MeanHoldTime,
+    /// The longest run time, which decays with each later sample.
+    peak: Duration,
+}
+
+/// How long a method is expected to run.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RunTime {
+    pub(crate) mean: Duration,
+    /// Zero unless the actor is overloaded. Only then does a rejection free time for another call.
+    peak: Duration,
 }
 
 impl<W> Default for Mailbox<W> {
     fn default() -> Self {
-        Self { waiters: VecDeque::new(), methods: Vec::new(), purged: None }
+        Self { waiters: VecDeque::new(), methods: Vec::new(), purged: None, is_overloaded: false }
     }
 }
 
@@ -60,8 +75,8 @@ impl<W: Waiter> Mailbox<W> {
                 waiters.filter(|it| !it.has_given_up()).for_each(|it| self.push_back(it));
             }
             if !self.has_room(method, timeout, capacity) {
-                let run_time = self.run_time(method).unwrap_or_default();
-                return Err(run_time.clamp(RETRY_AFTER.0, RETRY_AFTER.1));
+                self.is_overloaded = true;
+                return Err(self.run_time(method).mean.clamp(RETRY_AFTER.0, RETRY_AFTER.1));
             }
         }
         self.push_back(waiter);
@@ -108,13 +123,20 @@ impl<W: Waiter> Mailbox<W> {
     }
 
     /// Records how long a call of this method had the actor.
-    pub(crate) fn add_run_time(&mut self, method: u16, took: Duration) {
-        self.load(method).inspect(|load| load.run_time.add(took));
+    pub(crate) fn add_run_time(&mut self, method: u16, took: Duration, was_cut_off: bool) {
+        self.is_overloaded |= was_cut_off;
+        if let Some(load) = self.load(method) {
+            load.run_time.add(took);
+            load.peak = took.max(load.peak - load.peak / PEAK_DECAY);
+        }
     }
 
-    /// The mean of the recorded run times.
-    pub(crate) fn run_time(&self, method: u16) -> Option<Duration> {
-        self.methods.iter().find(|load| load.position == method)?.run_time.mean()
+    pub(crate) fn run_time(&self, method: u16) -> RunTime {
+        let load = self.methods.iter().find(|load| load.position == method);
+        load.map_or_else(RunTime::default, |load| RunTime {
+            mean: load.run_time.mean().unwrap_or_default(),
+            peak: if self.is_overloaded { load.peak } else { Duration::ZERO },
+        })
     }
 
     fn count(&mut self, waiter: &W, change: i32) {
@@ -129,16 +151,21 @@ impl<W: Waiter> Mailbox<W> {
                 position,
                 queued: 0,
                 run_time: MeanHoldTime::default(),
+                peak: Duration::ZERO,
             });
         }
         self.methods.iter_mut().find(|load| load.position == position)
     }
 }
 
-/// Whether a call that has waited should still start, with `left` of its `timeout` remaining. A
-/// method that is cut off costs its actor. One that usually exceeds the whole timeout starts anyway,
-/// because it may extend its deadline.
-pub(crate) fn is_worth_starting(run_time: Duration, left: Duration, timeout: Duration) -> bool {
-    let needed = run_time.saturating_add(run_time / 4);
-    needed <= left || run_time > timeout
+impl RunTime {
+    /// Whether a call that has waited should still start, with `left` of its `timeout` remaining. A
+    /// method that is cut off costs its actor. One that usually exceeds the whole timeout starts
+    /// anyway, because it may extend its deadline.
+    pub(crate) fn is_worth_starting(self, left: Duration, timeout: Duration) -> bool {
+        let with_margin = |time: Duration| time.saturating_add(time / 4);
+        // However long the peak, a call may wait for a quarter of its timeout.
+        let needed = with_margin(self.peak).min(timeout - timeout / 4).max(with_margin(self.mean));
+        needed <= left || self.mean > timeout
+    }
 }
