@@ -134,7 +134,7 @@ impl<T: Send + 'static> Drop for Turn<T> {
         match objects.with_table(|table| self.finish(table)) {
             None => {}
             Some(NextTurn::Grant(waiter, object, run_time)) => {
-                // If the call was just cancelled, the guard is dropped here and passes on.
+                // If the call was just cancelled, dropping the guard admits the next waiter.
                 let turn = Self::new(objects, self.id, Some(object));
                 let _ = waiter.sender.send(Ok((turn, run_time)));
             }
