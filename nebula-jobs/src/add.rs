@@ -1,28 +1,33 @@
-//! Builders for background jobs and recurring jobs.
+//! Builders for background jobs.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use nebula::call::{StoreError, StoredCall};
 use nebula::codec::{self, Format};
-use tokio_postgres::types::{ToSql, Type};
 
 use crate::error::JobsError;
-use crate::insert::{NewJob, Transaction};
 use crate::jobs::Queue;
+use crate::store::{Inserted, NewJob};
+use crate::transaction::Transaction;
 use crate::{JobId, metrics};
 
 const DEFAULT_ATTEMPTS: u32 = 20;
+const DEFAULT_UNIQUE_FOR: Duration = Duration::from_secs(600);
 /// Upper bound for a job's attempt limit. Larger values are clamped.
 const MAX_ATTEMPTS: u32 = 1_000_000;
 /// Maximum size of an encoded call, in bytes.
 const MAX_CALL_BYTES: usize = 1 << 20;
-/// Maximum length of a job key or a recurring job's name, in bytes.
+/// Maximum length of a key or a recurring job's name, in bytes.
 const MAX_NAME_BYTES: usize = 256;
 /// Cap on delays, periods and times since the Unix epoch: 1000 years.
-const MAX_TIME: Duration = Duration::from_secs(1000 * 365 * 86_400);
-const MIN_PERIOD: Duration = Duration::from_millis(100);
+pub(crate) const MAX_TIME: Duration = Duration::from_secs(1000 * 365 * 86_400);
+/// Maximum number of jobs of a bulk insert.
+const MAX_BULK_JOBS: usize = 100_000;
+/// Maximum size of the calls of a bulk insert, in bytes.
+const MAX_BULK_BYTES: usize = 64 << 20;
 
 /// The priority of a job. Among due jobs, runners claim higher priorities first.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -32,17 +37,32 @@ pub enum Priority {
     /// The default.
     #[default]
     Normal = 2,
-    /// Claimed only while no other job is due.
+    /// Claimed after all other jobs that can start.
     Low = 3,
+}
+
+impl Priority {
+    pub(crate) fn from_level(level: i16) -> Self {
+        match level {
+            ..=1 => Self::High,
+            2 => Self::Normal,
+            3.. => Self::Low,
+        }
+    }
+
+    /// 0 for `High`, 2 for `Low`.
+    pub(crate) fn index(self) -> usize {
+        self as usize - 1
+    }
 }
 
 /// The fields shared by one-off and recurring jobs.
 #[derive(Debug)]
 pub(crate) struct JobDraft {
     call: Result<StoredCall, StoreError>,
-    priority: Priority,
-    attempts: u32,
-    at: Option<SystemTime>,
+    pub(crate) priority: Priority,
+    pub(crate) attempts: u32,
+    pub(crate) at: Option<SystemTime>,
 }
 
 impl JobDraft {
@@ -50,8 +70,8 @@ impl JobDraft {
         Self { call, priority: Priority::default(), attempts: DEFAULT_ATTEMPTS, at: None }
     }
 
-    fn encode(self) -> Result<(StoredCall, NewJob), JobsError> {
-        let call = self.call?;
+    pub(crate) fn encode(self, queue: &Queue) -> Result<NewJob, JobsError> {
+        let call = self.call?.with_default_timeout(queue.settings.default_timeout);
         let encoded = codec::encode_checked(&call, Format::Cbor);
         let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
         if encoded.len() > MAX_CALL_BYTES {
@@ -67,31 +87,44 @@ impl JobDraft {
             ));
         }
         let since_epoch = |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH);
-        let job = NewJob {
+        Ok(NewJob {
             method: format!("{}.{}", call.service(), call.method()),
             call: encoded.into(),
-            timeout_ms: millis(call.timeout()),
-            priority: self.priority as i16,
-            max_attempts: self.attempts.min(MAX_ATTEMPTS) as i32,
+            timeout: call.timeout(),
+            priority: self.priority,
+            max_attempts: self.attempts.min(MAX_ATTEMPTS),
             key: None,
-            at_ms: self.at.map(|at| millis(since_epoch(at).unwrap_or_default())),
-            after_ms: 0,
-        };
-        Ok((call, job))
+            unique_key: None,
+            unique_for: Duration::ZERO,
+            at: (self.at)
+                .map(|at| SystemTime::UNIX_EPOCH + storable(since_epoch(at).unwrap_or_default())),
+            after: Duration::ZERO,
+        })
     }
 }
 
-pub(crate) fn millis(time: Duration) -> i64 {
-    time.min(MAX_TIME).as_millis() as i64
+/// Caps a duration, and rounds it down to whole milliseconds.
+pub(crate) fn storable(time: Duration) -> Duration {
+    Duration::from_millis(time.min(MAX_TIME).as_millis() as u64)
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
+pub(crate) fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains('\0') {
         let text =
             format!("{what} must be 1 to {MAX_NAME_BYTES} bytes long and contain no NUL byte");
         return Err(JobsError::Invalid(text));
     }
     Ok(())
+}
+
+pub(crate) fn check_method(method: &str) -> Result<(), JobsError> {
+    check_name("method name", method)?;
+    match method.rsplit_once('.') {
+        Some((service, name)) if !service.is_empty() && !name.is_empty() => Ok(()),
+        _ => Err(JobsError::Invalid(format!(
+            "invalid method {method:?}: expected `Service.method`, such as `Mail.send`"
+        ))),
+    }
 }
 
 /// Builder for a background job. Await it to enqueue the job: see [`Jobs::add`](crate::Jobs::add).
@@ -101,12 +134,14 @@ pub struct AddJob<'a> {
     draft: JobDraft,
     after: Duration,
     key: Option<String>,
+    unique_key: Option<String>,
+    unique_for: Option<Duration>,
     within: Option<Transaction<'a>>,
 }
 
 impl<'a> AddJob<'a> {
     pub(crate) fn new(queue: &'a Queue, draft: JobDraft) -> Self {
-        Self { queue, draft, after: Duration::ZERO, key: None, within: None }
+        Self { queue, draft, after: Duration::ZERO, key: None, unique_key: None, unique_for: None, within: None }
     }
 
     /// Delays the job by `delay` from the time it is stored, measured by the database clock.
@@ -124,7 +159,7 @@ impl<'a> AddJob<'a> {
 
     /// Enqueues the job in your own transaction, so that it exists only if the transaction commits.
     ///
-    /// The transaction must be on the queue's database and have the table in its `search_path`.
+    /// The transaction must be on the queue's database. Its `search_path` does not matter.
     pub fn within(mut self, transaction: impl Into<Transaction<'a>>) -> Self {
         self.within = Some(transaction.into());
         self
@@ -136,6 +171,25 @@ impl<'a> AddJob<'a> {
     /// overlapping transactions run in either order, but never concurrently.
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());
+        self
+    }
+
+    /// Sets a unique key of 1 to 256 bytes. If a job of the same method has this key, nothing is
+    /// stored, and the id of that job is returned. This makes it safe to retry `add` after
+    /// [`JobsError::Unconfirmed`].
+    ///
+    /// The key is taken while its job is stored, in any state, and for at least
+    /// [`unique_for`](Self::unique_for) after it was enqueued. If an open transaction has taken the
+    /// key, `add` waits up to 10 s for it, or as long as it takes with [`within`](Self::within).
+    pub fn unique(mut self, key: impl Into<String>) -> Self {
+        self.unique_key = Some(key.into());
+        self
+    }
+
+    /// Sets how long after enqueuing the [unique key](Self::unique) stays taken even if the job has
+    /// completed, by default 10 minutes. With zero, the key is free as soon as the job is gone.
+    pub fn unique_for(mut self, time: Duration) -> Self {
+        self.unique_for = Some(time);
         self
     }
 
@@ -151,6 +205,18 @@ impl<'a> AddJob<'a> {
         self.draft.attempts = attempts;
         self
     }
+
+    fn encode(self) -> Result<(NewJob, Option<Transaction<'a>>), JobsError> {
+        let Self { queue, draft, after, key, unique_key, unique_for, within } = self;
+        key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
+        unique_key.as_deref().map_or(Ok(()), |key| check_name("unique key", key))?;
+        if unique_key.is_none() && unique_for.is_some() {
+            return Err(JobsError::Invalid("`unique_for` needs a key; add `.unique(key)`".into()));
+        }
+        let unique_for = storable(unique_for.unwrap_or(DEFAULT_UNIQUE_FOR));
+        let after = storable(after);
+        Ok((NewJob { key, unique_key, unique_for, after, ..draft.encode(queue)? }, within))
+    }
 }
 
 impl<'a> IntoFuture for AddJob<'a> {
@@ -158,107 +224,84 @@ impl<'a> IntoFuture for AddJob<'a> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { queue, draft, after, key, within } = self;
         Box::pin(async move {
-            key.as_deref().map_or(Ok(()), |key| check_name("ordering key", key))?;
-            let (call, job) = draft.encode()?;
-            let job = NewJob { key, after_ms: millis(after), ..job };
-            let id = match within {
-                None => queue.writer.add(job).await?,
-                Some(transaction) => {
-                    let (id, transaction) = transaction.insert(job).await?;
-                    queue.writer.announce_at_commit(transaction);
-                    id
-                }
-            };
-            metrics::added(queue, &call);
-            Ok(id)
+            let queue = self.queue;
+            let (job, within) = self.encode()?;
+            let missing = || JobsError::Unconfirmed("the statement returned no job id".into());
+            insert(queue, vec![job], within).await?.pop().ok_or_else(missing)
         })
     }
 }
 
-/// Builder for a recurring job. Await it to store the job: see [`Jobs::every`](crate::Jobs::every).
-#[must_use = "a job is not stored until it is awaited"]
-pub struct AddRecurring<'a> {
+/// Builder for a bulk insert. Await it to enqueue the jobs: see
+/// [`Jobs::add_all`](crate::Jobs::add_all).
+#[must_use = "jobs are not stored until they are awaited"]
+pub struct AddJobs<'a> {
     queue: &'a Queue,
-    draft: JobDraft,
-    name: String,
-    period: Duration,
+    jobs: Result<Vec<NewJob>, JobsError>,
+    within: Option<Transaction<'a>>,
 }
 
-impl<'a> AddRecurring<'a> {
-    pub(crate) fn new(queue: &'a Queue, draft: JobDraft, name: String, period: Duration) -> Self {
-        Self { queue, draft, name, period }
+impl<'a> AddJobs<'a> {
+    pub(crate) fn new(queue: &'a Queue, jobs: &mut dyn Iterator<Item = AddJob<'a>>) -> Self {
+        let mut bytes = 0;
+        let encode = |(index, job): (usize, AddJob<'_>)| {
+            let invalid = |why: String| JobsError::Invalid(format!("job at index {index}: {why}"));
+            if !std::ptr::eq(job.queue, queue) || job.within.is_some() {
+                let why = "must be of the same `Jobs`, and `within` must be set on `add_all`";
+                return Err(invalid(why.into()));
+            }
+            let (job, _) = job.encode().map_err(|error| invalid(error.to_string()))?;
+            bytes += job.call.len();
+            if index >= MAX_BULK_JOBS || bytes > MAX_BULK_BYTES {
+                return Err(invalid(format!(
+                    "`add_all` takes at most {MAX_BULK_JOBS} jobs and {} MiB; split the jobs",
+                    MAX_BULK_BYTES >> 20
+                )));
+            }
+            Ok(job)
+        };
+        Self { queue, jobs: jobs.enumerate().map(encode).collect(), within: None }
     }
 
-    /// Sets the start time of the schedule. If `time` is in the past, the job waits for the next
-    /// scheduled run.
-    ///
-    /// For example, `UNIX_EPOCH` plus three hours with a period of one day runs nightly at 03:00
-    /// UTC.
-    pub fn at(mut self, time: SystemTime) -> Self {
-        self.draft.at = Some(time);
-        self
-    }
-
-    /// Sets the job's priority.
-    pub fn priority(mut self, priority: Priority) -> Self {
-        self.draft.priority = priority;
-        self
-    }
-
-    /// Sets the number of consecutive failed attempts after which the job waits for its next
-    /// scheduled run: at least 1, by default 20.
-    pub fn attempts(mut self, attempts: u32) -> Self {
-        self.draft.attempts = attempts;
+    /// Enqueues the jobs in your own transaction: see [`AddJob::within`].
+    pub fn within(mut self, transaction: impl Into<Transaction<'a>>) -> Self {
+        self.within = Some(transaction.into());
         self
     }
 }
 
-const UPSERT: &str = "
-    insert into nebula_jobs as j
-        (method, call, timeout_ms, priority, max_attempts, has_turn, name, period_ms, origin, due)
-    values ($1, $2, $3, $4, $5, true, $6, $7, coalesce(to_timestamp($8 / 1000.0), now()),
-        coalesce(nebula_jobs_next_time(to_timestamp($8 / 1000.0), $7), now()))
-    on conflict (name) where name is not null do update set
-        method = $1, call = $2, timeout_ms = $3, priority = $4, max_attempts = $5, period_ms = $7,
-        origin = case when $8 is null then j.origin else excluded.origin end,
-        due = case
-            when j.due <= now() or j.token is not null then j.due
-            when j.period_ms = $7 and ($8 is null or j.origin = excluded.origin) then j.due
-            when $8 is null then greatest(j.lease, nebula_jobs_next_time(j.origin, $7))
-            else greatest(j.lease, excluded.due)
-        end
-    returning id";
-
-impl<'a> IntoFuture for AddRecurring<'a> {
-    type Output = Result<JobId, JobsError>;
+impl<'a> IntoFuture for AddJobs<'a> {
+    type Output = Result<Vec<JobId>, JobsError>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { queue, draft, name, period } = self;
-        Box::pin(async move {
-            check_name("job name", &name)?;
-            if period < MIN_PERIOD {
-                return Err(JobsError::Invalid(format!("period must be at least {MIN_PERIOD:?}")));
-            }
-            let ((_, job), period_ms) = (draft.encode()?, millis(period));
-            let params: [(&(dyn ToSql + Sync), Type); 8] = [
-                (&job.method, Type::TEXT),
-                (&job.call, Type::BYTEA),
-                (&job.timeout_ms, Type::INT8),
-                (&job.priority, Type::INT2),
-                (&job.max_attempts, Type::INT4),
-                (&name, Type::TEXT),
-                (&period_ms, Type::INT8),
-                (&job.at_ms, Type::INT8),
-            ];
-            let rows = queue.connection.query(UPSERT, &params).await?;
-            queue.writer.announce();
-            let missing = || JobsError::Unconfirmed("the statement returned no job id".into());
-            Ok(rows.first().ok_or_else(missing)?.get(0))
-        })
+        Box::pin(async move { insert(self.queue, self.jobs?, self.within).await })
     }
+}
+
+async fn insert(
+    queue: &Queue,
+    jobs: Vec<NewJob>,
+    within: Option<Transaction<'_>>,
+) -> Result<Vec<JobId>, JobsError> {
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let jobs: Arc<[NewJob]> = jobs.into();
+    let inserted = match within {
+        None => queue.writer.add(&jobs).await?,
+        Some(transaction) => {
+            let (inserted, transaction) =
+                transaction.insert(&queue.store, &Vec::from_iter(jobs.iter())).await?;
+            queue.writer.announce_at_commit(transaction);
+            inserted
+        }
+    };
+    for (job, _) in jobs.iter().zip(&inserted).filter(|(_, inserted)| inserted.is_new) {
+        metrics::added(queue, &job.method);
+    }
+    Ok(inserted.iter().map(|Inserted { id, .. }| *id).collect())
 }
 
 impl fmt::Debug for AddJob<'_> {
@@ -267,8 +310,8 @@ impl fmt::Debug for AddJob<'_> {
     }
 }
 
-impl fmt::Debug for AddRecurring<'_> {
+impl fmt::Debug for AddJobs<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("AddRecurring").field(&self.name).field(&self.draft).finish()
+        f.debug_tuple("AddJobs").field(&self.jobs.as_ref().map(Vec::len)).finish()
     }
 }

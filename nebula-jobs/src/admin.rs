@@ -46,6 +46,27 @@ pub trait JobAdmin {
     /// Applies `change` to the jobs, and returns the ids of the changed jobs.
     #[api]
     async fn change(&self, change: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String>;
+
+    /// Pauses or resumes a method, such as `Mail.send`, and returns whether that was a change.
+    /// Runners of release 0.1.0 do not serve this method.
+    #[api]
+    async fn set_paused(&self, method: String, is_paused: bool) -> Result<bool, String> {
+        let _ = (method, is_paused);
+        Err("this runner cannot pause methods".to_owned())
+    }
+
+    /// Returns the paused methods, sorted. Runners of release 0.1.0 do not serve this method.
+    #[api(idempotent)]
+    async fn paused(&self) -> Result<Vec<String>, String> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the errors that this runner is currently retrying, such as a rejected connection.
+    /// Runners of release 0.1.0 do not serve this method.
+    #[api(idempotent)]
+    async fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// A queue that has runners in the cluster.
@@ -168,6 +189,9 @@ pub enum Change {
     Hold,
     /// Deletes a job, unless it is running.
     Delete,
+    /// Cancels the job's call if it is running, and fails the job permanently, so that it can be
+    /// retried or deleted. For a recurring job, this cancels only the run in flight.
+    Cancel,
 }
 
 /// The number of jobs of one method in one state.
@@ -182,6 +206,13 @@ pub struct JobCount {
     pub jobs: u64,
     /// How long the earliest of these jobs has been due, in milliseconds, or 0 if none is due.
     pub late_ms: u64,
+    /// How many of these are recurring jobs that keep failing: their last run used up its attempts,
+    /// or their last three attempts failed.
+    #[serde(default)]
+    pub failing: u64,
+    /// Whether the method is paused, so that runners do not claim its jobs.
+    #[serde(default)]
+    pub is_paused: bool,
 }
 
 /// Selects the jobs to list. The default selects the first 100.
@@ -224,6 +255,12 @@ pub struct Job {
     pub name: Option<String>,
     /// The period of a recurring job, in milliseconds.
     pub period_ms: Option<i64>,
+    /// The cron expression of a recurring job.
+    #[serde(default)]
+    pub cron: Option<String>,
+    /// The time zone of the cron expression.
+    #[serde(default)]
+    pub time_zone: Option<String>,
     /// The number of attempts started.
     pub attempts: i32,
     /// The number of attempts after which the job fails permanently.
@@ -271,6 +308,9 @@ pub struct LogEntry {
     /// - `refused`: the method did not run.
     /// - `lost`: the runner stored no result.
     /// - `done`: a recurring job completed a run.
+    /// - `discarded`, `snoozed`: the handler [decided](crate::CurrentJob) so.
+    /// - `released`: a shutdown or a database outage interrupted the call.
+    /// - `cancelled`: an operator cancelled the job.
     pub outcome: String,
     /// The error; empty after `done`.
     pub error: String,

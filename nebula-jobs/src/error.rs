@@ -41,6 +41,11 @@ pub enum JobsError {
 }
 
 impl JobsError {
+    /// Whether the database rejected a statement with this SQLSTATE.
+    pub(crate) fn has_code(&self, state: &str) -> bool {
+        matches!(self, Self::Refused { code, .. } if code == state)
+    }
+
     /// Classifies the error of a statement that was already sent.
     pub(crate) fn from_statement_error(error: &tokio_postgres::Error) -> Self {
         // Only severity `ERROR` proves that the statement had no effect: a terminated session may

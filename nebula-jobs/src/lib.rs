@@ -7,44 +7,61 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `postgres` (default) | `Jobs`; without it there is only [`admin`], for tools that query the runners |
+//! | `postgres` (default) | `Jobs`; without it there are only [`CurrentJob`] for handlers, and [`admin`] and [`migration_sql`] for tools |
+//! | `tls` | TLS with certificate checks, configured by the URL |
 //! | `sqlx` | support for sqlx transactions in `within` |
 //! | `metrics` | counts and timings, recorded through the `metrics` crate |
+//! | `testing` | the module `testing`, with a store in memory |
 
 #[cfg(feature = "postgres")]
 mod add;
 pub mod admin;
 #[cfg(feature = "postgres")]
-mod connection;
+mod builder;
+mod current;
 #[cfg(feature = "postgres")]
 mod error;
 #[cfg(feature = "postgres")]
-mod insert;
+mod health;
 #[cfg(feature = "postgres")]
 mod jobs;
 #[cfg(feature = "postgres")]
 mod metrics;
+mod migration;
 #[cfg(feature = "postgres")]
 mod operate;
 #[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "postgres")]
+mod recurring;
+#[cfg(feature = "postgres")]
 mod runner;
 #[cfg(feature = "postgres")]
-mod schema;
+mod schedule;
+#[cfg(feature = "postgres")]
+mod store;
+#[cfg(feature = "testing")]
+pub mod testing;
+#[cfg(feature = "postgres")]
+mod transaction;
 #[cfg(feature = "postgres")]
 mod writer;
 
 #[cfg(feature = "postgres")]
 pub use self::{
-    add::{AddJob, AddRecurring, Priority},
+    add::{AddJob, AddJobs, Priority},
+    builder::JobsBuilder,
     error::JobsError,
-    insert::Transaction,
-    jobs::{Jobs, JobsBuilder},
+    jobs::Jobs,
+    recurring::AddRecurring,
+    transaction::Transaction,
 };
+pub use self::{current::CurrentJob, migration::migration_sql};
 
 /// The id of a job within its queue.
 pub type JobId = i64;
 
 /// Runs the guide's examples as doctests.
-#[cfg(all(doctest, feature = "postgres"))]
+#[cfg(all(doctest, feature = "testing"))]
 #[doc = include_str!("../../docs/guide/jobs.md")]
 struct Guide;

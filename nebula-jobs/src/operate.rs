@@ -3,162 +3,85 @@
 use nebula::TraceContext;
 use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
-use tokio_postgres::Row;
-use tokio_postgres::types::{ToSql, Type};
 
 use crate::JobId;
-use crate::admin::{
-    Change, Job, JobAdmin, JobCount, JobDetails, JobFilter, JobState, LogEntry, MAX_ROWS,
-};
+use crate::add::check_method;
+use crate::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter, MAX_ROWS};
 use crate::error::JobsError;
 use crate::jobs::Jobs;
-
-const STATE: &str = "case
-    when lease > now() then 'running'
-    when failed then 'failed'
-    when held then 'held'
-    when not has_turn then 'blocked'
-    when due <= now() then 'due'
-    when attempts > 0 or refused_since is not null then 'retrying'
-    else 'scheduled' end";
-
-/// The columns that [`job_from_row`] reads.
-fn job_columns() -> String {
-    format!(
-        "id, method, {STATE} as state, (array['high', 'normal', 'low'])[priority] as priority, key,
-        name, period_ms, attempts, max_attempts, runner, nullif(log[1] ->> 'error', '') as error,
-        (extract(epoch from added) * 1000)::bigint as added_ms,
-        (extract(epoch from due) * 1000)::bigint as due_ms"
-    )
-}
-
-fn state_from_row(row: &Row) -> JobState {
-    row.get::<_, &str>("state").parse().expect("the query returns only valid states")
-}
-
-fn job_from_row(row: &Row) -> Job {
-    Job {
-        id: row.get("id"),
-        method: row.get("method"),
-        state: state_from_row(row),
-        priority: row.get("priority"),
-        key: row.get("key"),
-        name: row.get("name"),
-        period_ms: row.get("period_ms"),
-        attempts: row.get("attempts"),
-        max_attempts: row.get("max_attempts"),
-        added_ms: row.get("added_ms"),
-        due_ms: row.get("due_ms"),
-        runner: row.get("runner"),
-        error: row.get("error"),
-    }
-}
+use crate::writer::JobsCancelled;
 
 /// The operations behind `nebula jobs`. Each method fails on a database error.
 impl Jobs {
     /// Counts jobs by method and state, returning at most 1000 rows. This scans the whole table.
     pub async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
-        let sql = format!(
-            "select method, {STATE} as state, count(*),
-                greatest(0, extract(epoch from now() - min(due)) * 1000)::bigint
-            from nebula_jobs group by 1, 2 order by 1, 2 limit {MAX_ROWS}"
-        );
-        let count = |row: &Row| JobCount {
-            method: row.get(0),
-            state: state_from_row(row),
-            jobs: row.get::<_, i64>(2).unsigned_abs(),
-            late_ms: row.get::<_, i64>(3).unsigned_abs(),
-        };
-        Ok(self.0.connection.query(&sql, &[]).await?.iter().map(count).collect())
+        self.0.store.counts().await
     }
 
     /// Lists jobs, ordered by id.
     pub async fn list(&self, filter: &JobFilter) -> Result<Vec<Job>, JobsError> {
-        let sql = format!(
-            "select {} from nebula_jobs
-            where ($1 is null or {STATE} = $1) and ($2 is null or method = $2)
-                and ($3 is null or key = $3) and id > $4
-            order by id limit $5",
-            job_columns()
-        );
-        let (state, limit) = (filter.state.map(JobState::as_str), filter.limit.min(MAX_ROWS));
-        let params: [(&(dyn ToSql + Sync), Type); 5] = [
-            (&state, Type::TEXT),
-            (&filter.method, Type::TEXT),
-            (&filter.key, Type::TEXT),
-            (&filter.after, Type::INT8),
-            (&i64::from(limit), Type::INT8),
-        ];
-        Ok(self.0.connection.query(&sql, &params).await?.iter().map(job_from_row).collect())
+        self.0.store.list(filter).await
     }
 
     /// Returns a job with its arguments and attempt log, or `None` if the job has completed, was
     /// deleted or is not committed yet.
     pub async fn show(&self, id: JobId) -> Result<Option<JobDetails>, JobsError> {
-        let sql = format!(
-            "select {}, case when coalesce(place, 1) = 1 then call end as call,
-                (entry ->> 'at_ms')::bigint as log_at, (entry ->> 'attempt')::int as log_attempt,
-                entry ->> 'runner' as log_runner, entry ->> 'outcome' as log_outcome,
-                entry ->> 'error' as log_error
-            from nebula_jobs left join unnest(log) with ordinality as entries (entry, place) on true
-            where id = $1 order by place",
-            job_columns()
-        );
-        let rows = self.0.connection.query(&sql, &[(&id, Type::INT8)]).await?;
-        let Some(first) = rows.first() else { return Ok(None) };
-        let entry = |row: &Row| {
-            Some(LogEntry {
-                at_ms: row.get::<_, Option<_>>("log_at")?,
-                attempt: row.get::<_, Option<_>>("log_attempt")?,
-                runner: row.get::<_, Option<_>>("log_runner")?,
-                outcome: row.get::<_, Option<_>>("log_outcome")?,
-                error: row.get::<_, Option<_>>("log_error")?,
-            })
-        };
-        let call = codec::decode::<StoredCall>(first.get("call"), Format::Cbor);
+        let Some((job, call, log)) = self.0.store.show(id).await? else { return Ok(None) };
+        let call = codec::decode::<StoredCall>(&call, Format::Cbor);
         let headers = || call.iter().flat_map(StoredCall::headers);
         let trace = headers().find(|(key, _)| *key == "traceparent");
         let trace = trace.and_then(|(_, value)| value.parse::<TraceContext>().ok());
         Ok(Some(JobDetails {
-            job: job_from_row(first),
+            job,
             arguments: match &call {
                 Ok(call) => call.describe_args(),
                 Err(error) => format!("cannot decode the stored call: {error}"),
             },
             headers: headers().map(|(key, _)| key.to_owned()).collect(),
             trace: trace.map(|trace| trace.trace_hex().to_string()),
-            log: rows.iter().filter_map(entry).collect(),
+            log,
         }))
     }
 
     /// Applies `change` to at most 1000 jobs, and returns the sorted ids of the changed jobs. An id
-    /// is omitted if its job does not exist or is running.
+    /// is omitted if its job does not exist or the [`Change`] does not apply to its state.
     pub async fn change(&self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
         if ids.len() > MAX_ROWS as usize {
             return Err(JobsError::Invalid(format!(
                 "cannot change more than {MAX_ROWS} jobs per request"
             )));
         }
-        let statement = match change {
-            Change::Hold => "update nebula_jobs set held = true from locked where",
-            Change::Delete => {
-                "delete from nebula_jobs using locked where (lease > now()) is not true and"
-            }
-            Change::Repeat => {
-                "update nebula_jobs set held = false, failed = false, refused_since = null,
-                    attempts = case when failed then 0 else attempts end, due = greatest(now(), lease)
-                from locked where (held or failed or (lease > now()) is not true) and"
-            }
-        };
-        let sql = format!(
-            "with locked as materialized (select nebula_jobs_lock_turns())
-            {statement} id = any($1) returning id"
-        );
-        let rows = self.0.connection.query(&sql, &[(&ids, Type::INT8_ARRAY)]).await?;
+        let mut changed = self.0.store.change(change, ids).await?;
         self.0.writer.announce();
-        let mut changed = Vec::from_iter(rows.iter().map(|row| row.get(0)));
+        if change == Change::Cancel && !changed.is_empty() {
+            JobsCancelled::publish(&self.0.node, &self.0.name).await;
+        }
         changed.sort_unstable();
         Ok(changed)
+    }
+
+    /// Stops all runners from claiming jobs of a method, such as `Mail.send`, until it is resumed.
+    /// Attempts in flight continue, and jobs can still be enqueued. Returns whether the method was
+    /// not paused before.
+    pub async fn pause(&self, method: &str) -> Result<bool, JobsError> {
+        self.set_paused(method, true).await
+    }
+
+    /// Lets runners claim jobs of a method again. Returns whether the method was paused.
+    pub async fn resume(&self, method: &str) -> Result<bool, JobsError> {
+        self.set_paused(method, false).await
+    }
+
+    /// Returns the paused methods, sorted, and at most 1000.
+    pub async fn paused(&self) -> Result<Vec<String>, JobsError> {
+        self.0.store.paused().await
+    }
+
+    async fn set_paused(&self, method: &str, is_paused: bool) -> Result<bool, JobsError> {
+        check_method(method)?;
+        let is_change = self.0.store.set_paused(method, is_paused).await?;
+        self.0.writer.announce();
+        Ok(is_change)
     }
 }
 
@@ -180,5 +103,17 @@ impl JobAdmin for AdminService {
 
     async fn change(&self, change: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String> {
         self.0.change(change, &ids).await.map_err(|error| error.to_string())
+    }
+
+    async fn set_paused(&self, method: String, is_paused: bool) -> Result<bool, String> {
+        self.0.set_paused(&method, is_paused).await.map_err(|error| error.to_string())
+    }
+
+    async fn paused(&self) -> Result<Vec<String>, String> {
+        self.0.paused().await.map_err(|error| error.to_string())
+    }
+
+    async fn problems(&self) -> Vec<String> {
+        self.0.0.health.problems()
     }
 }

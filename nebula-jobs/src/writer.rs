@@ -13,16 +13,13 @@ use macula::sync::Mutex;
 use nebula::{Node, event};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{sleep, timeout};
-use tokio_postgres::types::Type;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::JobId;
-use crate::connection::Connection;
 use crate::error::JobsError;
-use crate::insert::{Columns, INSERT, NewJob, TransactionId};
+use crate::store::{Inserted, LOCK_NOT_AVAILABLE, NewJob, Store, TransactionId};
 
-/// Maximum number of jobs per statement, and of jobs queued for the next statement.
+/// Maximum number of requests per statement, and of requests queued for the next statement.
 const MAX_BATCH: usize = 256;
 /// A batch accepts no more jobs once it reaches this size.
 const FULL_BATCH_BYTES: usize = 4 << 20;
@@ -32,6 +29,9 @@ const MAX_WATCHED: usize = 4096;
 /// Initial and maximum interval for polling open transactions.
 const COMMIT_POLL_INTERVALS: (Duration, Duration) =
     (Duration::from_millis(1), Duration::from_millis(50));
+/// How long an insert is retried while an open transaction holds its unique key.
+const UNIQUE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
+const UNIQUE_KEY_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Notifies the runners that a job of this queue may be due earlier than they expect.
 #[event(name = "nebula.jobs", key = queue)]
@@ -40,7 +40,33 @@ pub(crate) struct JobsChanged {
     queue: String,
 }
 
-type Request = (NewJob, oneshot::Sender<Result<JobId, JobsError>>);
+/// Makes the runners check their leases now, so that they drop the calls of cancelled jobs.
+#[event(name = "nebula.cancelled-jobs", key = queue)]
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct JobsCancelled {
+    queue: String,
+}
+
+impl JobsCancelled {
+    pub(crate) async fn publish(node: &Node, queue: &str) {
+        // Without the event, a runner notices at its next renewal.
+        if let Err(error) = node.publish(Self { queue: queue.to_owned() }).await {
+            tracing::debug!(
+                target: "nebula_jobs::writer",
+                queue,
+                %error,
+                "cannot notify runners of cancelled job"
+            );
+        }
+    }
+}
+
+struct Request {
+    jobs: Arc<[NewJob]>,
+    /// Whether the jobs get their own statement, so that they cannot fail other requests.
+    is_alone: bool,
+    reply: oneshot::Sender<Result<Vec<Inserted>, JobsError>>,
+}
 
 pub(crate) struct Writer {
     requests: mpsc::Sender<Request>,
@@ -49,16 +75,16 @@ pub(crate) struct Writer {
 }
 
 struct Shared {
-    connection: Connection,
+    store: Arc<Store>,
     changed: Notify,
     open: Mutex<BTreeSet<TransactionId>>,
     opened: Notify,
 }
 
 impl Writer {
-    pub(crate) fn start(node: &Node, queue: &str, connection: Connection) -> Self {
+    pub(crate) fn start(node: &Node, queue: &str, store: Arc<Store>) -> Self {
         let (changed, opened) = (Notify::new(), Notify::new());
-        let shared = Arc::new(Shared { connection, changed, open: Mutex::default(), opened });
+        let shared = Arc::new(Shared { store, changed, open: Mutex::default(), opened });
         let (requests, received) = mpsc::channel(MAX_BATCH);
         let (own, publisher, queue) = (Arc::clone(&shared), node.clone(), queue.to_owned());
         let run = async move {
@@ -67,10 +93,28 @@ impl Writer {
         Self { requests, shared, _task: AbortOnDropHandle::new(node.runtime().spawn(run.boxed())) }
     }
 
-    pub(crate) async fn add(&self, job: NewJob) -> Result<JobId, JobsError> {
+    pub(crate) async fn add(&self, jobs: &Arc<[NewJob]>) -> Result<Vec<Inserted>, JobsError> {
+        let (began, mut is_alone) = (Instant::now(), jobs.len() > 1);
+        loop {
+            match self.send(Arc::clone(jobs), is_alone).await {
+                Err(error)
+                    if error.has_code(LOCK_NOT_AVAILABLE)
+                        && began.elapsed() < UNIQUE_KEY_TIMEOUT =>
+                {
+                    if std::mem::replace(&mut is_alone, true) {
+                        sleep(UNIQUE_KEY_RETRY_DELAY).await;
+                    }
+                }
+                inserted => return inserted,
+            }
+        }
+    }
+
+    async fn send(&self, jobs: Arc<[NewJob]>, is_alone: bool) -> Result<Vec<Inserted>, JobsError> {
         let ended = || "the node's runtime has shut down".to_owned();
         let (reply, stored) = oneshot::channel();
-        self.requests.send((job, reply)).await.map_err(|_| JobsError::Unreachable(ended()))?;
+        let request = Request { jobs, is_alone, reply };
+        self.requests.send(request).await.map_err(|_| JobsError::Unreachable(ended()))?;
         stored.await.unwrap_or_else(|_| Err(JobsError::Unconfirmed(ended())))
     }
 
@@ -90,28 +134,40 @@ impl Writer {
 
 impl Shared {
     async fn write(&self, mut requests: mpsc::Receiver<Request>) {
-        while let Some(first) = requests.recv().await {
-            let (mut columns, mut replies, mut bytes) = (Columns::default(), Vec::new(), 0);
-            let mut next = Some(first);
-            while let Some((job, reply)) = next.take() {
-                bytes += job.call.len();
-                columns.push(job);
-                replies.push(reply);
-                if replies.len() < MAX_BATCH && bytes < FULL_BATCH_BYTES {
-                    next = requests.try_recv().ok();
+        let mut left_over = None;
+        loop {
+            let first = match left_over.take() {
+                Some(request) => request,
+                None => match requests.recv().await {
+                    Some(request) => request,
+                    None => return,
+                },
+            };
+            let (mut bytes, is_alone) = (first.jobs[0].call.len(), first.is_alone);
+            let mut batch = vec![first];
+            while !is_alone && batch.len() < MAX_BATCH && bytes < FULL_BATCH_BYTES {
+                let Ok(request) = requests.try_recv() else { break };
+                if request.is_alone {
+                    left_over = Some(request);
+                    break;
                 }
+                bytes += request.jobs[0].call.len();
+                batch.push(request);
             }
-            match self.connection.query(INSERT, &columns.params()).await {
-                Ok(rows) => {
-                    self.changed.notify_one();
-                    // Ids are allocated in array order.
-                    let ids = BTreeSet::from_iter(rows.iter().map(|row| row.get::<_, JobId>(0)));
-                    replies.into_iter().zip(ids).for_each(|(reply, id)| drop(reply.send(Ok(id))));
-                }
-                Err(error) => {
-                    replies.into_iter().for_each(|reply| drop(reply.send(Err(error.clone()))));
-                }
-            }
+            self.insert(batch).await;
+        }
+    }
+
+    async fn insert(&self, batch: Vec<Request>) {
+        let jobs = Vec::from_iter(batch.iter().flat_map(|request| request.jobs.iter()));
+        let mut inserted = self.store.insert(&jobs).await.map(Vec::into_iter);
+        if inserted.is_ok() {
+            self.changed.notify_one();
+        }
+        for Request { jobs, reply, .. } in batch {
+            let own = inserted.as_mut().map(|all| all.take(jobs.len()).collect());
+            // The caller may have dropped its future.
+            drop(reply.send(own.map_err(|error| error.clone())));
         }
     }
 
@@ -134,13 +190,8 @@ impl Shared {
 
     async fn poll_commits(&self) {
         let asked = Vec::from_iter(self.open.lock().iter().copied());
-        let sql = "select id from unnest($1) as id
-                   where pg_xact_status(id::text::xid8) is distinct from 'in progress'";
-        let ended = match self.connection.query(sql, &[(&asked, Type::INT8_ARRAY)]).await {
-            Ok(rows) => rows.iter().map(|row| row.get(0)).collect(),
-            // The runners find these jobs by polling.
-            Err(_) => asked,
-        };
+        // After an error, the runners find these jobs by polling.
+        let ended = self.store.finished_transactions(&asked).await.unwrap_or(asked);
         let mut open = self.open.lock();
         for transaction in &ended {
             open.remove(transaction);

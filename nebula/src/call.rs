@@ -56,7 +56,7 @@ pub use crate::client::options::Options;
 #[cfg(feature = "json")]
 pub use crate::client::raw::RawCall;
 pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
-pub use crate::client::stored::{StoreError, StoredCall};
+pub use crate::client::stored::{ConcurrencyLimits, StoreError, StoredCall};
 pub use crate::client::strategy::agreement::{Agreement, AgreementError, Answers};
 pub use crate::client::strategy::threshold::{
     AnyTarget, AtLeast, AvailableMajority, Configured, Majority, PickedTarget, Threshold, at_least,

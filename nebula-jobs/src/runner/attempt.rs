@@ -1,153 +1,162 @@
 //! One attempt of a job: runs the call for as long as the lease is valid.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
+use macula::directory::NodeStatus;
+use nebula::CallError;
 use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
-use tokio_postgres::Row;
+use tokio::time::Instant;
 
-use super::ends::AttemptResult;
-use super::leases::Renewal;
-use super::logic::{History, Outcome, safe_time, sanitize_error, time_for_call};
+use super::Runner;
+use super::ends::Ended;
+use super::leases::{Lease, LeaseEnd};
+use super::logic::{Outcome, sanitize_error};
+use super::scheduler::{Providers as _, Slot};
+use crate::current::JOB_HEADER;
 use crate::jobs::Queue;
-use crate::{JobId, metrics};
+use crate::metrics;
+use crate::schedule::Schedule;
+use crate::store::{AttemptResult, ClaimedJob};
 
-/// Minimum interval between renewals of a lease.
-const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Replaces a schedule that this runner cannot evaluate, such as one with a newer time zone.
+const UNKNOWN_SCHEDULE_DELAY: Duration = Duration::from_secs(3600);
 
 /// A job that this runner has claimed.
 pub(super) struct Attempt {
-    id: JobId,
-    token: i64,
-    call: Vec<u8>,
-    timeout: Duration,
-    history: History,
-    has_key: bool,
-    is_recurring: bool,
-    /// How long the job was overdue, in seconds.
-    late: f64,
-    /// When the lease was requested: a lower bound for its start in the database.
-    asked: Instant,
+    pub(super) job: ClaimedJob,
+    pub(super) slot: Slot,
+    pub(super) lease: Arc<Lease>,
 }
 
 impl Attempt {
-    /// Reads a row of `nebula_jobs_take`.
-    pub(super) fn new(row: &Row, asked: Instant) -> Self {
-        let count = |column: usize| row.get::<_, i32>(column).try_into().unwrap_or(0);
-        let refused_for = Duration::try_from_secs_f64(row.get(8)).unwrap_or_default();
-        Self {
-            id: row.get(0),
-            token: row.get(1),
-            call: row.get(2),
-            timeout: Duration::from_millis(row.get::<_, i64>(3).try_into().unwrap_or(0)),
-            history: History { attempts: count(4), max_attempts: count(5), refused_for },
-            has_key: row.get(6),
-            is_recurring: row.get(7),
-            late: row.get(9),
-            asked,
+    /// Always returns a result, which frees the job's slot.
+    pub(super) async fn run(mut self, runner: &Runner) -> Ended {
+        let queue = &*runner.queue;
+        let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.job.call), Format::Cbor);
+        let limits = call.as_ref().ok().map(|call| call.limits_on(&queue.node));
+        if runner.scheduler.lock().started(&self.slot, limits) {
+            runner.has_room.notify_one();
         }
-    }
-
-    /// Always returns a result, which frees the job's slot in the concurrency window.
-    pub(super) async fn run(
-        mut self,
-        queue: &Queue,
-        renewals: &mpsc::UnboundedSender<Renewal>,
-    ) -> AttemptResult {
-        let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.call), Format::Cbor);
         // Catch panics, because the application's interceptors and metrics recorder run in this
         // task.
         let made = AssertUnwindSafe(async {
-            metrics::taken(queue, self.late);
+            metrics::taken(queue, self.job.late.as_secs_f64());
             match &call {
-                Ok(call) => self.make(call, queue, renewals).await,
+                _ if self.job.history.is_exhausted() => {
+                    (Outcome::Refused, "the runner of the final attempt was lost".to_owned())
+                }
+                Ok(call) => self.make(call, runner).await,
                 // A runner of a newer release may be able to decode the call.
                 Err(error) => (Outcome::Refused, format!("cannot decode the stored call: {error}")),
             }
         });
-        let panicked = |_| (Outcome::Unknown, "the call panicked on the runner".to_owned());
+        let panicked = |_| (Outcome::Failed, "the call panicked on the runner".to_owned());
         let (outcome, error) = made.catch_unwind().await.unwrap_or_else(panicked);
-        let pause = self.history.pause(outcome, &queue.settings, rand::random());
-        let Self { id, token, has_key, is_recurring, .. } = self;
-        let (is_finished, error) =
-            (outcome == Outcome::Done && !is_recurring, sanitize_error(&error));
-        let end = AttemptResult {
-            id,
-            token,
-            has_key,
-            is_finished,
-            outcome,
-            error,
-            pause,
-            at: Instant::now(),
+
+        let Self { job, slot, .. } = self;
+        match outcome {
+            Outcome::Refused if queue.node.count(&slot.method) == 0 => {
+                runner.scheduler.lock().found_absent(&slot, job.history.refused_for, Instant::now());
+            }
+            Outcome::Busy(delay) => runner.scheduler.lock().found_busy(&slot, delay, Instant::now()),
+            _ => {}
+        }
+        let is_recurring = job.schedule.is_some();
+        let result = AttemptResult {
+            id: job.id,
+            token: job.token,
+            has_key: job.has_key,
+            is_finished: outcome == Outcome::Done && !is_recurring,
+            error: sanitize_error(&error),
+            verdict: job.history.judge(outcome, is_recurring, &queue.settings, rand::random()),
+            next_run: job.schedule.as_ref().map(|schedule| next_run(queue, &job, schedule)),
         };
         // The process's panic hook has already reported any panic.
-        let _ = catch_unwind(AssertUnwindSafe(|| {
-            report(queue, call.as_ref().ok(), &end, is_recurring)
-        }));
-        end
+        let _ = catch_unwind(AssertUnwindSafe(|| report(queue, &slot.method, &result)));
+        Ended { result, slot, at: Instant::now() }
     }
 
-    async fn make(
-        &self,
-        call: &StoredCall,
-        queue: &Queue,
-        renewals: &mpsc::UnboundedSender<Renewal>,
-    ) -> (Outcome, String) {
-        if self.history.is_exhausted() {
-            return (Outcome::Refused, "the runner of the final attempt was lost".to_owned());
-        }
-        let Some(timeout) = time_for_call(self.timeout, self.asked.elapsed()) else {
-            return (
-                Outcome::Refused,
-                "the lease had nearly expired when the job arrived".to_owned(),
-            );
+    async fn make(&self, call: &StoredCall, runner: &Runner) -> (Outcome, String) {
+        let (node, ClaimedJob { id, history, .. }) = (&runner.queue.node, &self.job);
+        let lease_ended = |end| match end {
+            LeaseEnd::Revoked => (Outcome::Released, "the job's lease was revoked".to_owned()),
+            LeaseEnd::Expired => (
+                if runner.leases.is_waiting_for_database() { Outcome::Interrupted } else { Outcome::Lost },
+                "the call was cancelled because its lease was not renewed".to_owned(),
+            ),
         };
-        tokio::select! {
-            // Check the lease first, so that a handler does not resume after the process was
-            // frozen.
-            biased;
-            () = self.keep_lease(renewals) => {
-                (Outcome::Unknown, "the call was cancelled because its lease was not renewed".into())
+        let released = || (Outcome::Released, "the runner stopped during the call".to_owned());
+        // A job that was slow to arrive gets a new lease, rather than being fetched again.
+        if !self.lease.is_fresh() {
+            let arrived = Instant::now();
+            runner.leases.renew_now();
+            match runner.release.run_until_cancelled(self.lease.renewed_after(arrived)).await {
+                Some(Ok(())) => {}
+                Some(Err(end)) => return lease_ended(end),
+                None => return released(),
             }
-            made = call.make(&queue.node, timeout) => match made {
-                Ok(()) => (Outcome::Done, String::new()),
-                Err(error) => (Outcome::from_error(&error), error.to_string()),
-            },
         }
-    }
 
-    /// Renews the lease, for handlers that extend their deadline. Returns when the call must be
-    /// cancelled.
-    async fn keep_lease(&self, renewals: &mpsc::UnboundedSender<Renewal>) {
-        let Self { id, token, timeout, asked, .. } = *self;
-        let (mut until, mut next) = (asked + safe_time(timeout), asked + timeout / 2);
-        loop {
-            sleep_until(until.min(next.max(Instant::now() + MIN_RENEWAL_INTERVAL))).await;
-            let (asked, (reply, renewed)) = (Instant::now(), oneshot::channel());
-            if asked >= until || renewals.send(Renewal { id, token, timeout, reply }).is_err() {
-                return;
+        let value = format!("{id} {} {}", history.attempts, history.max_attempts);
+        let headers = [(JOB_HEADER, value.as_str())];
+        let mut made = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
+        // Many calls finish in their first poll, and need no timer.
+        let first = std::future::poll_fn(|task| Poll::Ready(made.as_mut().poll(task))).await;
+        let (result, reply_headers) = match first {
+            Poll::Ready(made) => made,
+            Poll::Pending => tokio::select! {
+                // Check the lease first, so that a handler does not resume after the process was
+                // frozen.
+                biased;
+                end = self.lease.ended() => return lease_ended(end),
+                made = made => made,
+                () = runner.release.cancelled() => return released(),
+            },
+        };
+        match (Outcome::from_call(&result, reply_headers.get(JOB_HEADER), call.is_fallible()), result) {
+            (Outcome::Done, _) => (Outcome::Done, String::new()),
+            (Outcome::Discarded, Ok(())) => (Outcome::Discarded, "discarded by its handler".into()),
+            (outcome, Ok(())) => (outcome, String::new()),
+            (Outcome::Lost, Err(error)) if was_shut_down(&runner.queue, &error) => {
+                (Outcome::Interrupted, error.to_string())
             }
-            match timeout_at(until, renewed).await {
-                Ok(Ok(true)) => (until, next) = (asked + safe_time(timeout), asked + timeout / 2),
-                Ok(Ok(false)) | Err(_) => return,
-                // Database error: retry the renewal.
-                Ok(Err(_)) => {}
-            }
+            (outcome, Err(error)) => (outcome, error.to_string()),
         }
     }
 }
 
-fn report(queue: &Queue, call: Option<&StoredCall>, end: &AttemptResult, is_recurring: bool) {
-    if let Some(call) = call {
-        metrics::ended(queue, call, end.outcome.as_str());
-    }
-    let (queue, job, error) = (&queue.name, end.id, &end.error);
-    match (end.outcome, end.pause) {
+/// Whether the call was lost because its provider was shutting down, rather than crashing.
+fn was_shut_down(queue: &Queue, error: &CallError<String>) -> bool {
+    let (view, provider) = (queue.node.mesh().view(), error.attempts().last().and_then(|it| it.node));
+    let record = provider.and_then(|id| view.node(&id)?.record.as_ref());
+    record.is_some_and(|record| record.status != NodeStatus::Serving)
+}
+
+/// Counts from the start of the attempt, so that a time that passes during it is made up for.
+fn next_run(queue: &Queue, job: &ClaimedJob, schedule: &Schedule) -> SystemTime {
+    schedule.next_after(job.claimed).unwrap_or_else(|error| {
+        tracing::warn!(
+            target: "nebula_jobs::runner::attempt",
+            queue = queue.name,
+            job = job.id,
+            error,
+            "cannot compute the next run of a recurring job; it runs again in an hour"
+        );
+        job.claimed + UNKNOWN_SCHEDULE_DELAY
+    })
+}
+
+fn report(queue: &Queue, method: &str, result: &AttemptResult) {
+    let AttemptResult { id: job, error, verdict, next_run, .. } = result;
+    metrics::ended(queue, method, verdict.outcome.as_str());
+    let queue = &queue.name;
+    match (verdict.outcome, verdict.backoff) {
         (Outcome::Done, _) => {}
         (_, Some(pause)) => tracing::debug!(
             target: "nebula_jobs::runner::attempt",
@@ -157,7 +166,14 @@ fn report(queue: &Queue, call: Option<&StoredCall>, end: &AttemptResult, is_recu
             ?pause,
             "job attempt did not succeed; retrying"
         ),
-        (_, None) if is_recurring => tracing::warn!(
+        (_, None) if verdict.holds => tracing::warn!(
+            target: "nebula_jobs::runner::attempt",
+            queue,
+            job,
+            error,
+            "recurring job keeps crashing its process; it is held until `nebula jobs retry`"
+        ),
+        (_, None) if next_run.is_some() => tracing::warn!(
             target: "nebula_jobs::runner::attempt",
             queue,
             job,

@@ -8,115 +8,140 @@
 use std::time::Duration;
 
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::{Instant, sleep};
-use tokio_postgres::types::{ToSql, Type};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::logic::Outcome;
+use super::scheduler::Slot;
 use super::{RETRY_DELAY, Runner};
-use crate::add::millis;
-use crate::connection::Connection;
 use crate::error::JobsError;
-use crate::{JobId, metrics};
+use crate::metrics;
+use crate::store::AttemptResult;
 
 const MAX_BATCH: usize = 256;
 /// Results that the database keeps rejecting for this long are dropped, and their jobs run again.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(60);
+const STORE_RESULTS: &str = "store job results";
 
-pub(super) struct AttemptResult {
-    pub(super) id: JobId,
-    pub(super) token: i64,
-    pub(super) has_key: bool,
-    /// The job is to be deleted.
-    pub(super) is_finished: bool,
-    pub(super) outcome: Outcome,
-    pub(super) error: String,
-    pub(super) pause: Option<Duration>,
+/// An attempt whose result is not stored yet.
+pub(super) struct Ended {
+    pub(super) result: AttemptResult,
+    pub(super) slot: Slot,
     pub(super) at: Instant,
 }
 
 impl Runner {
-    /// Returns when all senders are dropped. The concurrency window bounds the number of queued
+    /// Returns when all senders are dropped. The runner's concurrency bounds the number of queued
     /// results.
-    pub(super) async fn store_results(&self, ends: &Mutex<mpsc::UnboundedReceiver<AttemptResult>>) {
-        let (connection, mut batch) = (self.queue.database.connection(), Vec::new());
-        while ends.lock().await.recv_many(&mut batch, MAX_BATCH).await > 0 {
-            let queue = &self.queue.name;
-            match self.store(&connection, &batch).await {
-                Ok(valid) if valid >= batch.len() => {}
-                Ok(valid) => {
-                    let ends = batch.len() - valid;
+    pub(super) async fn store_results(
+        &self,
+        lane: usize,
+        ends: &Mutex<mpsc::UnboundedReceiver<Ended>>,
+    ) {
+        // A rejected result is retried alone, so that it delays no other job.
+        let (mut rejected, mut retry_at) = (Vec::new(), Instant::now());
+        loop {
+            let mut batch = Vec::new();
+            let receive = async { ends.lock().await.recv_many(&mut batch, MAX_BATCH).await };
+            let is_closed = if rejected.is_empty() {
+                receive.await == 0
+            } else {
+                timeout_at(retry_at, receive).await == Ok(0)
+            };
+            if !batch.is_empty() && self.store(lane, &batch).await.is_err() {
+                rejected.append(&mut batch);
+            }
+            if !rejected.is_empty() && (is_closed || Instant::now() >= retry_at) {
+                rejected = self.store_each(lane, rejected, is_closed).await;
+                retry_at = Instant::now() + RETRY_DELAY;
+            }
+            if is_closed {
+                return;
+            }
+        }
+    }
+
+    /// Returns the results that were rejected again and are to be retried.
+    async fn store_each(&self, lane: usize, ends: Vec<Ended>, is_last: bool) -> Vec<Ended> {
+        let (mut rejected, mut outcome) = (Vec::new(), Ok(()));
+        for end in ends {
+            let alone = std::slice::from_ref(&end);
+            let Err(error) = self.store(lane, alone).await else { continue };
+            if is_last || end.at.elapsed() > REJECTION_TIMEOUT {
+                self.drop_results(alone, &error);
+            } else {
+                rejected.push(end);
+                outcome = Err(error);
+            }
+        }
+        self.queue.health.record(&self.queue.name, "store the result of a job", &outcome);
+        rejected
+    }
+
+    /// Stores the results and frees their slots, waiting for the database if it is unreachable.
+    /// Fails only if the database rejects the statement.
+    async fn store(&self, lane: usize, ends: &[Ended]) -> Result<(), JobsError> {
+        let (queue, results) = (&*self.queue, Vec::from_iter(ends.iter().map(|end| &end.result)));
+        let is_outage = |stored: &Result<usize, JobsError>| {
+            stored.as_ref().is_err_and(|error| !matches!(error, JobsError::Refused { .. }))
+        };
+        let mut stored = queue.store.finish(lane, &results).await;
+        if is_outage(&stored) {
+            self.scheduler.lock().set_stuck(true);
+            let mut is_last = false;
+            while is_outage(&stored) && !is_last {
+                queue.health.record(&queue.name, STORE_RESULTS, &stored);
+                is_last = self.stop.is_cancelled();
+                sleep(RETRY_DELAY).await;
+                stored = queue.store.finish(lane, &results).await;
+            }
+            if !is_outage(&stored) {
+                queue.health.record(&queue.name, STORE_RESULTS, &Ok::<_, JobsError>(()));
+            }
+            self.scheduler.lock().set_stuck(false);
+            self.has_room.notify_one();
+        }
+        match stored {
+            Err(error @ JobsError::Refused { .. }) => return Err(error),
+            Err(error) => self.drop_results(ends, &error),
+            Ok(valid) => {
+                self.free(ends);
+                if valid < ends.len() {
+                    let ends = ends.len() - valid;
                     tracing::warn!(
                         target: "nebula_jobs::runner::ends",
-                        queue,
+                        queue = queue.name,
                         ends,
                         "discarding stale results: jobs were reclaimed before their attempts finished"
                     );
-                    metrics::stale_results(&self.queue, ends);
-                }
-                Err(error) => {
-                    let jobs = batch.len();
-                    tracing::warn!(
-                        target: "nebula_jobs::runner::ends",
-                        queue,
-                        jobs,
-                        %error,
-                        "cannot store job results; the jobs may run again"
-                    );
+                    metrics::stale_results(queue, ends);
                 }
             }
-            let waited = batch.iter().map(|end| end.at).min().map(|oldest| oldest.elapsed());
-            self.window.lock().ended(batch.len(), waited.unwrap_or_default());
-            self.has_room.notify_one();
-            if batch.drain(..).any(|end| end.has_key || !end.is_finished) {
-                self.has_work.notify_one();
-            }
-            batch.clear();
         }
+        Ok(())
     }
 
-    /// Stores the results, with retries. Returns how many had a valid token.
-    async fn store(
-        &self,
-        connection: &Connection,
-        ends: &[AttemptResult],
-    ) -> Result<usize, JobsError> {
-        let mut stored = send(connection, ends).await;
-        if stored.is_ok() {
-            return stored;
-        }
-        self.window.lock().set_stuck(true);
-        let began = Instant::now();
-        while let Err(error) = &stored {
-            let is_hopeless =
-                matches!(error, JobsError::Refused { .. }) && began.elapsed() > REJECTION_TIMEOUT;
-            let is_last = self.stop.is_cancelled();
-            sleep(RETRY_DELAY).await;
-            stored = send(connection, ends).await;
-            if is_hopeless || is_last {
-                break;
-            }
-        }
-        self.window.lock().set_stuck(false);
-        stored
+    fn drop_results(&self, ends: &[Ended], error: &JobsError) {
+        tracing::warn!(
+            target: "nebula_jobs::runner::ends",
+            queue = self.queue.name,
+            jobs = ends.len(),
+            %error,
+            "cannot store job results; the jobs may run again"
+        );
+        self.free(ends);
     }
-}
 
-async fn send(connection: &Connection, ends: &[AttemptResult]) -> Result<usize, JobsError> {
-    let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
-        ends.iter().partition(|end| end.is_finished);
-    let ids = |ends: &[&AttemptResult]| Vec::from_iter(ends.iter().map(|end| end.id));
-    let tokens = |ends: &[&AttemptResult]| Vec::from_iter(ends.iter().map(|end| end.token));
-    let params: [(&(dyn ToSql + Sync), Type); 8] = [
-        (&done.iter().any(|end| end.has_key), Type::BOOL),
-        (&ids(&done), Type::INT8_ARRAY),
-        (&tokens(&done), Type::INT8_ARRAY),
-        (&ids(&others), Type::INT8_ARRAY),
-        (&tokens(&others), Type::INT8_ARRAY),
-        (&Vec::from_iter(others.iter().map(|end| end.outcome.as_str())), Type::TEXT_ARRAY),
-        (&Vec::from_iter(others.iter().map(|end| end.error.as_str())), Type::TEXT_ARRAY),
-        (&Vec::from_iter(others.iter().map(|end| end.pause.map(millis))), Type::INT8_ARRAY),
-    ];
-    let sql = "select nebula_jobs_end($1, $2, $3, $4, $5, $6, $7, $8)";
-    let rows = connection.query(sql, &params).await?;
-    Ok(rows.first().map_or(0, |row| row.get::<_, i32>(0).unsigned_abs() as usize))
+    fn free(&self, ends: &[Ended]) {
+        self.leases.remove(ends.iter().map(|end| end.result.token));
+        let mut scheduler = self.scheduler.lock();
+        for Ended { result, slot, .. } in ends {
+            let has_run = !matches!(result.verdict.outcome, Outcome::Refused | Outcome::Busy(_));
+            scheduler.release(slot, has_run);
+        }
+        drop(scheduler);
+        self.has_room.notify_one();
+        if ends.iter().any(|end| end.result.has_key || !end.result.is_finished) {
+            self.has_work.notify_one();
+        }
+    }
 }

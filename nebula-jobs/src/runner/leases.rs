@@ -1,50 +1,143 @@
-//! Batched lease renewal for long-running calls.
+//! Renews the leases of a runner's jobs in batches, from their claim until their results are stored.
+//!
+//! Renewal runs apart from the attempts, so a handler that blocks its thread keeps its lease.
 
-use std::collections::BTreeSet;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
-use tokio_postgres::types::{ToSql, Type};
+use macula::sync::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::RETRY_DELAY;
 use super::logic::LEASE_MARGIN;
 use crate::JobId;
-use crate::add::millis;
-use crate::connection::Connection;
+use crate::jobs::Queue;
+use crate::store::{Renewal, Token};
 
-const RENEW: &str = "
-    update nebula_jobs j
-    set due = now() + lease_ms * interval '1 ms', lease = now() + lease_ms * interval '1 ms'
-    from unnest($1, $2, $3) as renewal (id, token, lease_ms)
-    where j.id = renewal.id and j.token = renewal.token
-    returning j.token";
+/// How often the leases are examined.
+const TICK: Duration = Duration::from_millis(200);
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) struct Renewal {
-    pub(super) id: JobId,
-    pub(super) token: i64,
-    pub(super) timeout: Duration,
-    /// Reports whether the runner still holds the lease. Dropped on a database error.
-    pub(super) reply: oneshot::Sender<bool>,
+pub(super) struct Lease {
+    id: JobId,
+    token: Token,
+    length: Duration,
+    /// When the last renewal was requested: a lower bound for its start in the database. `None`
+    /// once the token is invalid.
+    since: Mutex<Option<Instant>>,
+    changed: Notify,
 }
 
-/// Returns when all senders are dropped. Each attempt waits for at most one renewal at a time.
-pub(super) async fn renew(connection: Connection, mut renewals: mpsc::UnboundedReceiver<Renewal>) {
-    let mut batch = Vec::new();
-    while renewals.recv_many(&mut batch, usize::MAX).await > 0 {
-        batch.retain(|renewal| !renewal.reply.is_closed());
-        if batch.is_empty() {
-            continue;
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum LeaseEnd {
+    /// The job was cancelled, removed or claimed by another runner.
+    Revoked,
+    Expired,
+}
+
+impl Lease {
+    /// Whether a call can start without a renewal.
+    pub(super) fn is_fresh(&self) -> bool {
+        self.since.lock().is_some_and(|since| since.elapsed() <= LEASE_MARGIN / 2)
+    }
+
+    /// Waits for a renewal that is requested after `time`.
+    pub(super) async fn renewed_after(&self, time: Instant) -> Result<(), LeaseEnd> {
+        while self.since.lock().ok_or(LeaseEnd::Revoked)? < time {
+            self.changed.notified().await;
         }
-        let column = |of: fn(&Renewal) -> i64| Vec::from_iter(batch.iter().map(of));
-        let (ids, tokens) = (column(|it| it.id), column(|it| it.token));
-        let leases = column(|it| millis(it.timeout + LEASE_MARGIN));
-        let params =
-            [&ids, &tokens, &leases].map(|it| (it as &(dyn ToSql + Sync), Type::INT8_ARRAY));
-        if let Ok(rows) = connection.query(RENEW, &params).await {
-            let valid = BTreeSet::from_iter(rows.iter().map(|row| row.get::<_, i64>(0)));
-            for Renewal { token, reply, .. } in batch.drain(..) {
-                let _ = reply.send(valid.contains(&token));
+        Ok(())
+    }
+
+    /// Returns when the call must be cancelled.
+    pub(super) async fn ended(&self) -> LeaseEnd {
+        loop {
+            let Some(since) = *self.since.lock() else { return LeaseEnd::Revoked };
+            let until = since + self.length - LEASE_MARGIN / 2;
+            if Instant::now() >= until {
+                return LeaseEnd::Expired;
+            }
+            let _ = timeout_at(until, self.changed.notified()).await;
+        }
+    }
+
+    /// The lease's age as a multiple of its renewal interval.
+    fn staleness(&self) -> Option<f64> {
+        let interval = MAX_RENEWAL_INTERVAL.min(self.length / 5);
+        Some(self.since.lock().as_ref()?.elapsed().div_duration_f64(interval))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Leases {
+    held: Mutex<HashMap<Token, Arc<Lease>>>,
+    added: Notify,
+    requested: Notify,
+    is_waiting: AtomicBool,
+}
+
+impl Leases {
+    pub(super) fn add(&self, id: JobId, token: Token, length: Duration, asked: Instant) -> Arc<Lease> {
+        let (since, changed) = (Mutex::new(Some(asked)), Notify::new());
+        let lease = Arc::new(Lease { id, token, length, since, changed });
+        self.held.lock().insert(token, Arc::clone(&lease));
+        self.added.notify_one();
+        lease
+    }
+
+    pub(super) fn remove(&self, tokens: impl Iterator<Item = Token>) {
+        let mut held = self.held.lock();
+        tokens.for_each(|token| drop(held.remove(&token)));
+    }
+
+    /// Renews all leases now, which also finds those that are revoked.
+    pub(super) fn renew_now(&self) {
+        self.requested.notify_one();
+    }
+
+    /// Whether a renewal is in flight or has failed, so that an expiry is the database's fault.
+    pub(super) fn is_waiting_for_database(&self) -> bool {
+        self.is_waiting.load(Relaxed)
+    }
+
+    /// Never returns.
+    pub(super) async fn keep(&self, queue: &Queue) {
+        loop {
+            while self.held.lock().is_empty() {
+                self.added.notified().await;
+            }
+            let is_requested = timeout(TICK, self.requested.notified()).await.is_ok();
+            let mut due = Vec::from_iter(self.held.lock().values().cloned());
+            if !is_requested && due.iter().all(|lease| lease.staleness() < Some(1.0)) {
+                continue;
+            }
+            // Leases that are nearly due join in, so that they stay in one batch.
+            due.retain(|lease| lease.staleness().is_some_and(|it| is_requested || it >= 0.5));
+            if !due.is_empty() {
+                self.renew(queue, &due).await;
             }
         }
-        batch.clear();
+    }
+
+    async fn renew(&self, queue: &Queue, leases: &[Arc<Lease>]) {
+        let renewal = |it: &Arc<Lease>| Renewal { id: it.id, token: it.token, lease: it.length };
+        let asked = Instant::now();
+        self.is_waiting.store(true, Relaxed);
+        let renewed = queue.store.renew(&Vec::from_iter(leases.iter().map(renewal))).await;
+        queue.health.record(&queue.name, "renew leases", &renewed);
+        let Ok(renewed) = renewed.map(HashMap::<Token, bool>::from_iter) else {
+            return sleep(RETRY_DELAY).await;
+        };
+        for lease in leases {
+            if let Some(is_valid) = renewed.get(&lease.token) {
+                *lease.since.lock() = is_valid.then_some(asked);
+                lease.changed.notify_one();
+            }
+        }
+        self.is_waiting.store(false, Relaxed);
     }
 }

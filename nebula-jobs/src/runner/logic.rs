@@ -1,27 +1,36 @@
-//! Runner policy: the concurrency window, call timeouts and retry backoff.
+//! Retry policy: what becomes of a job after an attempt.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nebula::call::Outcome as CallOutcome;
 use nebula::{CallError, Executed};
 
-/// How much longer a lease lasts than the timeout of its call. Half of the margin covers the claim
-/// statement, and the other half covers the call's transit to its handler.
+use super::isolation;
+use crate::add::storable;
+use crate::current::{DISCARD, SNOOZE};
+
+/// The time that a statement, and then a call or its cancellation, may take to arrive.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
+/// A recurring job is reported as failing after this many unsuccessful attempts in a row.
+pub(crate) const FAILING_AFTER: u32 = 3;
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
 /// Maximum backoff while no node accepts a call.
 const MAX_REJECTED_BACKOFF: Duration = Duration::from_secs(60);
+/// Minimum backoff after a call was rejected as overloaded.
+pub(super) const MIN_BUSY_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum size of an error in a job's log, in bytes.
 const MAX_ERROR_BYTES: usize = 1024;
-/// Initial and minimum window size, unless the runner's concurrency is lower.
-const INITIAL_WINDOW: usize = 32;
-/// The window grows while results are stored within this time.
-const FAST_STORE_LATENCY: Duration = Duration::from_millis(50);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) concurrency: usize,
+    pub(crate) method_limits: BTreeMap<String, usize>,
+    pub(crate) cluster_limits: BTreeMap<String, usize>,
+    pub(crate) default_timeout: Duration,
+    pub(crate) lease: Duration,
     pub(crate) first_pause: Duration,
     pub(crate) give_up_after: Duration,
     pub(crate) poll_interval: Duration,
@@ -31,6 +40,10 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             concurrency: 256,
+            method_limits: BTreeMap::new(),
+            cluster_limits: BTreeMap::new(),
+            default_timeout: Duration::from_secs(1800),
+            lease: Duration::from_secs(15),
             first_pause: Duration::from_secs(1),
             give_up_after: Duration::from_secs(86_400),
             poll_interval: Duration::from_secs(1),
@@ -38,16 +51,14 @@ impl Default for Settings {
     }
 }
 
-/// How long a call may run, measured from the lease request.
-pub(crate) fn safe_time(timeout: Duration) -> Duration {
-    timeout + LEASE_MARGIN / 2
+/// The lease of a job with this timeout, on a runner whose setting is `longest`.
+pub(crate) fn lease_for(timeout: Duration, longest: Duration) -> Duration {
+    longest.min(timeout + LEASE_MARGIN)
 }
 
-/// Returns the timeout of a call whose lease was requested `elapsed` ago, or `None` if too little
-/// time remains.
-pub(crate) fn time_for_call(timeout: Duration, elapsed: Duration) -> Option<Duration> {
-    Some(safe_time(timeout).saturating_sub(elapsed).min(timeout))
-        .filter(|left| *left >= timeout / 2)
+/// The backoff after the `nth` failure.
+pub(crate) fn exponential_backoff(first: Duration, nth: u32) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(nth.saturating_sub(1))).min(MAX_BACKOFF)
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -55,18 +66,49 @@ pub(crate) enum Outcome {
     Done,
     /// The handler returned an error or panicked.
     Failed,
-    /// The handler may still be running, so the job keeps its lease.
-    Unknown,
-    /// The handler did not start, so this does not count as an attempt.
+    Discarded,
+    Snoozed(Duration),
+    TimedOut,
+    /// The handler's node or the runner's lease was lost, so the handler may still be running.
+    Lost,
+    /// No node accepts the call.
     Refused,
+    /// The service had no capacity. Holds the delay that it asked for.
+    Busy(Duration),
+    /// The call was cancelled, or its handler stopped, through no fault of the job.
+    Released,
+    /// Like `Released`, but the handler may not have been told.
+    Interrupted,
 }
 
 impl Outcome {
-    pub(crate) fn from_error(error: &CallError<String>) -> Self {
-        match error {
-            CallError::App(_) | CallError::Panicked { .. } => Self::Failed,
-            _ if error.executed() == Executed::No => Self::Refused,
-            _ => Self::Unknown,
+    /// Classifies the result of a call. `decision` is the handler's reply header.
+    pub(crate) fn from_call(
+        result: &Result<(), CallError<String>>,
+        decision: Option<&str>,
+        is_fallible: bool,
+    ) -> Self {
+        if decision == Some(DISCARD) {
+            return Self::Discarded;
+        }
+        if let Some(millis) = decision.and_then(|it| it.strip_prefix(SNOOZE)?.parse().ok()) {
+            return Self::Snoozed(storable(Duration::from_millis(millis)));
+        }
+        let Err(error) = result else { return Self::Done };
+        match (error, error.executed(), error.attempts().last().map(|it| &it.outcome)) {
+            (CallError::App(_) | CallError::Panicked { .. }, ..) => Self::Failed,
+            (CallError::Overloaded { retry_after, .. }, Executed::No, _) => {
+                Self::Busy(*retry_after)
+            }
+            (CallError::Deadline(_), Executed::No, _) => Self::Busy(Duration::ZERO),
+            (_, Executed::No, _) => Self::Refused,
+            // Providers omit the value since 0.1.1, so the reply of a `Result` was its error.
+            (.., Some(CallOutcome::ReplyTooLarge | CallOutcome::ReplyUnwritable(_))) => {
+                if is_fallible { Self::Failed } else { Self::Done }
+            }
+            (.., Some(CallOutcome::Stopped)) => Self::Released,
+            (CallError::Deadline(_), ..) => Self::TimedOut,
+            _ => Self::Lost,
         }
     }
 
@@ -75,20 +117,55 @@ impl Outcome {
         match self {
             Self::Done => "done",
             Self::Failed => "failed",
-            Self::Unknown => "unknown",
-            Self::Refused => "refused",
+            Self::Discarded => "discarded",
+            Self::Snoozed(_) => "snoozed",
+            Self::TimedOut | Self::Lost => "unknown",
+            Self::Refused | Self::Busy(_) => "refused",
+            Self::Released | Self::Interrupted => "released",
+        }
+    }
+
+    /// The most that the job keeps of its lease, because the handler may still be running.
+    pub(crate) fn kept_lease(self) -> Option<Duration> {
+        match self {
+            Self::TimedOut | Self::Released => Some(LEASE_MARGIN),
+            Self::Lost | Self::Interrupted => Some(storable(Duration::MAX)),
+            _ => None,
         }
     }
 }
 
-/// The retry history of a job.
+/// The retry history of a claimed job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct History {
     /// Attempts started, including the current one.
     pub(crate) attempts: u32,
     pub(crate) max_attempts: u32,
+    /// Attempts in a row during which a process was lost.
+    pub(crate) losses: u32,
+    /// Unsuccessful attempts since the last success.
+    pub(crate) failures: u32,
     /// How long the job's calls have been continuously rejected.
     pub(crate) refused_for: Duration,
+}
+
+/// The state of a job after an attempt.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Verdict {
+    pub(crate) outcome: Outcome,
+    /// `None` if the job, or this run of a recurring job, is not retried.
+    pub(crate) backoff: Option<Duration>,
+    pub(crate) attempts: u32,
+    pub(crate) losses: u32,
+    pub(crate) failures: u32,
+    /// Whether a recurring job is put on hold, because its next run would crash a process again.
+    pub(crate) holds: bool,
+}
+
+impl Verdict {
+    pub(crate) fn is_still_rejected(&self) -> bool {
+        self.outcome == Outcome::Refused && self.backoff.is_some()
+    }
 }
 
 impl History {
@@ -97,29 +174,54 @@ impl History {
         self.attempts > self.max_attempts
     }
 
-    /// Returns the backoff before the next attempt, if there is one. Jitter shortens it by up to
-    /// 25%, scaled by `random` (0 to 1), so that jobs that failed together are not retried
-    /// together.
-    pub(crate) fn pause(
+    /// The job's share of the runner's budget for suspects.
+    pub(crate) fn weight(&self) -> u32 {
+        if self.is_exhausted() { 0 } else { isolation::weight(self.losses) }
+    }
+
+    /// Jitter shortens a backoff by up to 25%, scaled by `random` (0 to 1), so that jobs that
+    /// failed together are not retried together.
+    pub(crate) fn judge(
         &self,
         outcome: Outcome,
+        is_recurring: bool,
         settings: &Settings,
         random: f64,
-    ) -> Option<Duration> {
-        let pause = match outcome {
-            Outcome::Done => return None,
-            Outcome::Refused if self.is_exhausted() => return None,
-            Outcome::Refused if self.refused_for >= settings.give_up_after => return None,
-            Outcome::Refused => {
-                self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF)
-            }
-            _ if self.attempts >= self.max_attempts => return None,
-            Outcome::Failed | Outcome::Unknown => {
-                let factor = 2_u32.saturating_pow(self.attempts.saturating_sub(1));
-                settings.first_pause.saturating_mul(factor).min(MAX_BACKOFF)
-            }
+    ) -> Verdict {
+        use Outcome::*;
+
+        let losses = match outcome {
+            Done | Failed | Discarded | Snoozed(_) | TimedOut => 0,
+            Lost => self.losses + 1,
+            Refused | Busy(_) | Released | Interrupted => self.losses,
         };
-        Some(pause.mul_f64(1.0 - random / 4.0))
+        let uses_attempt = match outcome {
+            Done | Failed | Discarded | TimedOut => true,
+            Lost => isolation::uses_attempt(losses),
+            Snoozed(_) | Refused | Busy(_) | Released | Interrupted => false,
+        };
+        let attempts = self.attempts.saturating_sub(u32::from(!uses_attempt));
+        let jitter = |backoff: Duration| Some(backoff.mul_f64(1.0 - random / 4.0));
+        let backoff = match outcome {
+            Done | Discarded => None,
+            _ if attempts >= self.max_attempts => None,
+            Snoozed(delay) => Some(delay),
+            Released | Interrupted => Some(Duration::ZERO),
+            Busy(delay) => Some(delay.clamp(MIN_BUSY_BACKOFF, MAX_REJECTED_BACKOFF)),
+            Refused if self.refused_for >= settings.give_up_after => None,
+            Refused => jitter(self.refused_for.max(settings.first_pause).min(MAX_REJECTED_BACKOFF)),
+            Failed | TimedOut | Lost => jitter(exponential_backoff(settings.first_pause, attempts)),
+        };
+        let failures = match outcome {
+            Done => 0,
+            Snoozed(_) | Busy(_) | Released | Interrupted => self.failures,
+            _ if backoff.is_none() => self.failures.max(FAILING_AFTER),
+            _ => (self.failures + 1).min(i32::MAX as u32 / 2),
+        };
+        let ends_run = is_recurring && backoff.is_none();
+        let holds = ends_run && isolation::losses_alone(losses) > 0;
+        let attempts = if ends_run { 0 } else { attempts };
+        Verdict { outcome, backoff, attempts, losses, failures, holds }
     }
 }
 
@@ -128,59 +230,20 @@ pub(crate) fn sanitize_error(error: &str) -> String {
     error[..error.floor_char_boundary(MAX_ERROR_BYTES)].replace('\0', " ")
 }
 
-/// Adaptive limit on claimed jobs whose results are not stored yet. A crash reruns at most these
-/// jobs.
-#[derive(Debug)]
-pub(crate) struct Window {
-    used: usize,
-    size: usize,
-    most: usize,
-    /// Number of result statements waiting for the database to recover.
-    stuck: usize,
-}
-
-impl Window {
-    pub(crate) fn new(most: usize) -> Self {
-        Self { used: 0, size: INITIAL_WINDOW.min(most), most, stuck: 0 }
-    }
-
-    /// How many jobs to claim next. At most half the window, so that the database finds the next
-    /// jobs while these run. Zero while results are stuck, because their jobs would be claimed
-    /// again.
-    pub(crate) fn room(&self) -> usize {
-        let free = self.size.saturating_sub(self.used);
-        if self.stuck > 0 { 0 } else { free.min(self.size.div_ceil(2)) }
-    }
-
-    pub(crate) fn taken(&mut self, jobs: usize) {
-        self.used += jobs;
-    }
-
-    /// Records that a batch of `jobs` results was stored or dropped. `waited` is the age of its
-    /// oldest result.
-    pub(crate) fn ended(&mut self, jobs: usize, waited: Duration) {
-        self.used -= jobs;
-        let size = if waited <= FAST_STORE_LATENCY { self.size + jobs } else { self.size / 2 };
-        self.size = size.max(INITIAL_WINDOW).min(self.most);
-    }
-
-    pub(crate) fn set_stuck(&mut self, is_stuck: bool) {
-        self.stuck = if is_stuck { self.stuck + 1 } else { self.stuck - 1 };
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use rand::rngs::StdRng;
-    use rand::{RngExt as _, SeedableRng as _};
-
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    fn history(attempts: u32, refused_for: u32) -> History {
+        let refused_for = refused_for * SECOND;
+        History { attempts, max_attempts: 100, losses: 0, failures: 0, refused_for }
+    }
+
     fn pause(outcome: Outcome, attempts: u32, refused_for: u32) -> Option<u64> {
-        let history = History { attempts, max_attempts: 100, refused_for: refused_for * SECOND };
-        history.pause(outcome, &Settings::default(), 0.0).map(|pause| pause.as_secs())
+        let verdict = history(attempts, refused_for).judge(outcome, false, &Settings::default(), 0.0);
+        verdict.backoff.map(|pause| pause.as_secs())
     }
 
     #[test]
@@ -197,43 +260,19 @@ mod tests {
     }
 
     #[test]
-    fn call_times_out_before_its_lease_expires() {
-        let timeout = 4 * SECOND;
-        assert_eq!(time_for_call(timeout, SECOND / 2), Some(timeout));
-        assert_eq!(time_for_call(timeout, 3 * SECOND), None);
-        for elapsed in (0..6000).map(Duration::from_millis) {
-            let end = time_for_call(timeout, elapsed).map(|time| elapsed + time);
-            assert!(end.is_none_or(|end| end + LEASE_MARGIN / 2 <= timeout + LEASE_MARGIN));
+    fn waiting_never_fails_a_job() {
+        use Outcome::*;
+        for outcome in [Busy(SECOND), Snoozed(SECOND), Released, Interrupted] {
+            assert!(pause(outcome, 100, 1_000_000).is_some(), "{outcome:?}");
         }
     }
 
     #[test]
-    fn window_grows_only_while_results_are_stored_quickly() {
-        let mut window = Window::new(256);
-        let mut round = |waited| {
-            let jobs = window.room();
-            window.taken(jobs);
-            window.ended(jobs, waited);
-            window.size
-        };
-        assert_eq!([SECOND; 2].map(&mut round), [32, 32]);
-        assert_eq!([FAST_STORE_LATENCY; 7].map(&mut round), [48, 72, 108, 162, 243, 256, 256]);
-        assert_eq!([SECOND; 4].map(&mut round), [128, 64, 32, 32]);
-    }
-
-    #[test]
-    fn window_keeps_its_limit_and_never_starves_for_any_seed() {
-        for seed in 0..200 {
-            let mut random = StdRng::seed_from_u64(seed);
-            let most = random.random_range(1..300);
-            let mut window = Window::new(most);
-            for _ in 0..200 {
-                window.taken(random.random_range(0..=window.room()));
-                assert!(window.used <= most, "seed {seed}");
-                let waited = Duration::from_millis(random.random_range(0..70));
-                window.ended(random.random_range(0..=window.used), waited);
-                assert!(window.used > 0 || window.room() > 0, "seed {seed}");
-            }
-        }
+    fn losses_that_isolate_a_suspect_use_no_attempt() {
+        let attempts = [0, 1, 2, 3].map(|losses| {
+            let history = History { losses, ..history(5, 0) };
+            history.judge(Outcome::Lost, false, &Settings::default(), 0.0).attempts
+        });
+        assert_eq!(attempts, [5, 4, 4, 5]);
     }
 }

@@ -1,12 +1,15 @@
 //! The runner: claims due jobs and makes their calls.
 //!
-//! Claiming a job assigns it a random token and a lease that outlasts the timeout of its call.
-//! Every later statement checks the token, so a runner that has lost a job cannot modify it.
+//! Claiming a job assigns it a random token and a short lease, which the runner renews. Every later
+//! statement checks the token, so a runner that has lost a job cannot modify it.
 
 mod attempt;
+mod claim;
 mod ends;
+pub(crate) mod isolation;
 mod leases;
 pub(crate) mod logic;
+mod scheduler;
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -16,30 +19,28 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use macula::sync::Mutex;
 use nebula::plugin::{Host, Plugin};
+use nebula::pubsub::KeyedEvent;
 use nebula::{Children, Restart, plugin};
 use tokio::sync::{Notify, mpsc};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_postgres::types::{ToSql, Type};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-use self::attempt::Attempt;
-use self::ends::AttemptResult;
-use self::leases::Renewal;
-use self::logic::{LEASE_MARGIN, Window};
-use crate::add::millis;
-use crate::connection::Connection;
-use crate::error::JobsError;
+use self::claim::Claimer;
+use self::leases::Leases;
+use self::scheduler::Scheduler;
 use crate::jobs::{Jobs, Queue};
 use crate::metrics;
-use crate::writer::JobsChanged;
+use crate::writer::{JobsCancelled, JobsChanged};
 
-/// Grace period for the in-flight calls of a stopping runner.
-const GRACE: Duration = Duration::from_secs(30);
 /// Retry delay after a database error.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Retry delay when a due job could not be claimed, usually because another runner is claiming it.
-const CONTENDED_RETRY_DELAY: Duration = Duration::from_millis(10);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The most that is kept of the grace period for releasing unfinished jobs.
+const MAX_RELEASE_TIME: Duration = Duration::from_secs(1);
+/// How long after the grace period a runner may still try to store results.
+const STOP_MARGIN: Duration = Duration::from_secs(5);
+/// Interval for counting the jobs and for deleting expired unique keys.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs jobs for the lifetime of its service.
 pub(crate) struct RunnerPlugin(pub(crate) Jobs);
@@ -51,146 +52,75 @@ impl Plugin for RunnerPlugin {
     }
 
     async fn start(&self, _: &Host) -> nebula::Result<Children> {
-        let jobs = self.0.clone();
-        let run = move |stop| run(jobs.clone(), stop).boxed();
-        Ok(Children::new().child("runner", Restart::OnFailure, run).grace(GRACE))
+        let queue = Arc::clone(&self.0.0);
+        let grace = queue.node.remaining_grace().saturating_add(STOP_MARGIN);
+        let run = move |stop| run(Arc::clone(&queue), stop).boxed();
+        Ok(Children::new().child("runner", Restart::OnFailure, run).grace(grace))
     }
 }
 
 struct Runner {
     queue: Arc<Queue>,
+    /// Stops the claiming of jobs.
     stop: CancellationToken,
-    window: Mutex<Window>,
+    /// Cancels the calls in flight.
+    release: CancellationToken,
+    scheduler: Mutex<Scheduler>,
+    leases: Leases,
     has_room: Notify,
     has_work: Notify,
 }
 
-async fn run(jobs: Jobs, stop: CancellationToken) {
-    let queue = Arc::clone(&jobs.0);
-    let window = Mutex::new(Window::new(queue.settings.concurrency));
-    let runner = Runner { queue, stop, window, has_room: Notify::new(), has_work: Notify::new() };
-    let ((ended, ends), (renew, renewals)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+async fn run(queue: Arc<Queue>, stop: CancellationToken) {
+    let runner = Arc::new(Runner {
+        scheduler: Mutex::new(Scheduler::new(queue.settings.clone())),
+        queue,
+        stop,
+        release: CancellationToken::new(),
+        leases: Leases::default(),
+        has_room: Notify::new(),
+        has_work: Notify::new(),
+    });
+    let (ended, ends) = mpsc::unbounded_channel();
     let ends = tokio::sync::Mutex::new(ends);
     let work = async {
         tokio::join!(
-            runner.store_results(&ends),
-            runner.store_results(&ends),
-            runner.take(ended, renew)
+            runner.store_results(0, &ends),
+            runner.store_results(1, &ends),
+            Claimer::new(Arc::clone(&runner), ended).run(),
         )
     };
     let support = async {
-        let renew = leases::renew(runner.queue.database.connection(), renewals);
-        tokio::join!(renew, runner.listen(), metrics::report_counts(&jobs))
+        tokio::join!(
+            runner.listen::<JobsChanged>(|| runner.has_work.notify_one()),
+            runner.listen::<JobsCancelled>(|| runner.leases.renew_now()),
+            runner.release_after_grace(),
+            runner.upkeep(),
+        )
     };
+    let own = Arc::clone(&runner);
+    let renewer = tokio::spawn(async move { own.leases.keep(&own.queue).await }.boxed());
     tokio::select! {
         biased;
         _ = work => {}
         _ = support => {}
+        // The supervisor restarts the runner after a panic.
+        Err(error) = AbortOnDropHandle::new(renewer) => {
+            if let Ok(panic) = error.try_into_panic() {
+                std::panic::resume_unwind(panic);
+            }
+        }
     }
 }
 
 impl Runner {
-    /// Claims jobs until the runner stops, then waits for the in-flight calls.
-    async fn take(
-        &self,
-        ended: mpsc::UnboundedSender<AttemptResult>,
-        renew: mpsc::UnboundedSender<Renewal>,
-    ) {
-        let Queue { node, name, database, .. } = &*self.queue;
-        let (connection, mut running, mut is_failing) =
-            (database.connection(), JoinSet::new(), false);
-        while !self.stop.is_cancelled() && !node.mesh().is_draining() {
-            while running.try_join_next().is_some() {}
-            let room = self.window.lock().room();
-            if room == 0 {
-                self.stop.run_until_cancelled(self.has_room.notified()).await;
-                continue;
-            }
-            let start = |attempt: Attempt| {
-                let (queue, ended, renew) = (Arc::clone(&self.queue), ended.clone(), renew.clone());
-                let run = async move { drop(ended.send(attempt.run(&queue, &renew).await)) };
-                running.spawn(run.boxed());
-            };
-            match self.claim_batch(&connection, room, start).await {
-                Ok(pause) => {
-                    if std::mem::take(&mut is_failing) {
-                        tracing::info!(
-                            target: "nebula_jobs::runner",
-                            queue = name,
-                            "resumed claiming jobs"
-                        );
-                    }
-                    if let Some(pause) = pause {
-                        self.stop
-                            .run_until_cancelled(timeout(pause, self.has_work.notified()))
-                            .await;
-                    }
-                }
-                Err(error) => {
-                    if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(
-                            target: "nebula_jobs::runner",
-                            queue = name,
-                            %error,
-                            "cannot claim jobs; retrying"
-                        );
-                    }
-                    self.stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
-                }
-            }
-        }
-        while running.join_next().await.is_some() {}
-    }
-
-    /// Starts at most `room` jobs. Returns how long to wait if no more are due.
-    async fn claim_batch(
-        &self,
-        connection: &Connection,
-        room: usize,
-        mut start: impl FnMut(Attempt),
-    ) -> Result<Option<Duration>, JobsError> {
-        // Each job's token is this seed XOR the job id.
-        let seed: i64 = if cfg!(mutant = "token_used_again") { 0 } else { rand::random() };
-        let params: [(&(dyn ToSql + Sync), Type); 4] = [
-            (&(room as i32), Type::INT4),
-            (&seed, Type::INT8),
-            (&self.queue.node.name(), Type::TEXT),
-            (&millis(LEASE_MARGIN), Type::INT8),
-        ];
-        let asked = Instant::now();
-        // Two transactions in one round trip, so that the key-ordering lock is not held while the
-        // jobs are sent to a runner that may not read them.
-        let (turns, rows) = tokio::join!(
-            biased;
-            connection.query("select nebula_jobs_give_turns()", &[]),
-            connection.query("select * from nebula_jobs_take($1, $2, $3, $4) order by place", &params),
-        );
-        let rows = rows?;
-        self.window.lock().taken(rows.len());
-        rows.iter().for_each(|row| start(Attempt::new(row, asked)));
-        if rows.len() == room {
-            return Ok(None);
-        }
-        turns?;
-        if self.has_work.notified().now_or_never().is_some() {
-            return Ok(None);
-        }
-        let next = connection.query("select nebula_jobs_next_due()", &[]).await?;
-        let seconds = next.first().and_then(|row| row.get::<_, Option<f64>>(0));
-        let pause = match seconds {
-            Some(..=0.0) => Some(CONTENDED_RETRY_DELAY),
-            seconds => seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
-        };
-        Ok(Some(pause.unwrap_or(Duration::MAX).min(self.queue.settings.poll_interval)))
-    }
-
-    /// Wakes the runner when a node has enqueued jobs. Never returns.
-    async fn listen(&self) {
+    /// Calls `notify` once subscribed, and then for each event of this queue. Never returns.
+    async fn listen<E: KeyedEvent<Key = String>>(&self, notify: impl Fn()) {
         let Queue { node, name, .. } = &*self.queue;
-        match node.subscribe::<JobsChanged>().key(name.as_str()).await {
-            Ok(mut changes) => loop {
-                self.has_work.notify_one();
-                if changes.next().await.is_none() {
+        match node.subscribe::<E>().key(name.as_str()).await {
+            Ok(mut events) => loop {
+                notify();
+                if events.next().await.is_none() {
                     break;
                 }
             },
@@ -205,5 +135,27 @@ impl Runner {
             }
         }
         pending().await
+    }
+
+    /// Cancels the remaining calls while there is still time to store that.
+    async fn release_after_grace(&self) {
+        self.stop.cancelled().await;
+        let grace = self.queue.node.remaining_grace();
+        sleep(grace - MAX_RELEASE_TIME.min(grace / 10)).await;
+        self.release.cancel();
+    }
+
+    /// Never returns.
+    async fn upkeep(&self) {
+        let Queue { name, store, health, .. } = &*self.queue;
+        loop {
+            health.record(name, "count jobs", &metrics::report_counts(&self.queue).await);
+            sleep(UPKEEP_INTERVAL).await;
+            let mut has_more = Ok(true);
+            while has_more == Ok(true) {
+                has_more = store.purge_unique_keys().await;
+            }
+            health.record(name, "delete expired unique keys", &has_more);
+        }
     }
 }

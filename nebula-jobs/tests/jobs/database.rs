@@ -22,7 +22,7 @@ async fn table_is_created_once_when_many_nodes_start_together() {
         jobs.unwrap().add(site.work.step("a".into())).await.unwrap();
     }
     let counts = "select (select count(*) from nebula_jobs_format), count(*) from nebula_jobs";
-    assert_eq!(server.sql("together", counts), "1|16");
+    assert_eq!(server.sql("together", counts), "2|16");
 }
 
 #[tokio::test]
@@ -223,4 +223,18 @@ async fn error_names_the_server_and_no_password_when_there_is_no_connection() {
         let error = error(url).await;
         assert!(error.contains(place) && !error.contains("secret"), "{error}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn job_fails_without_running_when_its_last_attempt_was_lost() {
+    let site = TestQueue::new("spent").await;
+    let id = site.add("a").attempts(1).await.unwrap();
+    // Simulate a runner that crashes, and whose lease expires immediately.
+    shared_server().sql("spent", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
+    site.jobs.run().await.unwrap();
+    let failed = site.job_in(id, JobState::Failed).await;
+    assert_eq!((failed.job.attempts, outcomes(&failed)), (1, vec!["refused", "lost"]));
+    assert_eq!(failed.log[1].runner, "gone");
+    assert!(!site.runs.has_next().await);
 }

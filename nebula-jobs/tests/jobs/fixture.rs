@@ -8,6 +8,7 @@ use macula::MemoryNetwork;
 use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula_jobs::admin::{JobDetails, JobFilter, JobState};
+use nebula_jobs::testing::MemoryStore;
 use nebula_jobs::{JobId, Jobs, JobsBuilder};
 use test_support::postgres::Postgres;
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -40,6 +41,9 @@ pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Opti
 pub(crate) trait Work {
     #[api(idempotent, timeout = "10m")]
     async fn step(&self, cx: &Context, name: String) -> Result<(), String>;
+    /// A second method, which has the default timeout.
+    #[api(idempotent)]
+    async fn other(&self, cx: &Context, name: String) -> Result<(), String>;
 }
 
 /// A handler that is waiting for the test to complete it.
@@ -50,6 +54,14 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn job(&self) -> nebula_jobs::CurrentJob<'_> {
+        nebula_jobs::CurrentJob::from_context(&self.cx).unwrap()
+    }
+
+    pub(crate) async fn until_dropped(mut self) {
+        timeout(TEST_TIMEOUT, self.reply.closed()).await.expect("the handler was not dropped");
+    }
+
     pub(crate) fn succeed(self) {
         self.reply.send(Ok(())).unwrap();
     }
@@ -67,6 +79,10 @@ impl Work for Worker {
         let (reply, result) = oneshot::channel();
         let _ = self.0.send(Run { name, cx: cx.clone(), reply });
         result.await.unwrap_or(Ok(()))
+    }
+
+    async fn other(&self, cx: &Context, name: String) -> Result<(), String> {
+        self.step(cx, name).await
     }
 }
 
@@ -92,6 +108,14 @@ impl Runs {
         run
     }
 
+    pub(crate) async fn take(&self, count: usize) -> Vec<Run> {
+        let mut runs = Vec::new();
+        while runs.len() < count {
+            runs.push(self.next().await);
+        }
+        runs
+    }
+
     pub(crate) async fn has_next(&self) -> bool {
         !self.0.lock().await.is_empty()
     }
@@ -101,6 +125,37 @@ pub(crate) fn node_in(network: &MemoryNetwork, number: u8) -> NodeBuilder {
     let node = Node::builder(format!("node-{number}")).cookie("of a test");
     let node = node.memory(network.clone(), SocketAddr::from(([10, 0, 0, number], 1)));
     if number == 1 { node } else { node.seed("10.0.0.1:1") }
+}
+
+/// An empty store.
+#[derive(Clone)]
+pub(crate) enum Backend {
+    /// Holds the URL.
+    Postgres(String),
+    Memory(MemoryStore),
+}
+
+impl Backend {
+    pub(crate) fn connect(&self, node: &Node) -> JobsBuilder {
+        match self {
+            Self::Postgres(url) => Jobs::connect(node, url),
+            Self::Memory(store) => store.connect(node),
+        }
+    }
+
+    /// Creates a test queue whose runner does not poll, so a job runs only if the runner is
+    /// notified of it.
+    pub(crate) async fn queue(&self) -> TestQueue {
+        self.queue_with(|jobs| jobs.poll_interval(HOUR)).await
+    }
+
+    pub(crate) async fn queue_with(&self, options: fn(JobsBuilder) -> JobsBuilder) -> TestQueue {
+        let (network, (worker, runs)) = (MemoryNetwork::new(1), Runs::new());
+        let node = node_in(&network, 1).grace(TEST_TIMEOUT).serve(worker).start().await.unwrap();
+        let jobs = options(self.connect(&node).first_pause(Duration::from_millis(1))).await.unwrap();
+        let url = if let Self::Postgres(url) = self { url.clone() } else { String::new() };
+        TestQueue { network, work: WorkClient::new(&node), node, url, jobs, runs }
+    }
 }
 
 /// A node that serves [`Work`] and has a queue, but is not yet a runner for it.
@@ -121,11 +176,7 @@ impl TestQueue {
     }
 
     pub(crate) async fn at(url: String, options: fn(JobsBuilder) -> JobsBuilder) -> Self {
-        let (network, (worker, runs)) = (MemoryNetwork::new(1), Runs::new());
-        let node = node_in(&network, 1).grace(TEST_TIMEOUT).serve(worker).start().await.unwrap();
-        let jobs = Jobs::connect(&node, &url).first_pause(Duration::from_millis(1));
-        let jobs = options(jobs).await.unwrap();
-        Self { network, work: WorkClient::new(&node), node, url, jobs, runs }
+        Backend::Postgres(url).queue_with(options).await
     }
 
     pub(crate) fn add(&self, name: &str) -> nebula_jobs::AddJob<'_> {
@@ -136,6 +187,24 @@ impl TestQueue {
     pub(crate) async fn job_in(&self, id: JobId, state: JobState) -> JobDetails {
         let show = async || self.jobs.show(id).await.ok()?.filter(|it| it.job.state == state);
         eventually(&format!("job {id} to be {state}"), show).await
+    }
+
+    pub(crate) async fn count(&self, state: JobState) -> u64 {
+        let counts = self.jobs.counts().await.unwrap();
+        counts.iter().filter(|count| count.state == state).map(|count| count.jobs).sum()
+    }
+
+    /// Runs a job of `Work.other`, which proves that the runner has looked at all earlier jobs and
+    /// has started no other handler.
+    pub(crate) async fn pass_marker(&self) {
+        let id = self.jobs.add(self.work.other("marker".into())).await.unwrap();
+        self.runs.expect("marker").await.succeed();
+        self.until_gone(id).await;
+    }
+
+    pub(crate) async fn until_gone(&self, id: JobId) {
+        let is_gone = async || self.jobs.show(id).await.ok()?.is_none().then_some(());
+        eventually(&format!("job {id} to complete"), is_gone).await;
     }
 
     pub(crate) async fn ids(&self) -> Vec<JobId> {

@@ -2,32 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use nebula_jobs::admin::{Change, JobState};
-use nebula_jobs::{Jobs, Priority};
+use nebula_jobs::admin::JobState;
+use nebula_jobs::Jobs;
 
 use crate::fixture::{HOUR, TestQueue, client, node_in, shared_server};
-
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn later_job_of_a_key_waits_until_the_earlier_one_is_done_or_deleted() {
-    let site = TestQueue::new("key_order").await;
-    let first = site.add("first").key("k").attempts(1).await.unwrap();
-    let second = site.add("second").key("k").priority(Priority::High).await.unwrap();
-    let third = site.add("third").key("k").await.unwrap();
-    site.jobs.run().await.unwrap();
-    site.runs.expect("first").await.fail("no");
-    site.job_in(first, JobState::Failed).await;
-    site.add("other").key("l").await.unwrap();
-    site.runs.expect("other").await.succeed();
-    site.job_in(second, JobState::Blocked).await;
-
-    site.jobs.change(Change::Delete, &[first]).await.unwrap();
-    let run = site.runs.expect("second").await;
-    site.job_in(third, JobState::Blocked).await;
-    run.succeed();
-    site.runs.expect("third").await.succeed();
-    site.until_empty().await;
-}
 
 #[tokio::test]
 #[ignore = "needs Postgres"]

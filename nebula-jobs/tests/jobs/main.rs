@@ -3,12 +3,15 @@
 #![cfg(target_os = "linux")]
 
 mod calls;
+mod connections;
+mod contract;
 mod database;
 mod fixture;
 mod keys;
 mod metrics;
 mod objects;
 mod processes;
-mod queue;
 mod releases;
+mod schemas;
+mod simulated;
 mod transactions;

@@ -64,6 +64,10 @@ impl Mail for Journal {
     async fn send(&self, cx: &Context, job: u64, takes: Duration) {
         self.note("began", std::process::id(), job);
         let mut ending = ExitRecorder(self, "dropped", job);
+        if takes == Duration::MAX {
+            sleep(Duration::from_millis(20)).await;
+            std::process::exit(9);
+        }
         if takes > cx.remaining() {
             let _ = cx.extend(takes);
         }
@@ -228,4 +232,28 @@ async fn runner_changes_nothing_when_it_resumes_after_a_10_s_freeze() {
     let shown = site.job_in(id, JobState::Running).await;
     assert_eq!((shown.job.attempts, outcomes(&shown)), (2, vec!["lost"]));
     assert_eq!(shown.job.runner, Some(format!("runner-{}", other.0.id())));
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn only_the_job_that_crashes_its_process_fails() {
+    if run_if_child_process().await {
+        return;
+    }
+    let (site, home) = (TestQueue::new("poison").await, tempfile::tempdir().unwrap());
+    let (mail, takes) = (MailClient::new(&site.node), Duration::from_millis(200));
+    let add = |job| site.jobs.add(mail.send(job, if job == 3 { Duration::MAX } else { takes }));
+    let poison = site.jobs.add_all((0..7).map(|job| add(job).attempts(2))).await.unwrap()[3];
+    let mut runner = Runner::start(home.path(), &site.url);
+    let is_settled = async || {
+        if runner.0.try_wait().unwrap().is_some() {
+            let expire = "update nebula_jobs set due = now(), lease = now() where token is not null";
+            shared_server().sql("poison", expire);
+            runner = Runner::start(home.path(), &site.url);
+        }
+        let jobs = site.jobs.list(&Default::default()).await.unwrap();
+        jobs.iter().all(|job| job.state == JobState::Failed).then_some(())
+    };
+    eventually("all jobs to complete or fail", is_settled).await;
+    assert_eq!(site.ids().await, [poison]);
 }

@@ -1,6 +1,6 @@
 //! Jobs enqueued by one release run in another.
 //!
-//! `tests/stored/jobs-1.sql` is a dump of format 1, and is never regenerated. For a new format,
+//! `tests/stored` has a dump of each format, which is never regenerated. For a new format,
 //! `JOBS_SAMPLE=path` writes another dump.
 
 use nebula::prelude::*;
@@ -129,6 +129,9 @@ async fn write_sample(path: &str) {
     jobs.add(send("first").header("tenant", "acme").on(sel!(@node-1))).key("k").await.unwrap();
     jobs.add(send("second")).key("k").priority(Priority::High).await.unwrap();
     jobs.every("report", 100 * 8760 * HOUR, send("recurring")).await.unwrap();
+    jobs.cron("leap", "0 8 29 2 *", "Europe/Berlin", send("cron")).at(std::time::UNIX_EPOCH + 200 * 8760 * HOUR).await.unwrap();
+    jobs.pause("Mail.weigh").await.unwrap();
+    jobs.add(mail.weigh(1)).unique("parcel").await.unwrap();
     let dump = server.run("pg_dump", &["-d", &site.url, "--no-owner", "--inserts"]);
     let is_sql =
         |line: &&str| !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\');
@@ -145,14 +148,30 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
     if let Ok(path) = std::env::var("JOBS_SAMPLE") {
         return write_sample(&path).await;
     }
+    run_sample("sample_1", include_str!("../stored/jobs-1.sql"), &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn stored_jobs_of_format_2_run_with_a_later_contract() {
+    let dump = include_str!("../stored/jobs-2.sql");
+    let site = run_sample("sample_2", dump, &[JobState::Scheduled, JobState::Due]).await;
+    let weigh = old::MailClient::new(&site.node);
+    assert_eq!(site.jobs.add(weigh.weigh(1)).unique("parcel").await, Ok(9));
+    assert_eq!(site.jobs.paused().await.unwrap(), ["Mail.weigh"]);
+    assert_eq!(site.job_in(8, JobState::Scheduled).await.job.cron.as_deref(), Some("0 8 29 2 *"));
+}
+
+/// `more` are the states of the jobs that the sample of format 1 lacks.
+async fn run_sample(database: &str, dump: &str, more: &[JobState]) -> TestQueue {
     let server = shared_server();
-    let url = server.database("sample");
-    server.sql("sample", include_str!("../stored/jobs-1.sql"));
+    let url = server.database(database);
+    server.sql(database, dump);
     // Make the test independent of this machine's clock.
     server.sql(
-        "sample",
+        database,
         "update nebula_jobs set due = least(due, now()), origin = least(origin, now()),
-                          lease = case when token is not null then now() end where id <> 4",
+                          lease = case when token is not null then now() end where id not in (4, 8)",
     );
     let (site, (sent, mut received)) =
         (TestQueue::at(url, |jobs| jobs).await, mpsc::unbounded_channel());
@@ -163,7 +182,7 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
         let jobs = site.jobs.list(&JobFilter::default()).await.unwrap();
         let states = Vec::from_iter(jobs.iter().map(|job| job.state));
         let left = [JobState::Failed, JobState::Held, JobState::Scheduled, JobState::Scheduled];
-        (states == left).then_some(())
+        (states == [&left, more].concat()).then_some(())
     };
     eventually("the jobs that are due", states).await;
     let mut ran = Vec::new();
@@ -175,4 +194,39 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
     assert_eq!(others, ["lost hello 2 None None", "recurring hello 2 None None"]);
     let failed = site.job_in(1, JobState::Failed).await;
     assert_eq!((outcomes(&failed), &*failed.log[0].error), (vec!["failed"], "failed: hello"));
+    site
+}
+
+/// The old runner is played by the statements of release 0.1.0. `tests/released` runs the real one.
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn runner_of_format_1_keeps_its_job_and_its_grants_through_the_migration() {
+    let server = shared_server();
+    let url = server.database("upgrade");
+    server.sql("upgrade", include_str!("../stored/jobs-1.sql"));
+    server.sql(
+        "upgrade",
+        "delete from nebula_jobs where id <> 4; update nebula_jobs set due = now(); create schema own;
+         create role earlier; grant select, insert, update, delete on nebula_jobs to earlier",
+    );
+    let old = |sql: &str| server.sql("upgrade", &format!("set role earlier; {sql}"));
+    let take = || old("select nebula_jobs_give_turns(); select id from nebula_jobs_take(9, 0, 'old', 1000)");
+    assert_eq!(take(), "4");
+
+    let node = crate::fixture::node_in(&macula::MemoryNetwork::new(1), 1).start().await.unwrap();
+    let ambiguous = nebula_jobs::Jobs::connect(&node, format!("{url}?options=-csearch_path%3Down,public"));
+    assert!(ambiguous.await.unwrap_err().to_string().contains("cannot choose a schema"));
+    let site = TestQueue::at(url, |jobs| jobs).await;
+    assert_eq!(old("select nebula_jobs_end(false, '{4}', '{4}', '{}', '{}', '{}', '{}', '{}')"), "1");
+
+    let cron = site.jobs.cron("cron", "@yearly", "UTC", site.work.step("cron".into())).await.unwrap();
+    site.jobs.change(Change::Repeat, &[cron]).await.unwrap();
+    site.jobs.pause("Work.other").await.unwrap();
+    site.jobs.add(site.work.other("paused".into())).await.unwrap();
+    let id = site.add("a").key("k").unique("u").await.unwrap();
+    assert_eq!(take(), id.to_string());
+    assert_eq!(old("select count(*), nebula_jobs_next_due() <= 0 from nebula_jobs_unique"), "1|t");
+    site.jobs.run().await.unwrap();
+    site.runs.expect("cron").await.succeed();
+    assert_eq!(site.job_in(id, JobState::Running).await.job.runner.as_deref(), Some("old"));
 }

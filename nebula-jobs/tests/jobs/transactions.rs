@@ -83,3 +83,20 @@ async fn runner_is_notified_of_a_commit_on_another_node() {
     transaction.commit().await.unwrap();
     site.runs.expect("a").await.succeed();
 }
+
+#[tokio::test]
+#[ignore = "needs Postgres"]
+async fn unique_key_of_an_open_transaction_delays_only_its_duplicates() {
+    let site = TestQueue::new("open_key").await;
+    let mut db = client(&site.url).await;
+    for (key, commits) in [("a", true), ("b", false)] {
+        let transaction = db.transaction().await.unwrap();
+        let first = site.add("first").unique(key).within(&transaction).await.unwrap();
+        let finish = async {
+            site.add("unrelated").await.unwrap();
+            if commits { transaction.commit().await } else { transaction.rollback().await }.unwrap();
+        };
+        let (second, ()) = tokio::join!(biased; site.add("second").unique(key), finish);
+        assert_eq!(second.unwrap() == first, commits);
+    }
+}

@@ -50,6 +50,13 @@ impl Node {
         self.shutdown_boxed().await
     }
 
+    /// The time that work in flight has to finish if it is told to stop now: the [grace
+    /// period](crate::NodeBuilder::grace), or what is left of it during a shutdown.
+    pub fn remaining_grace(&self) -> Duration {
+        let ServingNode { grace, grace_end, .. } = &**self.server();
+        grace_end.get().map_or(*grace, |end| end.saturating_duration_since(Instant::now()))
+    }
+
     // Boxed so that it is compiled once, in this crate, and not in each program that awaits it.
     fn shutdown_boxed(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(in_runtime(Some(Arc::clone(self.calls())), async move {
@@ -59,6 +66,8 @@ impl Node {
             let (began, actors) = (Instant::now(), self.drain_keyed_services(*grace).await);
             let grace_left = grace.saturating_sub(began.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
             crate::shared::hand_over(self).await;
+            let over = Instant::now() + grace_left;
+            server.grace_end.get_or_init(|| over);
             mesh.drain();
             // The draining status covers all services, so their withdrawal is not announced one by
             // one.
@@ -81,7 +90,6 @@ impl Node {
                     served.idle().await;
                 }
             };
-            let over = Instant::now() + grace_left;
             // Running handlers may still start background calls, so wait for the handlers first.
             let ended = tokio::time::timeout_at(over, idle).await;
             background.finish(over).await;

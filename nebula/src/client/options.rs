@@ -257,6 +257,11 @@ impl Options {
         }
     }
 
+    /// Sets a header, unless it is invalid or does not fit.
+    pub(crate) fn set_optional_header(&mut self, key: &str, value: &str) {
+        self.extra().headers.headers.insert_optional(key, value);
+    }
+
     /// Sets the actor key: `headers` holds only the key header, and `hash` is the key's hash.
     pub(crate) fn set_key(&mut self, headers: Headers, hash: StickyKey) {
         let extra = self.extra();

@@ -261,6 +261,11 @@ impl ReplyMetadataSlot {
         self.0.get()?.1.get(key)
     }
 
+    /// All reply headers; empty if there was no reply.
+    pub(crate) fn headers(&self) -> Headers {
+        self.0.get().map(|(_, headers)| headers.clone()).unwrap_or_default()
+    }
+
     /// Builds the full reply from the value and the elapsed time.
     pub(crate) fn reply<T>(&self, value: T, elapsed: Duration) -> FullReply<T> {
         let metadata = self.0.get().cloned();

@@ -10,6 +10,7 @@ use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
+use std::ops::Not;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,17 +31,19 @@ use crate::client::error::CallError;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::future::UnicastState;
 use crate::client::headers;
-use crate::client::method::CalledMethod;
+use crate::client::method::{CalledMethod, MethodContract};
 use crate::client::options::Options;
 use crate::client::state::ClientState;
 use crate::cluster::Selector;
 use crate::context::OuterCall;
 use crate::contract::MethodInfo;
 use crate::contract::bridges::VIA_HEADER;
+use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::Error;
 use crate::payload::args::{complete_args, leave_out};
 use crate::payload::codec::CallCodec;
 use crate::payload::method::{self, Idempotent};
+use crate::payload::stored::STORED_HEADER;
 use crate::payload::streams::SentToMany;
 use crate::payload::types::TypesKey;
 use crate::payload::values::{CallPayload, CallValues, TypedPayload};
@@ -88,6 +91,40 @@ pub struct StoredCall {
     headers: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     on: Option<String>,
+    /// Whether neither the call nor its client set the timeout.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    inherits_timeout: bool,
+    /// Whether the contract did not set the timeout either.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    has_default_timeout: bool,
+    #[serde(default, skip_serializing_if = "ConcurrencyLimits::is_unlimited")]
+    max_concurrent: ConcurrencyLimits,
+}
+
+/// The `max_concurrent` attributes that apply to a method, on each node that serves it.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ConcurrencyLimits {
+    /// The limit of the method.
+    pub method: Option<u32>,
+    /// The limit that all methods of the service share.
+    pub service: Option<u32>,
+}
+
+impl ConcurrencyLimits {
+    fn from_contract((service, method): MethodContract) -> Self {
+        Self { method: method.concurrency(), service: service.concurrency() }
+    }
+
+    /// Whether neither the method nor its service declares a limit.
+    pub fn is_unlimited(&self) -> bool {
+        self.method.or(self.service).is_none()
+    }
+}
+
+fn declared_timeout((service, method): MethodContract) -> Option<Duration> {
+    method.default_timeout().or(service.default_timeout())
 }
 
 /// A call cannot be stored. `Display` says why.
@@ -152,6 +189,8 @@ impl StoredCall {
         let term = limits.term(now, None);
         let (service, method) = spec.method.names();
         let keys = [info.key()].into_iter().chain(info.shorter_keys());
+        let contract = spec.method.contract();
+        let inherits_timeout = options.timeout.or(shared.options.timeout).is_none();
         Ok(Self {
             service: service.to_owned(),
             method: method.to_owned(),
@@ -162,7 +201,41 @@ impl StoredCall {
             extensions: term.extensions(),
             headers: headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
             on: spec.selector().map(Selector::to_string),
+            inherits_timeout,
+            has_default_timeout: inherits_timeout && contract.and_then(declared_timeout).is_none(),
+            max_concurrent: contract.map(ConcurrencyLimits::from_contract).unwrap_or_default(),
         })
+    }
+
+    /// Replaces the node's default timeout by `timeout`, which is capped at 24 hours. A timeout
+    /// that the call, its client or its contract has set is kept.
+    #[must_use]
+    pub fn with_default_timeout(mut self, timeout: Duration) -> Self {
+        if self.has_default_timeout {
+            self.timeout_ms = timeout.min(TIMEOUT_MAX).as_millis() as u64;
+        }
+        self
+    }
+
+    /// The timeout under `contract`, which may be newer than the call.
+    pub(crate) fn timeout_under(&self, contract: Option<MethodContract>) -> Duration {
+        let declared = contract.filter(|_| self.inherits_timeout).and_then(declared_timeout);
+        declared.map_or(self.timeout(), |timeout| timeout.min(TIMEOUT_MAX))
+    }
+
+    /// The limits under `contract`, which may be newer than the call.
+    pub(crate) fn limits_under(&self, contract: Option<MethodContract>) -> ConcurrencyLimits {
+        contract.map_or(self.max_concurrent, ConcurrencyLimits::from_contract)
+    }
+
+    /// Whether the method returns a `Result`.
+    pub fn is_fallible(&self) -> bool {
+        self.fallible
+    }
+
+    /// The arguments, as a map in [`Format::Cbor`] whose keys are their names.
+    pub fn args(&self) -> &[u8] {
+        &self.args
     }
 
     /// The wire name of the service.
@@ -196,23 +269,43 @@ impl StoredCall {
         &'a self,
         node: &'a Arc<CallingNode>,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<(), CallError<String>>> {
+        extra: &'a [(&'a str, &'a str)],
+    ) -> BoxFuture<'a, (Result<(), CallError<String>>, Headers)> {
         Box::pin(async move {
-            let options = self.options()?.timeout(timeout);
+            let mut options = match self.options(timeout, extra) {
+                Ok(options) => options,
+                Err(error) => return (Err(error), Headers::new()),
+            };
+            let metadata = options.request_metadata();
             let method = CalledMethod::stored(&self.service, &self.method, self.signature.clone());
             let shared = ClientState::by_name(node, &method);
             let mut call =
                 UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
             let mut payload =
                 StoredPayload { args: self.args.clone(), fallible: self.fallible, error: None };
-            poll_fn(|task| call.poll(&mut payload, task)).await.map_err(CallError::widen)?;
-            payload.error.map_or(Ok(()), |error| Err(CallError::App(error)))
+            let made = poll_fn(|task| call.poll(&mut payload, task)).await;
+            let result = match payload.error {
+                Some(error) if made.is_ok() => Err(CallError::App(error)),
+                _ => made.map_err(CallError::widen),
+            };
+            (result, metadata.headers())
         })
     }
 
-    fn options(&self) -> Result<Options, CallError<String>> {
-        let mut options = Options::default().max_extensions(self.extensions).no_wait();
+    fn options(
+        &self,
+        timeout: Duration,
+        extra: &[(&str, &str)],
+    ) -> Result<Options, CallError<String>> {
+        // Only a declared limit makes a call wait long for admission.
+        let may_wait = !self.max_concurrent.is_unlimited();
+        let restart = if may_wait { timeout.as_millis().to_string() } else { String::new() };
+        let extensions = self.extensions.saturating_add(u32::from(may_wait));
+        let mut options = Options::default().timeout(timeout).max_extensions(extensions).no_wait();
         self.headers().for_each(|(key, value)| options.set_header(key, value));
+        for (key, value) in extra.iter().chain([&(STORED_HEADER, restart.as_str())]) {
+            options.set_optional_header(key, value);
+        }
         options.continue_trace();
         if self.headers().all(|(key, _)| key != PRIORITY_HEADER) {
             options = options.priority(Priority::Low);

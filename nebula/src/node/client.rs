@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula::rpc::Headers;
 #[cfg(feature = "json")]
 use serde_json::Value;
 #[cfg(feature = "json")]
@@ -16,7 +17,7 @@ use crate::client::method::CalledMethod;
 use crate::client::raw::RawCall;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
-use crate::client::stored::StoredCall;
+use crate::client::stored::{ConcurrencyLimits, StoredCall};
 use crate::contract::BadServiceName;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
@@ -147,7 +148,49 @@ impl StoredCall {
     /// Returns the usual call errors. An application error is returned in [`CallError::App`], as a
     /// string of at most 1 KiB.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
-        self.make_through(node.calls(), timeout).await
+        self.make_through(node.calls(), timeout, &[]).await.0
+    }
+
+    /// Like [`make`](Self::make), but adds `headers` to the call, and also returns the [reply
+    /// headers](crate::Context::reply_header), even with an application error. A header that is
+    /// invalid or does not fit is omitted.
+    pub async fn make_with_headers(
+        &self,
+        node: &Node,
+        timeout: Duration,
+        headers: &[(&str, &str)],
+    ) -> (Result<(), CallError<String>>, Headers) {
+        self.make_through(node.calls(), timeout, headers).await
+    }
+
+    /// Like [`timeout`](Self::timeout), but if neither the call nor its client set a timeout,
+    /// prefers the one in `node`'s version of the contract.
+    pub fn timeout_on(&self, node: &Node) -> Duration {
+        self.timeout_under(node.contracts().find(self.service(), self.method()))
+    }
+
+    /// The method's limits in `node`'s version of the contract. If the node neither serves nor
+    /// calls the service, the limits at the time when the call was stored.
+    pub fn limits_on(&self, node: &Node) -> ConcurrencyLimits {
+        self.limits_under(node.contracts().find(self.service(), self.method()))
+    }
+}
+
+impl Node {
+    /// What running and queued calls leave of the `max_concurrent` limits of a method that this
+    /// node serves. `service` and `method` are wire names.
+    ///
+    /// `None` if the node does not accept calls of the method now, or if the service is keyed.
+    pub fn spare_concurrency(&self, service: &str, method: &str) -> Option<ConcurrencyLimits> {
+        let served = self.calls().slots.served(service)?;
+        let info = Some(served.info()).filter(|info| !served.is_closed() && !info.is_keyed())?;
+        let method = info.methods().iter().find(|known| known.method_name() == method)?;
+        let gate = served.gate(method.position());
+        let spare = |limit: u32, load: usize| (limit as usize).saturating_sub(load) as u32;
+        Some(ConcurrencyLimits {
+            method: method.concurrency().map(|limit| spare(limit, gate.running() + gate.queued())),
+            service: info.concurrency().map(|limit| spare(limit, served.load())),
+        })
     }
 }
 

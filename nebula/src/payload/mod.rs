@@ -11,6 +11,7 @@ pub(crate) mod reply_samples;
 #[cfg(feature = "json")]
 pub(crate) mod schemas;
 pub(crate) mod shape;
+pub(crate) mod stored;
 pub(crate) mod streams;
 pub(crate) mod types;
 pub(crate) mod values;

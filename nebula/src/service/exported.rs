@@ -27,6 +27,7 @@ use crate::payload::args::complete_args;
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use crate::payload::load_report::{self, LOAD_HEADER, WITH_LOAD};
 use crate::payload::reply_samples::{self, SAMPLES};
+use crate::payload::stored;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::streams::output::HandlerOutput;
 use crate::payload::types::{NO_KEY, TYPES_HEADER, TYPES_MISMATCH, TypesKey, key_text};
@@ -204,6 +205,9 @@ impl ExportedService {
             return Ok(by_position(types.and_then(|types| types.key())));
         }
         let codec = CallCodec::take_from(&mut call.headers)?;
+        if codec == CallCodec::Cbor && stored::admit(&mut call.headers, &call.lease) {
+            return Ok(CallEncoding::Stored);
+        }
         if codec != CallCodec::Postcard {
             return Ok(CallEncoding::Other(codec));
         }
@@ -257,6 +261,8 @@ enum CallEncoding {
     OldRelease,
     /// The named encoding, or JSON.
     Other(CallCodec),
+    /// The named encoding, with a reply that omits the value.
+    Stored,
 }
 
 impl CallEncoding {
@@ -264,6 +270,7 @@ impl CallEncoding {
         match self {
             Self::SameTypes | Self::OldRelease => CallCodec::Postcard,
             Self::Other(codec) => codec,
+            Self::Stored => CallCodec::Cbor,
         }
     }
 }
@@ -302,7 +309,7 @@ fn start_call(
             if values.is_error() {
                 served.activity().count_error(position);
             }
-            Ok(Handled::Done(encode(encoding, &*values, headers)))
+            Ok(Handled::Done(encode(encoding, &mut *values, headers)))
         }
         Err(Unfinished::Failed(failure)) => Err(failure.into_handler_error()),
         Err(Unfinished::Pending(call)) => Ok(Handled::Running(answer(call, encoding, values))),
@@ -328,7 +335,7 @@ fn start_streaming(
         match call.run().await? {
             Some(headers) => {
                 call.call.count_reply(&mut *call.values);
-                encode(encoding, &*call.values, headers)
+                encode(encoding, &mut *call.values, headers)
             }
             None => Ok(Bytes::new().into()),
         }
@@ -345,7 +352,7 @@ fn answer(
         let headers = ready!(call.poll(&mut *values, task))
             .map_err(|failure| failure.into_handler_error())?;
         call.count_reply(&mut *values);
-        Poll::Ready(encode(encoding, &*values, headers))
+        Poll::Ready(encode(encoding, &mut *values, headers))
     }))
 }
 
@@ -353,10 +360,14 @@ fn answer(
 /// requires it and the caller supports it.
 fn encode(
     encoding: CallEncoding,
-    values: &dyn TypedPayload,
+    values: &mut dyn TypedPayload,
     headers: Headers,
 ) -> Result<rpc::Answer, HandlerError> {
-    let (written, body) = encoding.codec().write_reply(values).map_err(HandlerError::Unwritable)?;
+    let reply = match encoding {
+        CallEncoding::Stored => stored::write_outcome(values),
+        _ => encoding.codec().write_reply(values),
+    };
+    let (written, body) = reply.map_err(HandlerError::Unwritable)?;
     match encoding {
         _ if written == encoding.codec() => Ok(rpc::Answer { body, headers }),
         CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),

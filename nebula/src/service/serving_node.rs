@@ -8,6 +8,7 @@ use std::time::Duration;
 use macula::Mesh;
 use macula::sync::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::instance::{ServiceError, ServiceHandle};
 use super::slot::ServiceSlots;
@@ -32,6 +33,8 @@ pub(crate) struct ServingNode {
     /// The callers of exported services.
     pub(crate) callers: CallerDirectory,
     pub(crate) grace: Duration,
+    /// The end of the grace period, once the shutdown has closed the services.
+    pub(crate) grace_end: OnceLock<Instant>,
     pub(crate) has_overload_protection: bool,
     /// The node itself, for plugins that need it.
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,

@@ -2,14 +2,20 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 /// Postgres refuses to run as root.
 const NOBODY: u32 = 65_534;
 /// A cleanup script that blocks until its standard input is closed.
 const CLEAN_UP: &str = r#"trap '' INT TERM; read _; "$0" stop -D data -m immediate; rm -rf "$PWD""#;
+/// Runs PgBouncer until standard input is closed.
+const RUN_POOLER: &str = r#""$0" -q pooler.ini & read _; kill -9 $!"#;
+/// Only names the pooler's Unix socket.
+const POOLER_PORT: u16 = 6432;
 
 /// The directory of the server binaries. Debian keeps it out of `PATH`, but has `pg_config` in
 /// `PATH`.
@@ -105,6 +111,29 @@ impl Postgres {
         format!("postgres://postgres@{host}:{port}/{database}")
     }
 
+    /// Starts PgBouncer in transaction mode, with `size` connections to `database`. Returns a guard
+    /// that stops it, and its URL.
+    pub fn pooler(&self, database: &str, size: u32) -> (Pooler, String) {
+        let (home, port) = (self.home.display(), self.port);
+        let settings = format!(
+            "[databases]\n{database} = host={home} port={port} user=postgres\n[pgbouncer]\n\
+             pool_mode = transaction\ndefault_pool_size = {size}\nauth_type = any\n\
+             ignore_startup_parameters = extra_float_digits\n\
+             listen_port = {POOLER_PORT}\nunix_socket_dir = {home}\n"
+        );
+        fs::write(self.home.join("pooler.ini"), settings).unwrap();
+        let mut pooler = self.command("/bin/sh");
+        pooler.args(["-c", RUN_POOLER]).arg(crate::require("pgbouncer"));
+        let pooler = Pooler(pooler.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        let socket = self.home.join(format!(".s.PGSQL.{POOLER_PORT}"));
+        let is_listening = (0..6000).any(|_| {
+            std::thread::sleep(Duration::from_millis(20));
+            UnixStream::connect(&socket).is_ok()
+        });
+        assert!(is_listening, "PgBouncer did not start");
+        (pooler, self.url(database).replace(&format!(":{port}/"), &format!(":{POOLER_PORT}/")))
+    }
+
     /// Creates a database, and returns its URL.
     pub fn database(&self, name: &str) -> String {
         self.sql("postgres", &format!("create database {name}"));
@@ -139,6 +168,14 @@ impl Postgres {
             command.uid(NOBODY).gid(NOBODY);
         }
         command
+    }
+}
+
+pub struct Pooler(Child);
+
+impl Drop for Pooler {
+    fn drop(&mut self) {
+        let _ = self.0.wait();
     }
 }
 

@@ -203,6 +203,7 @@ impl NodeBuilder {
                 events: Arc::default(),
                 callers,
                 grace: settings.grace,
+                grace_end: OnceLock::new(),
                 has_overload_protection: settings.overload_protection,
                 node: OnceLock::new(),
             });

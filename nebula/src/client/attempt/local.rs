@@ -36,6 +36,7 @@ use crate::cluster::logic::snapshot::Path;
 use crate::context::trace::wanted;
 use crate::context::{Context, HandlerScope};
 use crate::payload::codec::{CallCodec, STREAM_HEADER};
+use crate::payload::stored;
 use crate::payload::streams::item_errors::ItemErrors;
 use crate::payload::values::{CallPayload, TypedPayload};
 use crate::service::failure::Failure;
@@ -173,11 +174,13 @@ impl LocalAttempt {
         payload: &mut dyn CallPayload,
     ) -> Result<(), Box<Failure>> {
         let Some(lent) = payload.values() else {
-            let codec = match plan.method.stored_signature() {
-                Some(_) => CallCodec::Cbor,
-                None => CallCodec::take_from(&mut plan.headers.clone()).unwrap_or_default(),
+            let reply = match plan.method.stored_signature() {
+                Some(_) => stored::write_outcome(&mut *values),
+                None => CallCodec::take_from(&mut plan.headers.clone())
+                    .unwrap_or_default()
+                    .write_reply(&*values),
             };
-            let (codec, reply) = codec.write_reply(&*values).map_err(RpcError::ReplyUnwritable)?;
+            let (codec, reply) = reply.map_err(RpcError::ReplyUnwritable)?;
             return Ok(codec.read_reply(&reply, payload).map_err(RpcError::ReplyUnwritable)?);
         };
         lent.swap(&mut *values);
@@ -294,6 +297,9 @@ impl UnadmittedCall {
             Ok(permit) => permit,
             Err(failure) => return LocalOutcome::Failed(Some(values), failure),
         };
+        if self.method.stored_signature().is_some() {
+            stored::admit(&mut self.headers, &deadline.control);
+        }
         permit.observe(self.method.wire_id(), &deadline.control);
         let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
         record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));

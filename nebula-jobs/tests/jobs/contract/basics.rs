@@ -4,20 +4,18 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use nebula::prelude::*;
 use nebula_jobs::admin::{self, Change, JobFilter, JobState};
-use nebula_jobs::{Jobs, JobsError, Priority};
+use nebula_jobs::testing::MemoryStore;
+use nebula_jobs::{JobsError, Priority};
 
 use crate::fixture::{
-    HOUR, Runs, TestQueue, WorkClient, eventually, node_in, outcomes, shared_server,
+    Backend, HOUR, WorkClient, eventually, node_in, outcomes,
 };
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn job_runs_with_its_headers_and_is_deleted_when_it_is_done() {
-    let site = TestQueue::new("headers").await;
+async fn job_runs_with_its_headers_and_is_deleted_when_it_is_done(store: Backend) {
+    let site = store.queue().await;
     site.jobs.run().await.unwrap();
     let call = site.work.step("a".into()).header("tenant", "acme").header("traceparent", TRACE);
     let id = site.jobs.add(call).await.unwrap();
@@ -31,10 +29,8 @@ async fn job_runs_with_its_headers_and_is_deleted_when_it_is_done() {
     site.until_empty().await;
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn each_caller_gets_the_id_of_its_job_when_many_add_concurrently() {
-    let site = TestQueue::new("many").await;
+async fn each_caller_gets_the_id_of_its_job_when_many_add_concurrently(store: Backend) {
+    let site = store.queue().await;
     let ids = join_all((0..600).map(|n| site.add(&n.to_string()).into_future())).await;
     for (n, id) in ids.into_iter().enumerate().step_by(37) {
         let shown = site.jobs.show(id.unwrap()).await.unwrap().unwrap();
@@ -48,12 +44,9 @@ async fn each_caller_gets_the_id_of_its_job_when_many_add_concurrently() {
     site.until_empty().await;
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn jobs_run_by_priority_and_not_before_their_time() {
-    let server = shared_server();
+async fn jobs_run_by_priority_and_not_before_their_time(store: Backend) {
     let one_by_one = |jobs: nebula_jobs::JobsBuilder| jobs.concurrency(1).poll_interval(HOUR);
-    let site = TestQueue::at(server.database("priorities"), one_by_one).await;
+    let site = store.queue_with(one_by_one).await;
     let later = site.add("later").priority(Priority::High).after(HOUR).await.unwrap();
     let dated = site.add("dated").at(SystemTime::now() + HOUR).await.unwrap();
     site.add("low").priority(Priority::Low).await.unwrap();
@@ -70,10 +63,8 @@ async fn jobs_run_by_priority_and_not_before_their_time() {
     site.job_in(dated, JobState::Scheduled).await;
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn failed_job_keeps_its_errors_until_it_is_retried() {
-    let site = TestQueue::new("failing").await;
+async fn failed_job_keeps_its_errors_until_it_is_retried(store: Backend) {
+    let site = store.queue().await;
     site.jobs.run().await.unwrap();
     let id = site.add("a").attempts(22).await.unwrap();
     for attempt in 1..=22 {
@@ -99,10 +90,8 @@ async fn failed_job_keeps_its_errors_until_it_is_retried() {
     site.until_empty().await;
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end() {
-    let site = TestQueue::new("unserved").await;
+async fn job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end(store: Backend) {
+    let site = store.queue().await;
     let service = site.node.service("Work").unwrap();
     service.pause("test").await.unwrap();
     let runner = site.jobs.run().await.unwrap();
@@ -114,36 +103,14 @@ async fn job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end() {
     runner.stop().await.unwrap();
 
     service.stop().await.unwrap();
-    let jobs = Jobs::connect(&site.node, &site.url).give_up_after(Duration::from_millis(1));
+    let jobs = store.connect(&site.node).give_up_after(Duration::from_millis(1));
     jobs.await.unwrap().run().await.unwrap();
     let failed = site.job_in(site.add("b").await.unwrap(), JobState::Failed).await;
     assert!(failed.job.error.unwrap().contains("Work"));
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn job_keeps_its_lease_when_its_handler_may_still_run() {
-    let site = TestQueue::new("unknown").await;
-    let (worker, runs) = Runs::new();
-    let other = node_in(&site.network, 2).grace(Duration::from_millis(1)).serve(worker);
-    let other = other.start().await.unwrap();
-    site.jobs.run().await.unwrap();
-    let id = site.jobs.add(site.work.step("a".into()).on(sel!(@node-2))).await.unwrap();
-    let _run = runs.expect("a").await;
-    let lease_end = site.job_in(id, JobState::Running).await.job.due_ms;
-    let _ = other.shutdown().await;
-    let is_noted = async || {
-        let shown = site.jobs.show(id).await.unwrap()?;
-        (outcomes(&shown).first() == Some(&"unknown")).then_some(shown.job)
-    };
-    let job = eventually("the attempt's result", is_noted).await;
-    assert_eq!((job.state, job.due_ms), (JobState::Running, lease_end));
-}
-
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
-    let site = TestQueue::new("extended").await;
+async fn lease_is_renewed_when_the_handler_extends_its_deadline(store: Backend) {
+    let site = store.queue().await;
     site.jobs.run().await.unwrap();
     let call = site.work.step("a".into()).timeout(Duration::from_secs(6)).max_extensions(100);
     let id = site.jobs.add(call).await.unwrap();
@@ -159,26 +126,10 @@ async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
     site.until_empty().await;
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn job_fails_without_running_when_its_last_attempt_was_lost() {
-    let site = TestQueue::new("spent").await;
-    let id = site.add("a").attempts(1).await.unwrap();
-    // Simulate a runner that crashes, and whose lease expires immediately.
-    shared_server().sql("spent", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
-    site.jobs.run().await.unwrap();
-    let failed = site.job_in(id, JobState::Failed).await;
-    assert_eq!((failed.job.attempts, outcomes(&failed)), (1, vec!["refused", "lost"]));
-    assert_eq!(failed.log[1].runner, "gone");
-    assert!(!site.runs.has_next().await);
-}
-
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn runner_drains_its_calls_and_stops_claiming_on_shutdown() {
-    let site = TestQueue::new("shutdown").await;
+async fn runner_drains_its_calls_and_stops_claiming_on_shutdown(store: Backend) {
+    let site = store.queue().await;
     let runner = node_in(&site.network, 2).grace(HOUR).start().await.unwrap();
-    let jobs = Jobs::connect(&runner, &site.url).concurrency(1).await.unwrap();
+    let jobs = store.connect(&runner).concurrency(1).await.unwrap();
     runner.wait_for_services(["Work"], HOUR).await.unwrap();
     site.add("a").await.unwrap();
     let left = site.add("b").await.unwrap();
@@ -193,10 +144,8 @@ async fn runner_drains_its_calls_and_stops_claiming_on_shutdown() {
     assert_eq!(outcomes(&site.job_in(left, JobState::Due).await), [""; 0]);
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn recurring_job_keeps_its_schedule_when_it_is_stored_again_or_fails() {
-    let site = TestQueue::new("rhythm").await;
+async fn recurring_job_keeps_its_schedule_when_it_is_stored_again_or_fails(store: Backend) {
+    let site = store.queue().await;
     site.jobs.run().await.unwrap();
     let every = |name: &str, period| site.jobs.every("report", period, site.work.step(name.into()));
     let id = every("a", HOUR).await.unwrap();
@@ -227,10 +176,8 @@ async fn recurring_job_keeps_its_schedule_when_it_is_stored_again_or_fails() {
     }
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn admin_client_holds_retries_and_deletes_jobs_through_a_runner() {
-    let site = TestQueue::new("tool").await;
+async fn admin_client_holds_retries_and_deletes_jobs_through_a_runner(store: Backend) {
+    let site = store.queue().await;
     let (held, deleted) =
         (site.add("held").await.unwrap(), site.add("x").after(HOUR).await.unwrap());
     site.jobs.change(Change::Hold, &[held]).await.unwrap();
@@ -240,7 +187,7 @@ async fn admin_client_holds_retries_and_deletes_jobs_through_a_runner() {
 
     let tool = node_in(&site.network, 2).hidden(true).start().await.unwrap();
     let queue = eventually("the queue", async || admin::queues(&tool).pop()).await;
-    assert_eq!((&*queue.name, &queue.runners[..]), ("tool", &["node-1".to_owned()][..]));
+    assert_eq!((&*queue.name, &queue.runners[..]), (site.jobs.name(), &["node-1".to_owned()][..]));
     let runners = queue.client(&tool).unwrap();
     let counts = runners.counts().await.unwrap();
     let counts = Vec::from_iter(counts.iter().map(|count| (count.state, count.jobs)));
@@ -255,17 +202,14 @@ async fn admin_client_holds_retries_and_deletes_jobs_through_a_runner() {
     site.runs.expect("held").await.succeed();
 
     let other = node_in(&site.network, 3).start().await.unwrap();
-    let url = shared_server().database("other_tool");
-    Jobs::connect(&other, url).name("tool").await.unwrap().run().await.unwrap();
+    MemoryStore::new().connect(&other).name(site.jobs.name()).await.unwrap().run().await.unwrap();
     let refusal =
         eventually("the second table", async || admin::queues(&tool).pop()?.client(&tool).err());
     assert!(refusal.await.contains("2 different tables"));
 }
 
-#[tokio::test]
-#[ignore = "needs Postgres"]
-async fn invalid_job_is_rejected_and_not_stored() {
-    let site = TestQueue::new("invalid").await;
+async fn invalid_job_is_rejected_and_not_stored(store: Backend) {
+    let site = store.queue().await;
     let (jobs, step) = (&site.jobs, || site.work.step("a".into()));
     for result in [
         site.add("a").key("").await,
@@ -278,6 +222,10 @@ async fn invalid_job_is_rejected_and_not_stored() {
         jobs.add(step().to(site.node.id())).await,
         jobs.every("a", Duration::ZERO, step()).await,
         jobs.every("", HOUR, step()).await,
+        site.add("a").unique("").await,
+        site.add("a").unique_for(HOUR).await,
+        jobs.cron("a", "every day", "UTC", step()).await,
+        jobs.cron("a", "0 8 * * *", "Berlin", step()).await,
     ] {
         assert!(matches!(result, Err(JobsError::Invalid(_))), "{result:?}");
     }
@@ -285,4 +233,38 @@ async fn invalid_job_is_rejected_and_not_stored() {
     site.add("a").after(Duration::MAX).attempts(u32::MAX).await.unwrap();
     jobs.add(WorkClient::new(&site.node).step("a".into()).timeout(Duration::MAX)).await.unwrap();
     jobs.every("a", Duration::MAX, step()).at(SystemTime::now()).await.unwrap();
+}
+
+async fn later_job_of_a_key_waits_until_the_earlier_one_is_done_or_deleted(store: Backend) {
+    let site = store.queue().await;
+    let first = site.add("first").key("k").attempts(1).await.unwrap();
+    let second = site.add("second").key("k").priority(Priority::High).await.unwrap();
+    let third = site.add("third").key("k").await.unwrap();
+    site.jobs.run().await.unwrap();
+    site.runs.expect("first").await.fail("no");
+    site.job_in(first, JobState::Failed).await;
+    site.add("other").key("l").await.unwrap();
+    site.runs.expect("other").await.succeed();
+    site.job_in(second, JobState::Blocked).await;
+
+    site.jobs.change(Change::Delete, &[first]).await.unwrap();
+    let run = site.runs.expect("second").await;
+    site.job_in(third, JobState::Blocked).await;
+    run.succeed();
+    site.runs.expect("third").await.succeed();
+    site.until_empty().await;
+}
+
+on_both_stores! {
+    job_runs_with_its_headers_and_is_deleted_when_it_is_done,
+    each_caller_gets_the_id_of_its_job_when_many_add_concurrently,
+    jobs_run_by_priority_and_not_before_their_time,
+    failed_job_keeps_its_errors_until_it_is_retried,
+    job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end,
+    lease_is_renewed_when_the_handler_extends_its_deadline,
+    runner_drains_its_calls_and_stops_claiming_on_shutdown,
+    recurring_job_keeps_its_schedule_when_it_is_stored_again_or_fails,
+    admin_client_holds_retries_and_deletes_jobs_through_a_runner,
+    invalid_job_is_rejected_and_not_stored,
+    later_job_of_a_key_waits_until_the_earlier_one_is_done_or_deleted,
 }

@@ -1,0 +1,231 @@
+//! The options of a queue.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use nebula::Node;
+use tokio_postgres::Socket;
+use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
+
+use crate::add::{check_method, check_name, storable};
+use crate::error::JobsError;
+use crate::health::Health;
+use crate::jobs::{Jobs, Queue};
+use crate::postgres::connection::{Database, Transport};
+use crate::postgres::{PasswordSource, PostgresStore};
+use crate::runner::logic::Settings;
+use crate::store::Store;
+use crate::writer::Writer;
+
+/// Maximum length of a queue name in bytes, the same as for a database name.
+const MAX_QUEUE_NAME: usize = 63;
+const MAX_CONCURRENCY: usize = 4096;
+const MIN_LEASE: Duration = Duration::from_secs(2);
+
+pub(crate) enum Source {
+    Postgres(String),
+    #[cfg(feature = "testing")]
+    Memory(crate::testing::MemoryStore),
+}
+
+/// Builder for this node's queue options. Await it to connect: see [`Jobs::connect`].
+#[must_use = "the builder does not connect until it is awaited"]
+pub struct JobsBuilder {
+    node: Node,
+    source: Source,
+    connector: Option<Arc<dyn Transport>>,
+    password: Option<PasswordSource>,
+    schema: Option<String>,
+    name: Option<String>,
+    settings: Settings,
+}
+
+impl JobsBuilder {
+    pub(crate) fn new(node: &Node, source: Source) -> Self {
+        let (node, settings) = (node.clone(), Settings::default());
+        Self { node, source, connector: None, password: None, schema: None, name: None, settings }
+    }
+
+    /// Uses a tokio-postgres connector for TLS, instead of the TLS of the feature `tls`.
+    ///
+    /// Set `sslmode=require` in the URL, or a server without TLS is also accepted. The connector
+    /// alone decides which certificates are valid, also with `verify-ca` and `verify-full`.
+    pub fn tls<T>(mut self, connector: T) -> Self
+    where
+        T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+        T::Stream: Send,
+        T::TlsConnect: Send,
+        <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
+    {
+        self.connector = Some(Arc::new(connector));
+        self
+    }
+
+    /// Gets the password from `fetch` for each new connection, for credentials that rotate or
+    /// expire. It overrides the URL's password. If `fetch` fails, or it and the connection take
+    /// more than 10 s, the operation fails with [`JobsError::Unreachable`].
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let jobs = nebula_jobs::Jobs::connect(node, "postgres://shop@localhost/shop")
+    ///     .password(|| async { std::fs::read_to_string("/run/secrets/token") })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn password<F, E>(mut self, fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        self.password = Some(PasswordSource::new(fetch));
+        self
+    }
+
+    /// Sets the schema of the queue's tables, by default the first schema of the `search_path`. The
+    /// schema must exist, and its name is case-sensitive.
+    pub fn schema(mut self, name: impl Into<String>) -> Self {
+        self.schema = Some(name.into());
+        self
+    }
+
+    /// Sets the name of the queue in the cluster, by default the database name.
+    ///
+    /// The name does not select a table: nodes that share a table must use the same name, and nodes
+    /// with different tables must use different names. A name consists of 1 to 63 ASCII letters,
+    /// digits, `_` and `-`.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Sets the maximum number of jobs that this runner has in flight: 1 to 4096, by default 256.
+    ///
+    /// From a concurrency of 4, the last eighth of the slots is reserved for methods with few jobs
+    /// in flight, so that slow jobs of one method cannot block the others.
+    pub fn concurrency(mut self, jobs: usize) -> Self {
+        self.settings.concurrency = jobs;
+        self
+    }
+
+    /// Limits how many jobs of a method, such as `Mail.send`, this runner has in flight: at least 1.
+    ///
+    /// A limit of [`concurrency`](Self::concurrency) or more lets the method use the reserved slots
+    /// too.
+    pub fn method_concurrency(mut self, method: impl Into<String>, jobs: usize) -> Self {
+        self.settings.method_limits.insert(method.into(), jobs);
+        self
+    }
+
+    /// Limits how many jobs of a method, such as `Mail.send`, all runners together have in flight:
+    /// at least 1.
+    ///
+    /// Set it on every runner, because the jobs of a runner without the limit are not counted. The
+    /// jobs of a lost runner count until their leases expire.
+    pub fn cluster_concurrency(mut self, method: impl Into<String>, jobs: usize) -> Self {
+        self.settings.cluster_limits.insert(method.into(), jobs);
+        self
+    }
+
+    /// Sets the timeout of the jobs that this node enqueues, if neither their call, their client nor
+    /// their contract sets one: by default 30 minutes, and capped at 24 hours.
+    pub fn default_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.default_timeout = timeout;
+        self
+    }
+
+    /// Sets how long a job stays claimed after this runner last renewed its lease: at least 2 s, by
+    /// default 15 s. A lease is never more than a second longer than the job's timeout.
+    ///
+    /// A short lease recovers sooner from a crash. A long lease lets calls survive a longer outage
+    /// of the database.
+    pub fn lease(mut self, time: Duration) -> Self {
+        self.settings.lease = storable(time);
+        self
+    }
+
+    /// Sets the backoff after the first failed attempt, by default 1 s. The backoff doubles with
+    /// each further failure, up to an hour.
+    pub fn first_pause(mut self, pause: Duration) -> Self {
+        self.settings.first_pause = pause;
+        self
+    }
+
+    /// Sets how long a job is retried while no node accepts its call, by default a day. The job
+    /// then fails permanently.
+    pub fn give_up_after(mut self, time: Duration) -> Self {
+        self.settings.give_up_after = time;
+        self
+    }
+
+    /// Sets how often an idle runner polls the database for jobs that it was not notified of, by
+    /// default every second.
+    pub fn poll_interval(mut self, interval: Duration) -> Self {
+        self.settings.poll_interval = interval;
+        self
+    }
+
+    async fn connect(self) -> Result<Jobs, JobsError> {
+        let Self { node, source, connector, password, schema, name, settings } = self;
+        let check = |is_valid, text: &str| match is_valid {
+            true => Ok(()),
+            false => Err(JobsError::Invalid(text.to_owned())),
+        };
+        check(
+            (1..=MAX_CONCURRENCY).contains(&settings.concurrency),
+            "`concurrency` must be 1 to 4096",
+        )?;
+        let shortest = settings.first_pause.min(settings.poll_interval);
+        check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` must be at least 1 ms")?;
+        check(settings.lease >= MIN_LEASE, "`lease` must be at least 2 s")?;
+        check(settings.default_timeout.as_millis() > 0, "`default_timeout` must be at least 1 ms")?;
+        for (method, limit) in settings.method_limits.iter().chain(&settings.cluster_limits) {
+            check_method(method)?;
+            check(*limit > 0, "the concurrency of a method must be at least 1; use `pause` for 0")?;
+        }
+        schema.as_deref().map_or(Ok(()), |schema| check_name("schema name", schema))?;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+        let is_name =
+            |name: &str| (1..=MAX_QUEUE_NAME).contains(&name.len()) && name.chars().all(is_allowed);
+        check(
+            name.as_deref().is_none_or(is_name),
+            "queue name must be 1 to 63 ASCII letters, digits, `_` or `-`",
+        )?;
+
+        let health = Arc::new(Health::default());
+        let (store, database, identity) = match source {
+            Source::Postgres(url) => {
+                let database = Database::new(&node, &url, connector, password, Arc::clone(&health))?;
+                let (store, table) = PostgresStore::open(&database, schema.as_deref()).await?;
+                (Store::Postgres(Box::new(store)), table.database, table.identity)
+            }
+            #[cfg(feature = "testing")]
+            Source::Memory(store) => {
+                let identity = store.identity();
+                (Store::Memory(store), "memory".to_owned(), identity)
+            }
+        };
+        let name = name.unwrap_or_else(|| database.replace(|c| !is_allowed(c), "_"));
+        let store = Arc::new(store);
+        let writer = Writer::start(&node, &name, Arc::clone(&store));
+        Ok(Jobs(Arc::new(Queue { node, name, identity, settings, store, health, writer })))
+    }
+}
+
+impl IntoFuture for JobsBuilder {
+    type Output = Result<Jobs, JobsError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.connect())
+    }
+}
+
+impl fmt::Debug for JobsBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The URL may contain a password.
+        f.debug_struct("JobsBuilder").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}

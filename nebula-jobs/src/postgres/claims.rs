@@ -1,0 +1,171 @@
+//! The statements of a runner.
+
+use std::time::{Duration, SystemTime};
+
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+
+use super::connection::Params;
+use super::{PostgresStore, millis, only};
+use crate::add::Priority;
+use crate::error::JobsError;
+use crate::runner::logic::{History, LEASE_MARGIN};
+use crate::schedule::{Rule, Schedule};
+use crate::store::{
+    AttemptResult, Claim, ClaimedJob, Head, LOCK_NOT_AVAILABLE, Renewal, Survey, Token,
+};
+
+/// The row without a method says that some jobs with ordering keys have not been examined.
+const HEADS: &str = "
+    select method, priority, extract(epoch from due - now())::float8 from @.nebula_jobs_heads()
+    union all
+    (select null, null, null from @.nebula_jobs where has_turn is null order by id limit 1)";
+
+/// Locked rows are skipped, because waiting could deadlock with a statement that stores results.
+const RENEW: &str = "
+    with asked as (
+        select id, token, now() + lease_ms * interval '1 ms' as until
+        from unnest($1, $2, $3) as asked (id, token, lease_ms)
+    ), locked as (
+        select id, until from asked join @.nebula_jobs j using (id, token) for update of j skip locked
+    ), renewed as (
+        update @.nebula_jobs j set due = until, lease = until from locked where j.id = locked.id
+        returning j.token
+    )
+    select token, true from renewed
+    union all
+    select token, false from asked
+    where not exists (select from @.nebula_jobs j where j.id = asked.id and j.token = asked.token)";
+
+fn column<'a, R, T>(rows: &'a [R], value: impl Fn(&'a R) -> T) -> Vec<T> {
+    rows.iter().map(value).collect()
+}
+
+impl PostgresStore {
+    pub(crate) async fn survey(&self) -> Result<Survey, JobsError> {
+        let (give_turns, heads) =
+            (self.qualify("select @.nebula_jobs_give_turns()"), self.qualify(HEADS));
+        // Two transactions in one round trip, so that the key-ordering lock is not held while rows
+        // are sent to a runner that may not read them.
+        let (turns, rows) = tokio::join!(
+            biased;
+            self.claims.query(&give_turns, &[]),
+            self.claims.query(&heads, &[]),
+        );
+        let rows = rows?;
+        // Jobs without ordering keys must run even while the others cannot.
+        self.claims.record("order jobs by key", &turns);
+        if turns.is_err_and(|error| !error.has_code(LOCK_NOT_AVAILABLE)) {
+            tokio::time::sleep(crate::runner::RETRY_DELAY).await;
+        }
+        let head = |row: &Row| {
+            Some(Head {
+                method: row.get::<_, Option<&str>>(0)?.into(),
+                priority: Priority::from_level(row.get(1)),
+                due_in: row.get(2),
+            })
+        };
+        let heads = Vec::from_iter(rows.iter().filter_map(head));
+        Ok(Survey { is_partial: heads.len() < rows.len(), heads })
+    }
+
+    pub(crate) async fn claim(&self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
+        let quotas = claim.quotas;
+        let int = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
+        let params: &Params<'_> = &[
+            (&column(quotas, |it| &*it.method), Type::TEXT_ARRAY),
+            (&column(quotas, |it| it.priority as i16), Type::INT2_ARRAY),
+            (&column(quotas, |it| int(it.jobs)), Type::INT4_ARRAY),
+            (&column(quotas, |it| it.cluster_limit.map(int)), Type::INT4_ARRAY),
+            (&(claim.quota_bytes as i64), Type::INT8),
+            (&(claim.spare_weight as i32), Type::INT4),
+            (&claim.seed, Type::INT8),
+            (&claim.runner, Type::TEXT),
+            (&millis(claim.lease), Type::INT8),
+            (&millis(LEASE_MARGIN), Type::INT8),
+            (&millis(claim.first_backoff), Type::INT8),
+        ];
+        let sql = "select * from @.nebula_jobs_claim($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+        Ok(self.claims.query(&self.qualify(sql), params).await?.iter().map(claimed_job).collect())
+    }
+
+    pub(crate) async fn renew(
+        &self,
+        renewals: &[Renewal],
+    ) -> Result<Vec<(Token, bool)>, JobsError> {
+        let params: &Params<'_> = &[
+            (&column(renewals, |it| it.id), Type::INT8_ARRAY),
+            (&column(renewals, |it| it.token), Type::INT8_ARRAY),
+            (&column(renewals, |it| millis(it.lease)), Type::INT8_ARRAY),
+        ];
+        let rows = self.renewals.query(&self.qualify(RENEW), params).await?;
+        Ok(column(&rows, |row| (row.get(0), row.get(1))))
+    }
+
+    pub(crate) async fn finish(
+        &self,
+        lane: usize,
+        results: &[&AttemptResult],
+    ) -> Result<usize, JobsError> {
+        let (done, others): (Vec<&AttemptResult>, Vec<&AttemptResult>) =
+            results.iter().partition(|result| result.is_finished);
+        let params: &Params<'_> = &[
+            (&done.iter().any(|it| it.has_key), Type::BOOL),
+            (&column(&done, |it| it.id), Type::INT8_ARRAY),
+            (&column(&done, |it| it.token), Type::INT8_ARRAY),
+            (&column(&others, |it| it.id), Type::INT8_ARRAY),
+            (&column(&others, |it| it.token), Type::INT8_ARRAY),
+            (&column(&others, |it| it.verdict.outcome.as_str()), Type::TEXT_ARRAY),
+            (&column(&others, |it| it.error.as_str()), Type::TEXT_ARRAY),
+            (&column(&others, |it| it.verdict.backoff.map(millis)), Type::INT8_ARRAY),
+            (&column(&others, |it| it.next_run), Type::TIMESTAMPTZ_ARRAY),
+            (&column(&others, |it| it.verdict.outcome.kept_lease().map(millis)), Type::INT8_ARRAY),
+            (&column(&others, |it| it.verdict.attempts as i32), Type::INT4_ARRAY),
+            (&column(&others, |it| it.verdict.losses as i32), Type::INT4_ARRAY),
+            (&column(&others, |it| it.verdict.failures as i32), Type::INT4_ARRAY),
+            (&column(&others, |it| it.verdict.is_still_rejected()), Type::BOOL_ARRAY),
+            (&column(&others, |it| it.verdict.holds), Type::BOOL_ARRAY),
+        ];
+        let sql = "select @.nebula_jobs_finish(
+            $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15)";
+        let rows = self.results[lane].query(&self.qualify(sql), params).await?;
+        Ok(only(&rows)?.get::<_, i32>(0).unsigned_abs() as usize)
+    }
+}
+
+/// Reads a row of `nebula_jobs_claim`.
+fn claimed_job(row: &Row) -> ClaimedJob {
+    let count = |column: usize| row.get::<_, i32>(column).try_into().unwrap_or(0);
+    let duration = |millis: i64| Duration::from_millis(millis.try_into().unwrap_or(0));
+    let claimed: SystemTime = row.get(12);
+    let since = |time: SystemTime| claimed.duration_since(time).unwrap_or_default();
+    let schedule = |origin| {
+        // A program of format 1 that stores a period leaves the cron expression in place.
+        let rule = match row.get::<_, Option<i64>>(14) {
+            Some(period) => Rule::Period(duration(period)),
+            None => Rule::Cron {
+                expression: row.get::<_, Option<String>>(15)?,
+                time_zone: row.get::<_, Option<String>>(16)?,
+            },
+        };
+        Some(Schedule { rule, origin })
+    };
+    ClaimedJob {
+        quota: count(0) as usize,
+        id: row.get(1),
+        token: row.get(2),
+        call: row.get(3),
+        timeout: duration(row.get(4)),
+        history: History {
+            attempts: count(5),
+            max_attempts: count(6),
+            losses: count(7),
+            failures: count(8),
+            refused_for: row.get::<_, Option<SystemTime>>(10).map(since).unwrap_or_default(),
+        },
+        has_key: row.get(9),
+        late: since(row.get(11)),
+        claimed,
+        schedule: row.get::<_, Option<SystemTime>>(13).and_then(schedule),
+    }
+}

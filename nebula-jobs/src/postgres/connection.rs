@@ -1,0 +1,305 @@
+//! Postgres connections that connect lazily and reconnect after a failure.
+//!
+//! Each statement runs in its own transaction and leaves no session state, such as a setting or a
+//! named prepared statement, because a connection pooler shares sessions with other clients.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::sync::Mutex;
+use nebula::Node;
+use tokio::time::{Instant, timeout};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{CancelToken, Client, Config, Error, NoTls, Row, Socket};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::password::PasswordSource;
+use super::target::Target;
+use crate::error::{JobsError, with_cause};
+use crate::health::Health;
+use crate::metrics;
+
+/// Timeout for connecting, and for each statement.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection that the server has rejected shares another one, before it tries again.
+const SHARING_TIME: Duration = Duration::from_secs(30);
+const OPEN_ALL: &str = "open all database connections";
+
+/// The parameters of a statement.
+pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
+/// A client, and the future that drives its I/O.
+type Opened = (Client, BoxFuture<'static, ()>);
+
+/// A type-erased tokio-postgres TLS connector.
+pub(crate) trait Transport: Send + Sync {
+    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<Opened, Error>>;
+    fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()>;
+}
+
+impl<T> Transport for T
+where
+    T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+    T::Stream: Send,
+    T::TlsConnect: Send,
+    <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
+{
+    fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<Opened, Error>> {
+        let tls = self.clone();
+        Box::pin(async move {
+            let (client, io) = config.connect(tls).await?;
+            // Ignore a connection error here, because the next statement reports it.
+            Ok((client, io.map(drop).boxed()))
+        })
+    }
+
+    fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()> {
+        let tls = self.clone();
+        Box::pin(async move { drop(token.cancel_query(tls).await) })
+    }
+}
+
+/// The address and transport of the database.
+pub(crate) struct Database {
+    node: Node,
+    target: Target,
+    /// The application's connector, which replaces the built-in TLS.
+    connector: Option<Arc<dyn Transport>>,
+    password: Option<PasswordSource>,
+    health: Arc<Health>,
+    sessions: Mutex<Vec<Weak<Session>>>,
+}
+
+impl Database {
+    pub(crate) fn new(
+        node: &Node,
+        url: &str,
+        connector: Option<Arc<dyn Transport>>,
+        password: Option<PasswordSource>,
+        health: Arc<Health>,
+    ) -> Result<Arc<Self>, JobsError> {
+        let target = Target::new(url, connector.is_some(), |name| std::env::var(name).ok());
+        let target = target.map_err(JobsError::Invalid)?;
+        let sessions = Mutex::default();
+        Ok(Arc::new(Self { node: node.clone(), target, connector, password, health, sessions }))
+    }
+
+    pub(super) fn connection(self: &Arc<Self>) -> Connection {
+        Connection { database: Arc::clone(self), link: tokio::sync::Mutex::new(None) }
+    }
+
+    /// Certificates and passwords are read for each connection, so that they can rotate.
+    async fn open(&self) -> Result<Arc<Session>, String> {
+        let Target { place, .. } = &self.target;
+        let failed = |error: Error| match error.as_db_error() {
+            Some(refusal) => format!("{place} rejected the connection: {}", refusal.message()),
+            None => format!("{place}: {}", with_cause(&error)),
+        };
+        let mut config = self.target.config.clone();
+        let password = match &self.password {
+            Some(source) => Some(source.fetch().await?),
+            None => self.target.password_from_file(),
+        };
+        if let Some(password) = password {
+            config.password(password);
+        }
+        let transport = self.transport()?;
+        let mut opened = transport.open(&config).await;
+        if let Some(mode) = self.target.fallback
+            && opened.as_ref().is_err_and(may_depend_on_tls)
+        {
+            config.ssl_mode(mode);
+            opened = transport.open(&config).await.or(opened);
+        }
+        let (client, io) = opened.map_err(failed)?;
+        let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
+        let sql = "select where current_setting('transaction_isolation') = 'read committed'";
+        let is_read_committed = !client.query_typed(sql, &[]).await.map_err(failed)?.is_empty();
+        let session =
+            Arc::new(Session { client, io, transport, is_read_committed, sending: Mutex::default() });
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|session| session.strong_count() > 0);
+        sessions.push(Arc::downgrade(&session));
+        Ok(session)
+    }
+
+    fn transport(&self) -> Result<Arc<dyn Transport>, String> {
+        if let Some(connector) = &self.connector {
+            return Ok(Arc::clone(connector));
+        }
+        #[cfg(feature = "tls")]
+        if let Some(settings) = &self.target.tls {
+            return Ok(Arc::new(super::tls::connector(settings)?));
+        }
+        Ok(Arc::new(NoTls))
+    }
+
+    /// The open session that the fewest connections use.
+    fn least_used_session(&self) -> Option<Arc<Session>> {
+        let sessions = self.sessions.lock();
+        let open = sessions.iter().filter_map(Weak::upgrade).filter(|it| !it.client.is_closed());
+        open.min_by_key(Arc::strong_count)
+    }
+}
+
+/// Whether the handshake failed, or `pg_hba.conf` rejected the connection.
+fn may_depend_on_tls(error: &Error) -> bool {
+    error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
+        || error.to_string().contains("TLS")
+}
+
+struct Session {
+    client: Client,
+    io: AbortOnDropHandle<()>,
+    transport: Arc<dyn Transport>,
+    /// Whether transactions have the required isolation level by default.
+    is_read_committed: bool,
+    /// Keeps the messages of concurrent transactions from interleaving.
+    sending: Mutex<()>,
+}
+
+impl Session {
+    /// Ordering keys and cluster-wide limits require that a statement sees what was committed
+    /// while it waited for a lock, so it runs at the level `read committed`.
+    async fn query(&self, sql: &str, params: &Params<'_>) -> Result<Vec<Row>, Error> {
+        let client = &self.client;
+        if self.is_read_committed {
+            return client.query_typed(sql, params).await;
+        }
+        // The first poll sends all three. After an error, `commit` rolls back.
+        let mut transaction = pin!(futures_util::future::join3(
+            client.batch_execute("begin isolation level read committed"),
+            client.query_typed(sql, params),
+            client.batch_execute("commit"),
+        ));
+        let (begun, rows, committed) = poll_fn(|task| {
+            let _sending = self.sending.lock();
+            transaction.as_mut().poll(task)
+        })
+        .await;
+        let rows = begun.and(rows)?;
+        committed.map(|()| rows)
+    }
+}
+
+struct Link {
+    session: Arc<Session>,
+    /// Set if the session is borrowed from another connection.
+    shared_until: Option<Instant>,
+}
+
+/// A single connection. Concurrent statements are pipelined.
+pub(super) struct Connection {
+    database: Arc<Database>,
+    link: tokio::sync::Mutex<Option<Link>>,
+}
+
+impl Connection {
+    pub(super) async fn query(
+        &self,
+        sql: &str,
+        params: &Params<'_>,
+    ) -> Result<Vec<Row>, JobsError> {
+        self.slow_query(sql, params, Duration::ZERO).await
+    }
+
+    pub(super) async fn slow_query(
+        &self,
+        sql: &str,
+        params: &Params<'_>,
+        extra_time: Duration,
+    ) -> Result<Vec<Row>, JobsError> {
+        let session = self.session().await?;
+        self.finish(&session, session.query(sql, params).boxed(), extra_time).await
+    }
+
+    /// Runs several statements in one transaction. No other statement may be in flight.
+    pub(super) async fn script(&self, sql: &str, extra_time: Duration) -> Result<(), JobsError> {
+        let session = self.session().await?;
+        self.finish(&session, session.client.batch_execute(sql).boxed(), extra_time).await
+    }
+
+    /// Records the result of an activity whose error is not returned to a caller.
+    pub(super) fn record<T>(
+        &self,
+        activity: &'static str,
+        result: &Result<T, impl std::fmt::Display>,
+    ) {
+        let Database { health, target, .. } = &*self.database;
+        health.record(target.config.get_dbname().unwrap_or_default(), activity, result);
+    }
+
+    async fn session(&self) -> Result<Arc<Session>, JobsError> {
+        let open = async {
+            let mut link = self.link.lock().await;
+            if let Some(Link { session, shared_until }) = &*link
+                && !session.client.is_closed()
+                && shared_until.is_none_or(|until| Instant::now() < until)
+            {
+                return Ok(Arc::clone(session));
+            }
+            Ok(Arc::clone(&link.insert(self.reconnect().boxed().await?).session))
+        };
+        let opened = timeout(OPERATION_TIMEOUT, open).await.unwrap_or_else(|_| {
+            Err(format!("{}: timed out after {OPERATION_TIMEOUT:?}", self.database.target.place))
+        });
+        opened.map_err(JobsError::Unreachable).inspect_err(|_| self.count_error())
+    }
+
+    /// If the server allows no further connection, for example because of the role's connection
+    /// limit, shares one that is open.
+    async fn reconnect(&self) -> Result<Link, String> {
+        let opened = self.database.open().await;
+        let link = match &opened {
+            Ok(session) => Link { session: Arc::clone(session), shared_until: None },
+            Err(error) => {
+                let session = self.database.least_used_session().ok_or_else(|| error.clone())?;
+                self.count_error();
+                Link { session, shared_until: Some(Instant::now() + SHARING_TIME) }
+            }
+        };
+        self.record(OPEN_ALL, &opened);
+        Ok(link)
+    }
+
+    async fn finish<T>(
+        &self,
+        session: &Arc<Session>,
+        statement: BoxFuture<'_, Result<T, Error>>,
+        extra_time: Duration,
+    ) -> Result<T, JobsError> {
+        let limit = OPERATION_TIMEOUT + extra_time;
+        let error = match timeout(limit, statement).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(error)) => JobsError::from_statement_error(&error),
+            Err(_) => {
+                // Cancel the statement: if it is blocked on a lock, it would otherwise tie up its
+                // server connection.
+                let cancel = session.transport.cancel(session.client.cancel_token());
+                let cancel = timeout(OPERATION_TIMEOUT, cancel).map(drop);
+                self.database.node.runtime().spawn(cancel.boxed());
+                JobsError::Unconfirmed(format!("timed out after {limit:.0?}"))
+            }
+        };
+        self.count_error();
+        // After a failover, the former primary is read-only. A serialization failure means that the
+        // default isolation level has changed.
+        let outdated = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::T_R_SERIALIZATION_FAILURE];
+        let is_usable = matches!(&error, JobsError::Refused { code, .. }
+            if outdated.iter().all(|state| state.code() != code));
+        if !is_usable {
+            session.io.abort();
+            self.link.lock().await.take_if(|link| Arc::ptr_eq(&link.session, session));
+        }
+        Err(error)
+    }
+
+    fn count_error(&self) {
+        metrics::database_error(self.database.node.name());
+    }
+}

@@ -1,0 +1,131 @@
+//! The statement that inserts jobs, on the queue's connection or in an application transaction.
+
+use std::time::{Duration, SystemTime};
+
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Row};
+
+use super::{PostgresStore, millis};
+use crate::JobId;
+use crate::error::JobsError;
+use crate::store::{Inserted, NewJob, TransactionId};
+
+const PLAIN: &str =
+    "select *, true from @.nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8) order by id";
+const UNIQUE: &str =
+    "select * from @.nebula_jobs_add_unique($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+
+/// The statement and its parameters: one array per column.
+pub(crate) struct Insert<'a> {
+    pub(super) sql: String,
+    method: Vec<&'a str>,
+    call: Vec<&'a [u8]>,
+    timeout_ms: Vec<i64>,
+    priority: Vec<i16>,
+    max_attempts: Vec<i32>,
+    key: Vec<Option<&'a str>>,
+    at_ms: Vec<Option<i64>>,
+    after_ms: Vec<i64>,
+    unique: Option<UniqueKeys<'a>>,
+}
+
+struct UniqueKeys<'a> {
+    keys: Vec<Option<&'a str>>,
+    windows_ms: Vec<i64>,
+    wait_ms: Option<i32>,
+}
+
+impl<'a> Insert<'a> {
+    /// `wait` limits the wait for a unique key that an open transaction holds.
+    pub(crate) fn new(store: &PostgresStore, jobs: &[&'a NewJob], wait: Option<Duration>) -> Self {
+        let all = || jobs.iter().copied();
+        let unique = all().any(|job| job.unique_key.is_some()).then(|| UniqueKeys {
+            keys: all().map(|job| job.unique_key.as_deref()).collect(),
+            windows_ms: all().map(|job| millis(job.unique_for)).collect(),
+            wait_ms: wait.map(|wait| millis(wait) as i32),
+        });
+        let since_epoch =
+            |at: SystemTime| millis(at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
+        Self {
+            sql: store.qualify(if unique.is_some() { UNIQUE } else { PLAIN }),
+            method: all().map(|job| job.method.as_str()).collect(),
+            call: all().map(|job| job.call.as_slice()).collect(),
+            timeout_ms: all().map(|job| millis(job.timeout)).collect(),
+            priority: all().map(|job| job.priority as i16).collect(),
+            max_attempts: all().map(|job| job.max_attempts as i32).collect(),
+            key: all().map(|job| job.key.as_deref()).collect(),
+            at_ms: all().map(|job| job.at.map(since_epoch)).collect(),
+            after_ms: all().map(|job| millis(job.after)).collect(),
+            unique,
+        }
+    }
+
+    pub(super) fn params(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
+        let mut params: Vec<(&(dyn ToSql + Sync), Type)> = vec![
+            (&self.method, Type::TEXT_ARRAY),
+            (&self.call, Type::BYTEA_ARRAY),
+            (&self.timeout_ms, Type::INT8_ARRAY),
+            (&self.priority, Type::INT2_ARRAY),
+            (&self.max_attempts, Type::INT4_ARRAY),
+            (&self.key, Type::TEXT_ARRAY),
+            (&self.at_ms, Type::INT8_ARRAY),
+            (&self.after_ms, Type::INT8_ARRAY),
+        ];
+        if let Some(unique) = &self.unique {
+            params.push((&unique.keys, Type::TEXT_ARRAY));
+            params.push((&unique.windows_ms, Type::INT8_ARRAY));
+            params.push((&unique.wait_ms, Type::INT4));
+        }
+        params
+    }
+
+    pub(crate) async fn on_client(
+        self,
+        client: &Client,
+    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+        let rows = client.query_typed(&self.sql, &self.params()).await;
+        Ok(read(&rows.map_err(|error| JobsError::from_statement_error(&error))?))
+    }
+
+    #[cfg(feature = "sqlx")]
+    pub(crate) async fn on_sqlx(
+        self,
+        connection: &mut sqlx::PgConnection,
+    ) -> Result<(Vec<Inserted>, TransactionId), JobsError> {
+        // A persistent statement has a name, which is session state. The schema name is quoted.
+        let mut query = sqlx::query_as(sqlx::AssertSqlSafe(self.sql))
+            .persistent(false)
+            .bind(self.method)
+            .bind(self.call)
+            .bind(self.timeout_ms)
+            .bind(self.priority)
+            .bind(self.max_attempts)
+            .bind(self.key)
+            .bind(self.at_ms)
+            .bind(self.after_ms);
+        if let Some(unique) = self.unique {
+            query = query.bind(unique.keys).bind(unique.windows_ms).bind(unique.wait_ms);
+        }
+        Ok(collect(query.fetch_all(connection).await.map_err(|error| sqlx_error(&error))?))
+    }
+}
+
+pub(super) fn read(rows: &[Row]) -> (Vec<Inserted>, TransactionId) {
+    collect(rows.iter().map(|row| (row.get(0), row.get(1), row.get(2))).collect())
+}
+
+fn collect(rows: Vec<(JobId, TransactionId, bool)>) -> (Vec<Inserted>, TransactionId) {
+    let transaction = rows.first().map_or(0, |row| row.1);
+    (rows.into_iter().map(|(id, _, is_new)| Inserted { id, is_new }).collect(), transaction)
+}
+
+#[cfg(feature = "sqlx")]
+fn sqlx_error(error: &sqlx::Error) -> JobsError {
+    use sqlx::postgres::{PgDatabaseError, PgSeverity};
+
+    let db = error.as_database_error().and_then(|db| db.try_downcast_ref::<PgDatabaseError>());
+    match db.filter(|db| db.severity() == PgSeverity::Error) {
+        Some(db) => JobsError::Refused { code: db.code().into(), message: db.message().into() },
+        None => JobsError::Unconfirmed(error.to_string()),
+    }
+}

@@ -1,0 +1,174 @@
+//! The store in Postgres. Most of its logic is in the functions of `format-2.sql`.
+
+mod admin;
+mod claims;
+pub(crate) mod connection;
+pub(crate) mod insert;
+mod password;
+mod schema;
+mod target;
+#[cfg(feature = "tls")]
+mod tls;
+mod url;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
+
+use self::connection::{Connection, Database, Params};
+use self::insert::Insert;
+pub(crate) use self::password::PasswordSource;
+pub(crate) use self::schema::Table;
+use crate::JobId;
+use crate::add::MAX_TIME;
+use crate::error::JobsError;
+use crate::schedule::{Rescheduled, Rule};
+use crate::store::{Inserted, NewJob, TransactionId};
+
+/// How long an insert waits for a unique key. All other inserts of the node wait behind it.
+const UNIQUE_KEY_WAIT: Duration = Duration::from_millis(50);
+/// An insert gets this much more time for each job.
+const INSERT_TIME_PER_JOB: Duration = Duration::from_micros(500);
+const PURGE_BATCH: usize = 10_000;
+
+/// Each activity has its own connection, so that a slow statement delays no other activity.
+pub(crate) struct PostgresStore {
+    /// The quoted name of the table's schema.
+    schema: String,
+    inserts: Connection,
+    admin: Connection,
+    claims: Connection,
+    renewals: Connection,
+    results: [Connection; 2],
+}
+
+fn millis(time: Duration) -> i64 {
+    time.min(MAX_TIME).as_millis() as i64
+}
+
+impl PostgresStore {
+    /// Connects, and creates or migrates the table in `schema` or the first schema of the path.
+    pub(crate) async fn open(
+        database: &Arc<Database>,
+        schema: Option<&str>,
+    ) -> Result<(Self, Table), JobsError> {
+        let inserts = database.connection();
+        let table = schema::prepare(&inserts, schema).await?;
+        let store = Self {
+            schema: table.schema.clone(),
+            inserts,
+            admin: database.connection(),
+            claims: database.connection(),
+            renewals: database.connection(),
+            results: [database.connection(), database.connection()],
+        };
+        Ok((store, table))
+    }
+
+    /// Replaces each `@` by the schema, so that no statement depends on the `search_path`.
+    fn qualify(&self, sql: &str) -> String {
+        sql.replace('@', &self.schema)
+    }
+
+    async fn admin_query(&self, sql: &str, params: &Params<'_>) -> Result<Vec<Row>, JobsError> {
+        self.admin.query(&self.qualify(sql), params).await
+    }
+
+    pub(crate) async fn insert(&self, jobs: &[&NewJob]) -> Result<Vec<Inserted>, JobsError> {
+        let insert = Insert::new(self, jobs, Some(UNIQUE_KEY_WAIT));
+        let extra_time = INSERT_TIME_PER_JOB * jobs.len() as u32;
+        let rows = self.inserts.slow_query(&insert.sql, &insert.params(), extra_time).await?;
+        Ok(insert::read(&rows).0)
+    }
+
+    pub(crate) async fn finished_transactions(
+        &self,
+        transactions: &[TransactionId],
+    ) -> Result<Vec<TransactionId>, JobsError> {
+        let sql = "select id from unnest($1) as id
+                   where pg_xact_status(id::text::xid8) is distinct from 'in progress'";
+        let rows = self.inserts.query(sql, &[(&transactions, Type::INT8_ARRAY)]).await?;
+        Ok(rows.iter().map(|row| row.get(0)).collect())
+    }
+
+    pub(crate) async fn origin(
+        &self,
+        name: &str,
+    ) -> Result<(SystemTime, Option<SystemTime>), JobsError> {
+        // The clock is read after the row, so the origin of a job that is new is not in the future.
+        let sql = "select clock_timestamp(), (select origin from @.nebula_jobs where name = $1)";
+        let rows = self.admin_query(sql, &[(&name, Type::TEXT)]).await?;
+        only(&rows).map(|row| (row.get(0), row.get(1)))
+    }
+
+    pub(crate) async fn upsert(
+        &self,
+        name: &str,
+        job: &NewJob,
+        Rescheduled { schedule, first, next }: &Rescheduled,
+    ) -> Result<JobId, JobsError> {
+        let is_same =
+            "(j.period_ms, j.cron, j.time_zone, j.origin) is not distinct from ($7, $8, $9, $10)";
+        let sql = format!(
+            "insert into @.nebula_jobs as j (method, call, timeout_ms, priority, max_attempts,
+                has_turn, name, period_ms, cron, time_zone, origin, due)
+            values ($1, $2, $3, $4, $5, true, $6, $7, $8, $9, $10, $11)
+            on conflict (name) where name is not null do update set
+                method = $1, call = $2, timeout_ms = $3, priority = $4, max_attempts = $5,
+                period_ms = $7, cron = $8, time_zone = $9, origin = $10,
+                attempts = case when j.token is null then least(j.attempts, $5 - 1) else j.attempts end,
+                next_run = case when {is_same} then j.next_run else $12 end,
+                due = case
+                    when {is_same} or j.token is not null or greatest(j.due, $10) <= now() then j.due
+                    else greatest(j.lease, $12)
+                end
+            returning id"
+        );
+        let (period_ms, cron, time_zone) = match &schedule.rule {
+            Rule::Period(period) => (Some(millis(*period)), None, None),
+            Rule::Cron { expression, time_zone } => (None, Some(expression), Some(time_zone)),
+        };
+        let params: &Params<'_> = &[
+            (&job.method, Type::TEXT),
+            (&job.call, Type::BYTEA),
+            (&millis(job.timeout), Type::INT8),
+            (&(job.priority as i16), Type::INT2),
+            (&(job.max_attempts as i32), Type::INT4),
+            (&name, Type::TEXT),
+            (&period_ms, Type::INT8),
+            (&cron, Type::TEXT),
+            (&time_zone, Type::TEXT),
+            (&schedule.origin, Type::TIMESTAMPTZ),
+            (first, Type::TIMESTAMPTZ),
+            (next, Type::TIMESTAMPTZ),
+        ];
+        only(&self.admin_query(&sql, params).await?).map(|row| row.get(0))
+    }
+
+    pub(crate) async fn remove_recurring(&self, name: &str) -> Result<bool, JobsError> {
+        let sql = "delete from @.nebula_jobs where name = $1 returning id";
+        Ok(!self.admin_query(sql, &[(&name, Type::TEXT)]).await?.is_empty())
+    }
+
+    pub(crate) async fn purge_unique_keys(&self) -> Result<bool, JobsError> {
+        let sql = format!(
+            "delete from @.nebula_jobs_unique where ctid = any(array(
+                select ctid from @.nebula_jobs_unique u
+                where until < now() and not exists (select from @.nebula_jobs where id = u.job)
+                limit {PURGE_BATCH} for update skip locked
+            )) returning true"
+        );
+        match self.admin_query(&sql, &[]).await {
+            // A role with only the grants of format 1 cannot add unique keys either.
+            Err(error) if error.has_code(SqlState::INSUFFICIENT_PRIVILEGE.code()) => Ok(false),
+            deleted => Ok(deleted?.len() == PURGE_BATCH),
+        }
+    }
+}
+
+fn only(rows: &[Row]) -> Result<&Row, JobsError> {
+    rows.first().ok_or_else(|| JobsError::Unconfirmed("the statement returned no row".into()))
+}

@@ -1,0 +1,67 @@
+//! Passwords that can change while the program runs: from a callback, or from a password file.
+
+use std::fmt::Display;
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+
+type Fetch = dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync;
+
+/// The application's callback.
+pub(crate) struct PasswordSource(Box<Fetch>);
+
+impl PasswordSource {
+    pub(crate) fn new<F, E>(fetch: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Display,
+    {
+        Self(Box::new(move || fetch().map(|it| it.map_err(|error| error.to_string())).boxed()))
+    }
+
+    pub(super) async fn fetch(&self) -> Result<String, String> {
+        let fetched = AssertUnwindSafe(async { self.0().await }).catch_unwind().await;
+        let fetched = fetched.unwrap_or_else(|_| Err("the callback panicked".into()));
+        fetched.map_err(|error| format!("cannot get the password: {error}"))
+    }
+}
+
+/// Returns the password of the first line that matches a host, port, database and user. The format
+/// is that of libpq's `.pgpass`.
+pub(super) fn find_in_file(text: &str, wanted: [&str; 4]) -> Option<String> {
+    text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')).find_map(
+        |line| {
+            let mut fields = split_fields(line).into_iter();
+            let mut matches = |value| fields.next().is_some_and(|it| it == "*" || it == value);
+            wanted.into_iter().all(&mut matches).then(|| fields.next())?
+        },
+    )
+}
+
+fn split_fields(line: &str) -> Vec<String> {
+    let (mut fields, mut field, mut chars) = (Vec::new(), String::new(), line.chars());
+    while let Some(char) = chars.next() {
+        match char {
+            '\\' => field.push(chars.next().unwrap_or(char)),
+            ':' => fields.push(std::mem::take(&mut field)),
+            _ => field.push(char),
+        }
+    }
+    fields.push(field);
+    fields
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_matching_line_of_a_password_file_applies() {
+        let file = "\u{feff}db:5432:shop:app:a\\:b\\\\\r\n#*:*:*:*:no\nshort:line\n*:*:*:app:any\n";
+        let find = |host, user| find_in_file(file, [host, "5432", "shop", user]);
+        assert_eq!(find("db", "app").as_deref(), Some("a:b\\"));
+        assert_eq!(find("other", "app").as_deref(), Some("any"));
+        assert_eq!(find("db", "admin"), None);
+    }
+}

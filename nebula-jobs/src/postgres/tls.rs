@@ -1,0 +1,132 @@
+//! The built-in TLS, with the certificate checks of libpq's `sslmode`s.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{self, CryptoProvider};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::version::{TLS12, TLS13};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use super::target::{Roots, TlsSettings};
+
+pub(super) fn connector(settings: &TlsSettings) -> Result<MakeRustlsConnect, String> {
+    // Later versions deprecate this provider because it lacks post-quantum key exchange.
+    #[allow(deprecated)]
+    let built_in = || Arc::new(crypto::ring::default_provider());
+    let provider = CryptoProvider::get_default().cloned().unwrap_or_else(built_in);
+    let chain = settings.roots.as_ref().map(|roots| chain_verifier(roots, settings, &provider));
+    let verifier = Verifier {
+        chain: chain.transpose()?,
+        checks_name: settings.checks_name,
+        provider: Arc::clone(&provider),
+    };
+    let versions = [(&TLS13, settings.allows_tls13), (&TLS12, settings.allows_tls12)];
+    let versions = Vec::from_iter(versions.iter().filter(|it| it.1).map(|it| it.0));
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&versions)
+        .map_err(|error| format!("the URL allows neither TLS 1.2 nor TLS 1.3: {error}"))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match &settings.identity {
+        None => builder.with_no_client_auth(),
+        Some((certificate, key)) => {
+            let key = read::<PrivateKeyDer<'_>>("sslkey", key)?.swap_remove(0);
+            builder
+                .with_client_auth_cert(read("sslcert", certificate)?, key)
+                .map_err(|error| format!("cannot use `sslcert` and `sslkey`: {error}"))?
+        }
+    };
+    config.enable_sni = settings.sends_name;
+    // `sslnegotiation=direct` requires this.
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    Ok(MakeRustlsConnect::new(config))
+}
+
+/// Reads the items of a PEM file, of which there must be at least one.
+fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, String> {
+    let failed = |why: String| format!("cannot read `{parameter}` {}: {why}", path.display());
+    let bytes = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
+    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    match T::pem_slice_iter(text).collect::<Result<Vec<T>, _>>() {
+        Ok(items) if items.is_empty() => Err(failed("expected an unencrypted PEM file".into())),
+        items => items.map_err(|error| failed(error.to_string())),
+    }
+}
+
+fn chain_verifier(
+    roots: &Roots,
+    settings: &TlsSettings,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<WebPkiServerVerifier>, String> {
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates(match roots {
+        Roots::System => rustls_native_certs::load_native_certs().certs,
+        Roots::File(path) => read("sslrootcert", path)?,
+    });
+    let revocations = settings.revocations.as_ref().map(|path| read("sslcrl", path)).transpose()?;
+    WebPkiServerVerifier::builder_with_provider(Arc::new(store), Arc::clone(provider))
+        .with_crls(revocations.unwrap_or_default())
+        .build()
+        .map_err(|error| {
+            format!("cannot verify certificates: {error}; check `sslrootcert` and `sslcrl`")
+        })
+}
+
+#[derive(Debug)]
+struct Verifier {
+    /// `None` accepts any certificate, as `sslmode=require` does without a root certificate.
+    chain: Option<Arc<WebPkiServerVerifier>>,
+    checks_name: bool,
+    provider: Arc<CryptoProvider>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
+        // rustls checks the name last, so these errors imply a valid chain.
+        match chain.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if !self.checks_name => Ok(ServerCertVerified::assertion()),
+            verified => verified,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,162 @@
+//! The loop that surveys the queue, claims what the scheduler plans, and starts the attempts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use nebula::Node;
+use nebula::call::ConcurrencyLimits;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::attempt::Attempt;
+use super::ends::Ended;
+use super::logic::lease_for;
+use super::scheduler::{CONTENDED_DELAY, Providers};
+use super::{RETRY_DELAY, Runner};
+use crate::error::JobsError;
+use crate::store::{Claim, Quota, Survey};
+
+/// A survey serves several claims, but only for this long.
+const MAX_SURVEY_AGE: Duration = Duration::from_millis(20);
+
+impl Providers for Node {
+    fn count(&self, method: &str) -> usize {
+        let (service, method) = method.rsplit_once('.').unwrap_or_default();
+        let instances = self.cluster().instances(service);
+        instances.iter().filter(|instance| instance.method(method).is_some()).count()
+    }
+
+    fn spare(&self, method: &str) -> Option<ConcurrencyLimits> {
+        let (service, method) = method.rsplit_once('.')?;
+        self.spare_concurrency(service, method)
+    }
+}
+
+struct CachedSurvey {
+    survey: Survey,
+    at: Instant,
+    is_used: bool,
+    /// Whether heads were removed because they had no more due jobs.
+    is_trimmed: bool,
+}
+
+pub(super) struct Claimer {
+    runner: Arc<Runner>,
+    ended: mpsc::UnboundedSender<Ended>,
+    attempts: JoinSet<()>,
+    cached: Option<CachedSurvey>,
+}
+
+impl Claimer {
+    pub(super) fn new(runner: Arc<Runner>, ended: mpsc::UnboundedSender<Ended>) -> Self {
+        Self { runner, ended, attempts: JoinSet::new(), cached: None }
+    }
+
+    /// Claims jobs until the runner stops, then waits for the in-flight calls.
+    pub(super) async fn run(mut self) {
+        let runner = Arc::clone(&self.runner);
+        let Runner { queue, stop, has_room, has_work, .. } = &*runner;
+        while !stop.is_cancelled() && !queue.node.mesh().is_draining() {
+            while self.attempts.try_join_next().is_some() {}
+            if !runner.scheduler.lock().can_claim() {
+                stop.run_until_cancelled(has_room.notified()).await;
+                continue;
+            }
+            let idle_time = self.step().await;
+            match &idle_time {
+                Ok(None) => {}
+                Ok(Some(time)) => tokio::select! {
+                    biased;
+                    () = stop.cancelled() => {}
+                    () = has_work.notified() => self.cached = None,
+                    () = has_room.notified() => {}
+                    () = sleep(*time) => self.cached = None,
+                },
+                Err(_) => {
+                    queue.health.record(&queue.name, "claim jobs", &idle_time);
+                    stop.run_until_cancelled(sleep(RETRY_DELAY)).await;
+                    continue;
+                }
+            }
+            queue.health.record(&queue.name, "claim jobs", &idle_time);
+        }
+        while self.attempts.join_next().await.is_some() {}
+    }
+
+    /// Makes at most one claim. Returns how long to wait if there is nothing to claim.
+    async fn step(&mut self) -> Result<Option<Duration>, JobsError> {
+        let runner = Arc::clone(&self.runner);
+        let Runner { queue, scheduler, has_work, .. } = &*runner;
+        let is_outdated = has_work.notified().now_or_never().is_some();
+        let cached = self.cached.take().filter(|it| !is_outdated && it.at.elapsed() < MAX_SURVEY_AGE);
+        let mut cached = match cached {
+            Some(cached) => cached,
+            None => {
+                let survey = queue.store.survey().await?;
+                CachedSurvey { survey, at: Instant::now(), is_used: false, is_trimmed: false }
+            }
+        };
+        let (heads, now) = (&mut cached.survey.heads, Instant::now());
+        let plan = scheduler.lock().plan(heads, now - cached.at, now, &queue.node);
+        if plan.quotas.is_empty() {
+            if cached.is_trimmed {
+                return Ok(None);
+            }
+            let waits = [plan.retry_in, cached.survey.is_partial.then_some(CONTENDED_DELAY)];
+            self.cached = Some(cached);
+            return Ok(Some(waits.into_iter().flatten().fold(queue.settings.poll_interval, Ord::min)));
+        }
+
+        let counts = self.claim(&plan.quotas).await?;
+        for (quota, jobs) in plan.quotas.iter().zip(counts) {
+            scheduler.lock().filled(quota, jobs, !cached.is_used, Instant::now());
+            if jobs < quota.jobs {
+                heads.retain(|it| (&it.method, it.priority) != (&quota.method, quota.priority));
+                cached.is_trimmed = true;
+            }
+        }
+        self.cached = Some(CachedSurvey { is_used: true, ..cached });
+        Ok(None)
+    }
+
+    /// Claims and starts jobs, and returns their number for each quota.
+    async fn claim(&mut self, quotas: &[Quota]) -> Result<Vec<usize>, JobsError> {
+        let Runner { queue, scheduler, leases, .. } = &*self.runner;
+        let (bytes, spare_weight) = {
+            let scheduler = scheduler.lock();
+            (scheduler.claim_bytes(), scheduler.spare_weight())
+        };
+        let claim = Claim {
+            quotas,
+            quota_bytes: bytes / quotas.len(),
+            spare_weight,
+            seed: if cfg!(mutant = "token_used_again") { 0 } else { rand::random() },
+            runner: queue.node.name(),
+            lease: queue.settings.lease,
+            first_backoff: queue.settings.first_pause,
+        };
+        let asked = Instant::now();
+        let mut jobs = queue.store.claim(&claim).await?;
+        jobs.sort_by_key(|job| (job.quota, std::cmp::Reverse(job.late), job.id));
+
+        let (mut counts, now) = (vec![0; quotas.len()], Instant::now());
+        let mut scheduler = scheduler.lock();
+        scheduler.measured(jobs.iter().map(|job| job.call.len()).sum(), now - asked);
+        let attempts = Vec::from_iter(jobs.into_iter().map(|mut job| {
+            counts[job.quota] += 1;
+            let (slot, absent_for) = scheduler.occupy(&quotas[job.quota], &job, now);
+            // The job would have been rejected all that time, had it been tried.
+            job.history.refused_for = job.history.refused_for.max(absent_for.min(job.late));
+            let lease = leases.add(job.id, job.token, lease_for(job.timeout, claim.lease), asked);
+            Attempt { job, slot, lease }
+        }));
+        drop(scheduler);
+        for attempt in attempts {
+            let (runner, ended) = (Arc::clone(&self.runner), self.ended.clone());
+            self.attempts.spawn(async move { drop(ended.send(attempt.run(&runner).await)) }.boxed());
+        }
+        Ok(counts)
+    }
+}

@@ -1,0 +1,407 @@
+//! Decides how many jobs of which method a runner claims next.
+//!
+//! A job is claimed only if it can start: its method has a provider with capacity, and is within
+//! its limits. Higher priorities go first. Within a priority, methods share the free slots equally
+//! (max-min fairness) and take turns. The last eighth of the slots goes only to methods with few
+//! jobs in flight, by a threshold that falls as the reserve fills, so that slow methods always
+//! leave slots for another one.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::call::ConcurrencyLimits;
+use tokio::time::Instant;
+
+use super::isolation;
+use super::logic::{MIN_BUSY_BACKOFF, Settings};
+use crate::add::Priority;
+use crate::store::{ClaimedJob, Head, Quota};
+
+/// Delay when a due job could not be claimed, usually because another runner is claiming it.
+pub(super) const CONTENDED_DELAY: Duration = Duration::from_millis(10);
+/// Polling interval while other runners use up a cluster-wide limit.
+const CLUSTER_LIMIT_DELAY: Duration = Duration::from_millis(200);
+/// Polling interval while ordinary calls use up the capacity of a local service.
+const SATURATED_DELAY: Duration = Duration::from_millis(50);
+/// After this time without capacity, one job queues with the ordinary calls, so it cannot starve.
+const MAX_SATURATED_WAIT: Duration = Duration::from_secs(1);
+/// Maximum interval between the jobs that probe a method without a provider.
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A quota starts at this size and grows while it is filled. A small quota leaves slots for other
+/// methods if this one has only a few due jobs.
+const MIN_BATCH: usize = 4;
+/// Range of the size of the calls of a claim.
+const CLAIM_BYTES: (usize, usize) = (256 << 10, 32 << 20);
+/// Claims are sized to take about this long, which is how long they delay an urgent job.
+const CLAIM_TIME: Duration = Duration::from_millis(200);
+/// Idle methods are forgotten once this many are known.
+const MAX_IDLE_METHODS: usize = 1024;
+
+/// What the scheduler needs to know about the cluster. Methods are named as in `Mail.send`.
+pub(super) trait Providers {
+    /// The number of nodes that serve the method.
+    fn count(&self, method: &str) -> usize;
+    /// The unused capacity of the method on this node, if it is served here.
+    fn spare(&self, method: &str) -> Option<ConcurrencyLimits>;
+}
+
+/// The share of the scheduler's resources that a claimed job holds until its result is stored.
+#[derive(Clone, Debug)]
+pub(super) struct Slot {
+    pub(super) method: Arc<str>,
+    priority: Priority,
+    weight: u32,
+}
+
+#[derive(Debug, Default)]
+struct MethodState {
+    /// By priority.
+    in_flight: [usize; 3],
+    /// The jobs whose calls have not reached the service yet.
+    starting: usize,
+    /// Read from the method's calls, so unknown until the first job starts.
+    limits: Option<ConcurrencyLimits>,
+    batch: usize,
+    last_turn: u64,
+    delayed_until: Option<Instant>,
+    saturated_since: Option<Instant>,
+    /// Since when, and for how long before that, calls were rejected for lack of a provider.
+    absent: Option<(Instant, Duration)>,
+}
+
+impl MethodState {
+    fn total(&self) -> usize {
+        self.in_flight.iter().sum()
+    }
+
+    fn absent_for(&self, now: Instant) -> Duration {
+        self.absent.map_or(Duration::ZERO, |(since, before)| before + (now - since))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) quotas: Vec<Quota>,
+    /// When to plan again, unless a job finishes or is enqueued first.
+    pub(super) retry_in: Option<Duration>,
+}
+
+impl Plan {
+    fn retry_within(&mut self, delay: Duration) {
+        self.retry_in = Some(self.retry_in.map_or(delay, |earlier| earlier.min(delay)));
+    }
+
+    fn jobs(&self, is_counted: impl Fn(&Quota) -> bool) -> usize {
+        self.quotas.iter().filter(|quota| is_counted(quota)).map(|quota| quota.jobs).sum()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Scheduler {
+    settings: Settings,
+    methods: BTreeMap<Arc<str>, MethodState>,
+    in_flight: usize,
+    weight: u32,
+    turn: u64,
+    claim_bytes: usize,
+    /// The number of result statements that wait for the database to recover.
+    stuck: usize,
+}
+
+fn service_of(method: &str) -> &str {
+    method.rsplit_once('.').map_or(method, |(service, _)| service)
+}
+
+impl Scheduler {
+    pub(super) fn new(settings: Settings) -> Self {
+        let (methods, claim_bytes) = (BTreeMap::new(), 4 * CLAIM_BYTES.0);
+        Self { settings, methods, in_flight: 0, weight: 0, turn: 0, claim_bytes, stuck: 0 }
+    }
+
+    /// False while results are stuck, because their jobs would be claimed again.
+    pub(super) fn can_claim(&self) -> bool {
+        self.stuck == 0 && self.in_flight < self.settings.concurrency
+    }
+
+    pub(super) fn set_stuck(&mut self, is_stuck: bool) {
+        self.stuck = if is_stuck { self.stuck + 1 } else { self.stuck - 1 };
+    }
+
+    pub(super) fn spare_weight(&self) -> u32 {
+        isolation::BUDGET.saturating_sub(self.weight)
+    }
+
+    pub(super) fn claim_bytes(&self) -> usize {
+        self.claim_bytes
+    }
+
+    /// Plans a claim from a survey that is `age` old.
+    pub(super) fn plan(
+        &mut self,
+        heads: &[Head],
+        age: Duration,
+        now: Instant,
+        providers: &impl Providers,
+    ) -> Plan {
+        if self.methods.len() > MAX_IDLE_METHODS + 2 * heads.len() + self.in_flight {
+            self.methods.retain(|_, state| state.total() > 0);
+        }
+        let (mut plan, mut due) = (Plan::default(), Vec::new());
+        for head in heads {
+            let state = self.methods.entry(Arc::clone(&head.method)).or_default();
+            if state.absent.is_some() && providers.count(&head.method) > 0 {
+                (state.absent, state.delayed_until) = (None, None);
+            }
+            let due_in = Duration::try_from_secs_f64(head.due_in.max(0.0)).unwrap_or(Duration::MAX);
+            let delay = state.delayed_until.map(|until| until - now).unwrap_or_default();
+            match delay.max(due_in.saturating_sub(age)) {
+                Duration::ZERO => due.push(((head.priority.index(), state.total(), state.last_turn), head)),
+                wait => plan.retry_within(wait),
+            }
+        }
+        due.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.due_in.total_cmp(&b.1.due_in)));
+        // A method without capacity must not count when the slots are divided.
+        due.retain(|(_, head)| self.capacity(&head.method, &mut plan, now, providers).0 > 0);
+        for (at, (_, head)) in due.iter().enumerate() {
+            let peers = due[at..].iter().take_while(|it| it.1.priority == head.priority).count();
+            let (capacity, cluster_limit) = self.capacity(&head.method, &mut plan, now, providers);
+            let jobs = capacity.min(self.share(head, peers, &plan));
+            if jobs > 0 {
+                let (method, priority) = (Arc::clone(&head.method), head.priority);
+                plan.quotas.push(Quota { method, priority, jobs, cluster_limit });
+            }
+        }
+        plan
+    }
+
+    /// How many of the free slots `head` gets, if `peers` heads, itself included, are waiting.
+    fn share(&self, head: &Head, peers: usize, plan: &Plan) -> usize {
+        let Settings { concurrency, method_limits, .. } = &self.settings;
+        let state = &self.methods[&head.method];
+        let is_exempt = method_limits.get(&*head.method).is_some_and(|limit| limit >= concurrency);
+        let reserve = if is_exempt || *concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
+        let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
+        let open = free.saturating_sub(reserve);
+        // Less urgent jobs do not count, so an urgent job can pass slow jobs of its own method.
+        let own = state.in_flight[..=head.priority.index()].iter().sum::<usize>()
+            + plan.jobs(|quota| quota.method == head.method)
+            + open;
+        // A job gets a reserved slot if its method has fewer jobs than a quarter of the free slots.
+        let reserved = (free - open).saturating_sub(4 * own).div_ceil(5);
+        // At most half of the slots, so that the database finds the next jobs while these run.
+        let batch = state.batch.max(MIN_BATCH).min(concurrency.div_ceil(2));
+        (open + reserved).div_ceil(peers).min(batch)
+    }
+
+    /// How many more jobs the method's limits allow on this runner, and its cluster-wide limit.
+    fn capacity(
+        &mut self,
+        method: &Arc<str>,
+        plan: &mut Plan,
+        now: Instant,
+        providers: &impl Providers,
+    ) -> (usize, Option<usize>) {
+        let (state, planned) = (&self.methods[method], plan.jobs(|quota| quota.method == *method));
+        let own = state.total() + planned;
+        let left = |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
+        let mut capacity = left(self.settings.method_limits.get(&**method).copied(), own);
+        let cluster_limit = self.settings.cluster_limits.get(&**method).copied();
+        capacity = capacity.min(left(cluster_limit, own));
+        // Once its jobs are to fail, a method without a provider is no longer probed job by job.
+        let is_probed = state.absent.is_some() && state.absent_for(now) < self.settings.give_up_after;
+        if is_probed || state.limits.is_none() {
+            capacity = capacity.min(left(Some(1), own));
+        }
+        let spare = providers.spare(method);
+        let limits = state.limits.unwrap_or_default();
+        if limits.is_unlimited() && spare.is_none_or(|spare| spare.is_unlimited()) {
+            return (capacity, cluster_limit);
+        }
+
+        let is_sibling = |other: &str| service_of(other) == service_of(method);
+        let siblings = || self.methods.iter().filter(|it| is_sibling(it.0)).map(|it| it.1);
+        let all_planned = plan.jobs(|quota| is_sibling(&quota.method));
+        let all = siblings().map(MethodState::total).sum::<usize>() + all_planned;
+        let nodes = providers.count(method).max(1);
+        let total = |limit: Option<u32>| limit.map(|limit| (limit as usize).saturating_mul(nodes));
+        capacity = capacity.min(left(total(limits.method), own)).min(left(total(limits.service), all));
+        let Some(spare) = spare else {
+            // All runners call the same providers, so they share their capacity.
+            let limits = [cluster_limit, total(limits.method), total(limits.service)];
+            return (capacity, limits.into_iter().flatten().min());
+        };
+
+        let all_starting = siblings().map(|it| it.starting).sum::<usize>() + all_planned;
+        let mut free = left(spare.method.map(|it| it as usize), state.starting + planned)
+            .min(left(spare.service.map(|it| it as usize), all_starting));
+        let since = &mut self.methods.entry(Arc::clone(method)).or_default().saturated_since;
+        if free > 0 || own > 0 || capacity == 0 {
+            *since = None;
+        } else if now - *since.get_or_insert(now) >= MAX_SATURATED_WAIT {
+            free = 1;
+        }
+        if free == 0 && capacity > 0 {
+            plan.retry_within(SATURATED_DELAY);
+        }
+        (capacity.min(free), cluster_limit)
+    }
+
+    /// Records that a quota got `jobs` jobs. `is_first` says that no earlier claim has used the
+    /// survey, so a quota without jobs means that its due jobs cannot be claimed.
+    pub(super) fn filled(&mut self, quota: &Quota, jobs: usize, is_first: bool, now: Instant) {
+        self.turn += 1;
+        let state = self.methods.entry(Arc::clone(&quota.method)).or_default();
+        state.last_turn = self.turn;
+        state.batch = if jobs < quota.jobs { jobs } else { state.batch.max(4 * jobs) };
+        if jobs == 0 && is_first {
+            let is_limited = quota.cluster_limit.is_some();
+            let delay = if is_limited { CLUSTER_LIMIT_DELAY } else { CONTENDED_DELAY };
+            state.delayed_until = Some(now + delay);
+        }
+    }
+
+    /// Adapts the size of claims to the bandwidth of the database's link.
+    pub(super) fn measured(&mut self, bytes: usize, took: Duration) {
+        let (least, most) = CLAIM_BYTES;
+        if bytes >= least / 2 {
+            let fitting = bytes as f64 * CLAIM_TIME.div_duration_f64(took);
+            self.claim_bytes = (fitting as usize).min(2 * self.claim_bytes).clamp(least, most);
+        }
+    }
+
+    /// Takes a slot for a claimed job. Also returns for how long its method has had no provider.
+    pub(super) fn occupy(&mut self, quota: &Quota, job: &ClaimedJob, now: Instant) -> (Slot, Duration) {
+        let (method, priority) = (Arc::clone(&quota.method), quota.priority);
+        let state = self.methods.entry(Arc::clone(&method)).or_default();
+        state.in_flight[priority.index()] += 1;
+        state.starting += 1;
+        self.in_flight += 1;
+        self.weight += job.history.weight();
+        (Slot { method, priority, weight: job.history.weight() }, state.absent_for(now))
+    }
+
+    /// Records that a job is about to make its call. Returns whether this allows more claims.
+    pub(super) fn started(&mut self, slot: &Slot, limits: Option<ConcurrencyLimits>) -> bool {
+        let Some(state) = self.methods.get_mut(&slot.method) else { return false };
+        state.starting -= 1;
+        let known = limits.or(state.limits).unwrap_or_default();
+        state.limits.replace(known) != Some(known)
+    }
+
+    /// Records that a call was rejected because no node serves its method.
+    pub(super) fn found_absent(&mut self, slot: &Slot, refused_for: Duration, now: Instant) {
+        let Some(state) = self.methods.get_mut(&slot.method) else { return };
+        state.absent = Some((now, state.absent_for(now).max(refused_for)));
+        let interval = self.settings.first_pause.clamp(CONTENDED_DELAY, MAX_PROBE_INTERVAL);
+        state.delayed_until = Some(now + interval);
+    }
+
+    /// Records that a call was rejected as overloaded.
+    pub(super) fn found_busy(&mut self, slot: &Slot, retry_after: Duration, now: Instant) {
+        let Some(state) = self.methods.get_mut(&slot.method) else { return };
+        state.batch = 0;
+        state.delayed_until = Some(now + retry_after.clamp(MIN_BUSY_BACKOFF, MAX_PROBE_INTERVAL));
+    }
+
+    /// Frees the slot of a job whose result was stored or dropped.
+    pub(super) fn release(&mut self, slot: &Slot, has_run: bool) {
+        self.in_flight -= 1;
+        self.weight -= slot.weight;
+        let Some(state) = self.methods.get_mut(&slot.method) else { return };
+        state.in_flight[slot.priority.index()] -= 1;
+        if has_run {
+            (state.absent, state.delayed_until) = (None, None);
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "the tests work at any start time")]
+mod tests {
+    use std::time::SystemTime;
+
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::runner::logic::History;
+
+    struct Remote;
+
+    impl Providers for Remote {
+        fn count(&self, _: &str) -> usize {
+            1
+        }
+
+        fn spare(&self, _: &str) -> Option<ConcurrencyLimits> {
+            None
+        }
+    }
+
+    /// Claims from an endless backlog of these methods until the plan is empty.
+    fn fill(scheduler: &mut Scheduler, methods: &[usize]) -> Vec<Slot> {
+        let head = |n| Head { method: format!("S.m{n}").into(), priority: Priority::Low, due_in: 0.0 };
+        let (heads, now) = (Vec::from_iter(methods.iter().map(head)), Instant::now());
+        let zero = Duration::ZERO;
+        let job = ClaimedJob {
+            quota: 0,
+            id: 0,
+            token: 0,
+            call: Vec::new(),
+            timeout: zero,
+            history: History { attempts: 1, max_attempts: 1, losses: 0, failures: 0, refused_for: zero },
+            has_key: false,
+            late: zero,
+            claimed: SystemTime::UNIX_EPOCH,
+            schedule: None,
+        };
+        let mut slots = Vec::new();
+        loop {
+            let quotas = scheduler.plan(&heads, zero, now, &Remote).quotas;
+            if quotas.is_empty() {
+                return slots;
+            }
+            for quota in quotas {
+                scheduler.filled(&quota, quota.jobs, true, now);
+                for _ in 0..quota.jobs {
+                    let (slot, _) = scheduler.occupy(&quota, &job, now);
+                    scheduler.started(&slot, None);
+                    slots.push(slot);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn slow_methods_leave_slots_for_the_next_one() {
+        let mut scheduler = Scheduler::new(Settings::default());
+        let shares = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9].map(|n| fill(&mut scheduler, &[n]).len());
+        assert_eq!(shares, [224, 7, 5, 4, 4, 3, 2, 2, 1, 1]);
+    }
+
+    #[test]
+    fn limits_hold_and_an_idle_method_gets_any_free_slot_for_any_seed() {
+        for seed in 0..100 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let (concurrency, limit) = (random.random_range(1..100), random.random_range(1..20));
+            let method_limits = [("S.m0".to_owned(), limit)].into();
+            let mut scheduler =
+                Scheduler::new(Settings { concurrency, method_limits, ..Settings::default() });
+            let mut slots = Vec::new();
+            for _ in 0..30 {
+                let methods = Vec::from_iter((0..5).filter(|_| random.random()));
+                slots.extend(fill(&mut scheduler, &methods));
+                let of = |n| slots.iter().filter(|it| *it.method == format!("S.m{n}")).count();
+                assert!(slots.len() <= concurrency && of(0) <= limit, "seed {seed}");
+                let is_served = methods.iter().all(|n| of(*n) > 0);
+                assert!(is_served || slots.len() == concurrency, "seed {seed}");
+                for slot in slots.extract_if(.., |_| random.random()) {
+                    scheduler.release(&slot, true);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The operations of a runner on the store in memory.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::table::{Row, Table};
+use crate::JobId;
+use crate::add::Priority;
+use crate::error::JobsError;
+use crate::runner::isolation;
+use crate::runner::logic::{History, Outcome, exponential_backoff, lease_for};
+use crate::store::{AttemptResult, Claim, ClaimedJob, Head, Quota, Renewal, Survey, Token};
+
+/// How long a suspect waits if the runner has no budget for it.
+const SUSPECT_DELAY: Duration = Duration::from_millis(1500);
+
+impl Table {
+    pub(crate) fn survey(&self) -> Result<Survey, JobsError> {
+        let (now, mut heads, mut next) = (self.now(), Vec::new(), self.ready.first());
+        while let Some((method, level, due, _)) = next {
+            if !self.paused.contains(&**method) {
+                let due_in = match due.duration_since(now) {
+                    Ok(ahead) => ahead.as_secs_f64(),
+                    Err(late) => -late.duration().as_secs_f64(),
+                };
+                let (method, priority) = (Arc::clone(method), Priority::from_level(*level));
+                heads.push(Head { method, priority, due_in });
+            }
+            next = self.ready.range((Arc::clone(method), level + 1, SystemTime::UNIX_EPOCH, 0)..).next();
+        }
+        Ok(Survey { heads, is_partial: false })
+    }
+
+    pub(crate) fn claim(&mut self, claim: &Claim<'_>) -> Result<Vec<ClaimedJob>, JobsError> {
+        let (now, mut spare, mut claimed) = (self.now(), claim.spare_weight, Vec::new());
+        for (index, quota) in claim.quotas.iter().enumerate() {
+            let mut bytes = 0;
+            for id in self.candidates(quota, now) {
+                let size = self.rows[&id].job.call.len();
+                if bytes > 0 && bytes + size > claim.quota_bytes {
+                    break;
+                }
+                self.update(id, |row| {
+                    let Some(weight) = row.isolate(spare, claim.first_backoff, now) else { return };
+                    (spare, bytes) = (spare - weight, bytes + size);
+                    row.counted = quota.cluster_limit.is_some();
+                    claimed.push(row.claim(index, claim, now));
+                });
+            }
+        }
+        Ok(claimed)
+    }
+
+    fn candidates(&self, quota: &Quota, now: SystemTime) -> Vec<JobId> {
+        if self.paused.contains(&*quota.method) {
+            return Vec::new();
+        }
+        let counted = self.counted.iter().map(|id| &self.rows[id]);
+        let leased = counted.filter(|row| *row.job.method == *quota.method && row.is_leased(now));
+        let allowed = quota.cluster_limit.unwrap_or(usize::MAX).saturating_sub(leased.count());
+        let key = |due, id| (Arc::clone(&quota.method), quota.priority as i16, due, id);
+        let due = self.ready.range(key(SystemTime::UNIX_EPOCH, 0)..=key(now, JobId::MAX));
+        due.take(quota.jobs.min(allowed)).map(|(.., id)| *id).collect()
+    }
+
+    pub(crate) fn renew(&mut self, renewals: &[Renewal]) -> Result<Vec<(Token, bool)>, JobsError> {
+        let now = self.now();
+        let renew = |&Renewal { id, token, lease }: &Renewal| {
+            let is_valid = self.rows.get(&id).is_some_and(|row| row.token == Some(token));
+            if is_valid {
+                self.update(id, |row| (row.due, row.lease) = (now + lease, Some(now + lease)));
+            }
+            (token, is_valid)
+        };
+        Ok(renewals.iter().map(renew).collect())
+    }
+
+    pub(crate) fn finish(
+        &mut self,
+        _lane: usize,
+        results: &[&AttemptResult],
+    ) -> Result<usize, JobsError> {
+        let (now, mut valid) = (self.now(), 0);
+        for result in results {
+            let Some(row) = self.rows.get(&result.id) else { continue };
+            if row.token == Some(result.token) && result.is_finished {
+                self.delete(result.id);
+            } else if row.token == Some(result.token) {
+                self.update(result.id, |row| row.finish(result, now));
+            } else if row.revoked == Some(result.token) && !result.is_finished {
+                self.update(result.id, |row| row.confirm_cancellation(result, now));
+            } else {
+                continue;
+            }
+            valid += 1;
+        }
+        Ok(valid)
+    }
+}
+
+impl Row {
+    /// Records a lost attempt, and returns the job's weight if it may start.
+    fn isolate(&mut self, spare: u32, first_backoff: Duration, now: SystemTime) -> Option<u32> {
+        let max_attempts = self.job.max_attempts;
+        if self.token.take().is_some() {
+            self.add_log_entry(now, "lost", "the lease ended without a result");
+            (self.lease, self.refused_since) = (None, None);
+            (self.losses, self.failures) = (self.losses + 1, self.failures + 1);
+            let alone = isolation::losses_alone(self.losses);
+            if alone > 0 && self.attempts < max_attempts {
+                self.due = now + exponential_backoff(first_backoff, alone);
+            }
+            self.attempts = self.attempts.saturating_sub(u32::from(!isolation::uses_attempt(self.losses)));
+        }
+        let weight = if self.attempts >= max_attempts { 0 } else { isolation::weight(self.losses) };
+        if self.due <= now && weight > spare {
+            self.due = now + SUSPECT_DELAY;
+        }
+        (self.due <= now).then_some(weight)
+    }
+
+    fn claim(&mut self, quota: usize, claim: &Claim<'_>, now: SystemTime) -> ClaimedJob {
+        let since = |time| now.duration_since(time).unwrap_or_default();
+        let (token, late) = (claim.seed ^ self.id, since(self.due));
+        self.attempts += 1;
+        self.due = now + lease_for(self.job.timeout, claim.lease);
+        (self.token, self.lease) = (Some(token), Some(self.due));
+        (self.revoked, self.next_run) = (None, None);
+        self.runner = Some(claim.runner.to_owned());
+        ClaimedJob {
+            quota,
+            id: self.id,
+            token,
+            call: self.job.call.clone(),
+            timeout: self.job.timeout,
+            history: History {
+                attempts: self.attempts,
+                max_attempts: self.job.max_attempts,
+                losses: self.losses,
+                failures: self.failures,
+                refused_for: self.refused_since.map(since).unwrap_or_default(),
+            },
+            has_key: self.job.key.is_some(),
+            late,
+            claimed: now,
+            schedule: self.schedule.clone(),
+        }
+    }
+
+    fn shorten_lease(&mut self, outcome: Outcome, now: SystemTime) {
+        self.lease = outcome.kept_lease().zip(self.lease).map(|(kept, end)| end.min(now + kept));
+    }
+
+    fn finish(&mut self, result: &AttemptResult, now: SystemTime) {
+        let verdict = result.verdict;
+        self.add_log_entry(now, verdict.outcome.as_str(), &result.error);
+        self.shorten_lease(verdict.outcome, now);
+        let is_snoozed = matches!(verdict.outcome, Outcome::Snoozed(_));
+        let next_run = self.next_run.or(result.next_run).filter(|_| !is_snoozed);
+        let retry = verdict.backoff.map(|backoff| now + backoff).into_iter().chain(next_run).min();
+        self.due = self.lease.into_iter().chain(retry).fold(now, Ord::max);
+        self.token = None;
+        self.failed = verdict.backoff.is_none() && self.name.is_none();
+        self.held |= verdict.holds;
+        (self.attempts, self.losses) = (verdict.attempts, verdict.losses);
+        self.failures = verdict.failures;
+        self.refused_since = verdict.is_still_rejected().then(|| self.refused_since.unwrap_or(now));
+    }
+
+    fn confirm_cancellation(&mut self, result: &AttemptResult, now: SystemTime) {
+        self.revoked = None;
+        self.shorten_lease(result.verdict.outcome, now);
+        self.due = self.lease.into_iter().chain(self.next_run.or(result.next_run)).fold(now, Ord::max);
+    }
+}

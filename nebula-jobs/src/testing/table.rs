@@ -1,0 +1,294 @@
+//! The rows and indexes of the store in memory, and the operations that add jobs. The fields mirror
+//! the columns of the Postgres table.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+
+use crate::JobId;
+use crate::admin::LogEntry;
+use crate::error::JobsError;
+use crate::schedule::{Rescheduled, Schedule};
+use crate::store::{Inserted, LOCK_NOT_AVAILABLE, NewJob, Token, TransactionId};
+
+const MAX_LOG_ENTRIES: usize = 20;
+
+pub(super) struct Row {
+    pub(super) id: JobId,
+    pub(super) job: NewJob,
+    pub(super) added: SystemTime,
+    pub(super) due: SystemTime,
+    pub(super) attempts: u32,
+    pub(super) losses: u32,
+    pub(super) failures: u32,
+    pub(super) held: bool,
+    pub(super) failed: bool,
+    pub(super) has_turn: bool,
+    pub(super) counted: bool,
+    pub(super) token: Option<Token>,
+    pub(super) revoked: Option<Token>,
+    pub(super) lease: Option<SystemTime>,
+    pub(super) runner: Option<String>,
+    pub(super) refused_since: Option<SystemTime>,
+    pub(super) log: VecDeque<LogEntry>,
+    pub(super) name: Option<String>,
+    pub(super) schedule: Option<Schedule>,
+    pub(super) next_run: Option<SystemTime>,
+}
+
+/// The method, priority, due time and id of a job that runners may claim.
+pub(super) type ReadyKey = (Arc<str>, i16, SystemTime, JobId);
+
+impl Row {
+    fn new(id: JobId, job: &NewJob, now: SystemTime) -> Self {
+        Self {
+            id,
+            job: job.clone(),
+            added: now,
+            due: job.at.unwrap_or(now).max(now + job.after),
+            attempts: 0,
+            losses: 0,
+            failures: 0,
+            held: false,
+            failed: false,
+            has_turn: true,
+            counted: false,
+            token: None,
+            revoked: None,
+            lease: None,
+            runner: None,
+            refused_since: None,
+            log: VecDeque::new(),
+            name: None,
+            schedule: None,
+            next_run: None,
+        }
+    }
+
+    pub(super) fn is_leased(&self, now: SystemTime) -> bool {
+        self.lease.is_some_and(|lease| lease > now)
+    }
+
+    pub(super) fn add_log_entry(&mut self, now: SystemTime, outcome: &str, error: &str) {
+        let is_repeated = self.log.front().is_some_and(|last| last.outcome == outcome);
+        if is_repeated && matches!(outcome, "refused" | "snoozed") {
+            self.log.pop_front();
+        }
+        self.log.push_front(LogEntry {
+            at_ms: epoch_millis(now),
+            attempt: self.attempts as i32,
+            runner: self.runner.clone().unwrap_or_default(),
+            outcome: outcome.to_owned(),
+            error: error.to_owned(),
+        });
+        self.log.truncate(MAX_LOG_ENTRIES);
+    }
+
+    fn ready_key(&self) -> Option<ReadyKey> {
+        (self.has_turn && !self.held && !self.failed)
+            .then(|| (self.job.method.as_str().into(), self.job.priority as i16, self.due, self.id))
+    }
+}
+
+pub(super) fn epoch_millis(time: SystemTime) -> i64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}
+
+struct UniqueKey {
+    job: JobId,
+    until: SystemTime,
+    transaction: TransactionId,
+}
+
+pub(crate) struct Table {
+    started: (SystemTime, Instant),
+    /// The last job id and the last transaction id.
+    last_ids: (JobId, TransactionId),
+    pub(super) rows: BTreeMap<JobId, Row>,
+    pub(super) ready: BTreeSet<ReadyKey>,
+    /// The jobs whose leases count against a cluster-wide limit.
+    pub(super) counted: BTreeSet<JobId>,
+    pub(super) paused: BTreeSet<String>,
+    by_ordering_key: BTreeMap<String, BTreeSet<JobId>>,
+    /// By method and key.
+    unique_keys: BTreeMap<(String, String), UniqueKey>,
+    uncommitted: BTreeMap<TransactionId, Vec<Row>>,
+}
+
+impl Table {
+    pub(super) fn new(time: SystemTime) -> Self {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(epoch_millis(time) as u64);
+        Self {
+            started: (time, Instant::now()),
+            last_ids: (0, 0),
+            rows: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            counted: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            by_ordering_key: BTreeMap::new(),
+            unique_keys: BTreeMap::new(),
+            uncommitted: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn now(&self) -> SystemTime {
+        self.started.0 + self.started.1.elapsed()
+    }
+
+    fn put(&mut self, row: Row) {
+        self.ready.extend(row.ready_key());
+        self.counted.extend((row.counted && row.lease.is_some()).then_some(row.id));
+        self.rows.insert(row.id, row);
+    }
+
+    fn take(&mut self, id: JobId) -> Option<Row> {
+        let row = self.rows.remove(&id)?;
+        if let Some(key) = row.ready_key() {
+            self.ready.remove(&key);
+        }
+        self.counted.remove(&id);
+        Some(row)
+    }
+
+    /// Changes a row and its index entries.
+    pub(super) fn update<T>(&mut self, id: JobId, change: impl FnOnce(&mut Row) -> T) -> Option<T> {
+        let mut row = self.take(id)?;
+        let output = change(&mut row);
+        self.put(row);
+        Some(output)
+    }
+
+    /// Deletes a row, and passes its turn to the oldest job with the same ordering key.
+    pub(super) fn delete(&mut self, id: JobId) {
+        let Some(Row { job: NewJob { key: Some(key), .. }, has_turn, .. }) = self.take(id) else {
+            return;
+        };
+        let waiting = self.by_ordering_key.entry(key.clone()).or_default();
+        waiting.remove(&id);
+        match waiting.first().copied() {
+            Some(next) => drop(self.update(next, |row| row.has_turn |= has_turn)),
+            None => drop(self.by_ordering_key.remove(&key)),
+        }
+    }
+
+    pub(super) fn begin(&mut self) -> TransactionId {
+        self.last_ids.1 += 1;
+        self.uncommitted.insert(self.last_ids.1, Vec::new());
+        self.last_ids.1
+    }
+
+    pub(super) fn stage(
+        &mut self,
+        transaction: TransactionId,
+        jobs: &[&NewJob],
+    ) -> Result<Vec<Inserted>, JobsError> {
+        let unique_key = |job: &NewJob| Some((job.method.clone(), job.unique_key.clone()?));
+        let holders = jobs.iter().filter_map(|job| self.unique_keys.get(&unique_key(job)?));
+        let mut others = holders.map(|key| key.transaction).filter(|other| *other != transaction);
+        if others.any(|other| self.uncommitted.contains_key(&other)) {
+            let message = "an open transaction has enqueued a job with the same unique key".into();
+            return Err(JobsError::Refused { code: LOCK_NOT_AVAILABLE.into(), message });
+        }
+        let now = self.now();
+        let stage = |job: &&NewJob| {
+            let taken = unique_key(job).and_then(|key| self.unique_keys.get(&key)).filter(|key| {
+                key.transaction == transaction || key.until > now || self.rows.contains_key(&key.job)
+            });
+            if let Some(taken) = taken {
+                return Inserted { id: taken.job, is_new: false };
+            }
+            self.last_ids.0 += 1;
+            let (id, until) = (self.last_ids.0, now + job.unique_for);
+            let taken = UniqueKey { job: id, until, transaction };
+            self.unique_keys.extend(unique_key(job).map(|key| (key, taken)));
+            self.uncommitted.entry(transaction).or_default().push(Row::new(id, job, now));
+            Inserted { id, is_new: true }
+        };
+        Ok(jobs.iter().map(stage).collect())
+    }
+
+    pub(super) fn commit(&mut self, transaction: TransactionId) {
+        for mut row in self.uncommitted.remove(&transaction).unwrap_or_default() {
+            if let Some(key) = &row.job.key {
+                let waiting = self.by_ordering_key.entry(key.clone()).or_default();
+                row.has_turn = waiting.is_empty();
+                waiting.insert(row.id);
+            }
+            self.put(row);
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, transaction: TransactionId) {
+        for Row { job, .. } in self.uncommitted.remove(&transaction).unwrap_or_default() {
+            if let Some(key) = job.unique_key {
+                self.unique_keys.remove(&(job.method, key));
+            }
+        }
+    }
+
+    pub(crate) fn insert(&mut self, jobs: &[&NewJob]) -> Result<Vec<Inserted>, JobsError> {
+        let transaction = self.begin();
+        let inserted = self.stage(transaction, jobs);
+        self.commit(transaction);
+        inserted
+    }
+
+    pub(crate) fn finished_transactions(
+        &self,
+        transactions: &[TransactionId],
+    ) -> Result<Vec<TransactionId>, JobsError> {
+        Ok(transactions.iter().copied().filter(|id| !self.uncommitted.contains_key(id)).collect())
+    }
+
+    pub(crate) fn purge_unique_keys(&mut self) -> Result<bool, JobsError> {
+        let now = self.now();
+        self.unique_keys.retain(|_, key| {
+            key.until > now
+                || self.rows.contains_key(&key.job)
+                || self.uncommitted.contains_key(&key.transaction)
+        });
+        Ok(false)
+    }
+
+    fn named(&self, name: &str) -> Option<&Row> {
+        self.rows.values().find(|row| row.name.as_deref() == Some(name))
+    }
+
+    pub(crate) fn origin(&self, name: &str) -> Result<(SystemTime, Option<SystemTime>), JobsError> {
+        Ok((self.now(), self.named(name).and_then(|row| Some(row.schedule.as_ref()?.origin))))
+    }
+
+    pub(crate) fn upsert(
+        &mut self,
+        name: &str,
+        job: &NewJob,
+        Rescheduled { schedule, first, next }: &Rescheduled,
+    ) -> Result<JobId, JobsError> {
+        let now = self.now();
+        let Some(id) = self.named(name).map(|row| row.id) else {
+            self.last_ids.0 += 1;
+            let (name, schedule) = (Some(name.to_owned()), Some(schedule.clone()));
+            self.put(Row { name, schedule, due: *first, ..Row::new(self.last_ids.0, job, now) });
+            return Ok(self.last_ids.0);
+        };
+        self.update(id, |row| {
+            row.job = job.clone();
+            if row.token.is_none() {
+                row.attempts = row.attempts.min(job.max_attempts - 1);
+            }
+            if row.schedule.replace(schedule.clone()).as_ref() != Some(schedule) {
+                row.next_run = Some(*next);
+                if row.token.is_none() && row.due.max(schedule.origin) > now {
+                    row.due = row.lease.unwrap_or(*next).max(*next);
+                }
+            }
+        });
+        Ok(id)
+    }
+
+    pub(crate) fn remove_recurring(&mut self, name: &str) -> Result<bool, JobsError> {
+        Ok(self.named(name).map(|row| row.id).map(|id| self.delete(id)).is_some())
+    }
+}

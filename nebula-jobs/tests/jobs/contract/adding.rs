@@ -1,0 +1,103 @@
+//! Unique jobs, bulk inserts and schedules.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use nebula_jobs::JobsError;
+use nebula_jobs::admin::{Change, JobState};
+
+use crate::fixture::{Backend, HOUR, eventually};
+
+async fn unique_job_is_stored_once_even_after_it_has_completed(store: Backend) {
+    let site = store.queue().await;
+    let other = store.connect(&site.node).await.unwrap();
+    let adds = (0..40).map(|n| {
+        let jobs = if n % 2 == 0 { &site.jobs } else { &other };
+        jobs.add(site.work.step("a".into())).unique("k").into_future()
+    });
+    let ids = BTreeSet::from_iter(join_all(adds).await.into_iter().map(Result::unwrap));
+    assert_eq!((ids.len(), site.ids().await), (1, Vec::from_iter(ids.clone())));
+    site.jobs.run().await.unwrap();
+    site.runs.expect("a").await.succeed();
+    site.until_empty().await;
+    assert_eq!(site.add("again").unique("k").await.ok(), ids.first().copied());
+
+    site.jobs.add(site.work.other("other method".into())).unique("k").await.unwrap();
+    site.runs.expect("other method").await.succeed();
+    let brief = || site.add("brief").unique("l").unique_for(Duration::ZERO);
+    let first = brief().await.unwrap();
+    let run = site.runs.expect("brief").await;
+    assert_eq!(brief().await, Ok(first));
+    run.succeed();
+    site.until_empty().await;
+    assert_ne!(brief().await.unwrap(), first);
+}
+
+async fn bulk_insert_stores_all_jobs_in_order_or_none(store: Backend) {
+    let site = store.queue().await;
+    let invalid = site.jobs.add_all([site.add("a"), site.add("b").attempts(0)]).await;
+    assert!(matches!(&invalid, Err(JobsError::Invalid(why)) if why.contains("index 1")));
+    assert_eq!((site.jobs.add_all([]).await, site.ids().await), (Ok(vec![]), vec![]));
+
+    let ids = site.jobs.add_all((0..20).map(|n| site.add(&n.to_string()).key("k"))).await.unwrap();
+    let unique = ["x", "y", "x"].map(|name| site.add(name).key("k").unique(name));
+    let unique = site.jobs.add_all(unique.into_iter().chain([site.add("z").key("k")])).await.unwrap();
+    assert_eq!(unique[0], unique[2]);
+    site.jobs.run().await.unwrap();
+    for id in ids.into_iter().chain([unique[0], unique[1], unique[3]]) {
+        assert_eq!(site.runs.next().await.job().id(), id);
+    }
+    site.until_empty().await;
+}
+
+async fn last_call_sets_the_schedule_until_it_is_removed(store: Backend) {
+    let site = store.queue().await;
+    site.jobs.run().await.unwrap();
+    let (jobs, call) = (&site.jobs, || site.work.step("a".into()));
+    let launch = SystemTime::now() + 300 * 24 * HOUR;
+    let id = jobs.every("news", 24 * HOUR, call()).at(launch).await.unwrap();
+    assert_eq!(jobs.every("news", 24 * HOUR, call()).await, Ok(id));
+    site.runs.expect("a").await.succeed();
+    site.job_in(id, JobState::Scheduled).await;
+
+    // Kathmandu is 5:45 ahead of UTC.
+    let leap_day = || jobs.cron("news", "0 8 29 2 *", "Asia/Kathmandu", call());
+    assert_eq!(leap_day().await, Ok(id));
+    let job = site.job_in(id, JobState::Scheduled).await.job;
+    assert_eq!((job.due_ms % 86_400_000, job.period_ms), (135 * 60_000, None));
+    assert_eq!(job.time_zone.as_deref(), Some("Asia/Kathmandu"));
+
+    jobs.cron("news", "* * * * * *", "UTC", call()).await.unwrap();
+    site.runs.expect("a").await.succeed();
+    // A schedule that is stored during a run applies after it.
+    let run = site.runs.expect("a").await;
+    leap_day().await.unwrap();
+    run.succeed();
+    assert_eq!(site.job_in(id, JobState::Scheduled).await.job.due_ms, job.due_ms);
+
+    assert_eq!(jobs.remove_recurring("news").await, Ok(true));
+    assert_eq!((jobs.remove_recurring("news").await, site.ids().await), (Ok(false), vec![]));
+}
+
+async fn recurring_job_is_reported_while_it_keeps_failing(store: Backend) {
+    let site = store.queue().await;
+    site.jobs.run().await.unwrap();
+    let id = site.jobs.every("a", HOUR, site.work.step("a".into())).attempts(1).await.unwrap();
+    let failing = async |expected| {
+        let counts = site.jobs.counts().await.unwrap();
+        ((counts[0].state, counts[0].failing) == (JobState::Scheduled, expected)).then_some(())
+    };
+    site.runs.next().await.fail("no");
+    eventually("the report", async || failing(1).await).await;
+    site.jobs.change(Change::Repeat, &[id]).await.unwrap();
+    site.runs.next().await.succeed();
+    eventually("the recovery", async || failing(0).await).await;
+}
+
+on_both_stores! {
+    unique_job_is_stored_once_even_after_it_has_completed,
+    bulk_insert_stores_all_jobs_in_order_or_none,
+    last_call_sets_the_schedule_until_it_is_removed,
+    recurring_job_is_reported_while_it_keeps_failing,
+}

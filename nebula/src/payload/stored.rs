@@ -1,0 +1,42 @@
+//! How a provider treats a [stored call](crate::call::StoredCall), which it recognizes by the header
+//! `nebula-stored`.
+//!
+//! - The value of a successful call is not sent, so it cannot fail the call by being too large.
+//! - If the header holds a timeout in milliseconds, the provider restarts that timeout when it
+//!   admits the call. This uses one extension of the deadline, which the caller adds for it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::rpc::{CallControl, Headers};
+use tokio::time::Instant;
+
+use super::codec::CallCodec;
+use super::values::TypedPayload;
+
+pub(crate) const STORED_HEADER: &str = "nebula-stored";
+
+/// `Ok(())` in CBOR.
+const SUCCESS: &[u8] = b"\xa1\x62Ok\xf6";
+
+/// Removes the header of a call that was just admitted, and restarts its timeout if the header asks
+/// for that. Returns whether the call is a stored call.
+pub(crate) fn admit(headers: &mut Headers, control: &CallControl) -> bool {
+    let Some(timeout) = headers.get(STORED_HEADER) else { return false };
+    if let Ok(timeout) = timeout.parse().map(Duration::from_millis) {
+        let left = control.deadline().saturating_duration_since(Instant::now());
+        // The extension is used even without a wait, so that the handler does not get an extra one.
+        // If the deadline cannot be extended, the call runs in the time that it has left.
+        let _ = control.extend(timeout.saturating_sub(left).max(Duration::from_micros(1)));
+    }
+    headers.remove(STORED_HEADER)
+}
+
+/// Encodes the method's error, or only the fact that it succeeded.
+pub(crate) fn write_outcome(values: &mut dyn TypedPayload) -> Result<(CallCodec, Bytes), String> {
+    if values.is_error() {
+        CallCodec::Cbor.write_reply(values)
+    } else {
+        Ok((CallCodec::Cbor, Bytes::from_static(SUCCESS)))
+    }
+}
