@@ -329,3 +329,23 @@ tests:
         exp_samples:
           - labels: '{alertname="NebulaOverloaded", node="db-1"}'
             value: 1
+
+  - name: a late job and a failing recurring job raise their alerts
+    interval: 1m
+    input_series:
+      - series: 'nebula_jobs_oldest_due_seconds{node="web-1", queue="shop"}'
+        values: 0+60x20
+      - series: 'nebula_jobs_oldest_due_seconds{node="web-2", queue="shop"}'
+        values: 0+60x20
+      - series: 'nebula_jobs_oldest_due_seconds{node="web-1", queue="billing"}'
+        values: 200x20
+      - series: 'nebula_jobs_recurring_failing{node="web-1", queue="billing"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - labels: '{alertname="NebulaJobsLate"}'
+            value: 1
+          - labels: '{alertname="NebulaRecurringJobFailing"}'
+            value: 1

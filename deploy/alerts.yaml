@@ -234,3 +234,25 @@ groups:
           summary: "The voter on {{ $labels.node }} has only {{ $value | humanize1024 }}B left on its disk"
           description: >-
             Make room or enlarge the volume, since a voter stops when its disk is full. Delete nothing in its directory.
+
+  - name: nebula-jobs
+    rules:
+      - alert: NebulaJobsLate
+        expr: max by (namespace, job, queue) (nebula_jobs_oldest_due_seconds) > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A job of queue {{ $labels.queue }} has been due for {{ $value | humanizeDuration }}"
+          description: >-
+            `nebula jobs` shows its method. Check that a node serves the method, then add runners or raise their limits.
+
+      - alert: NebulaRecurringJobFailing
+        expr: max by (namespace, job, queue) (nebula_jobs_recurring_failing) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Recurring jobs of queue {{ $labels.queue }} that keep failing: {{ $value }}"
+          description: >-
+            `nebula doctor` names their methods, and `nebula jobs list` shows their errors.

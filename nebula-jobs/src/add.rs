@@ -141,7 +141,15 @@ pub struct AddJob<'a> {
 
 impl<'a> AddJob<'a> {
     pub(crate) fn new(queue: &'a Queue, draft: JobDraft) -> Self {
-        Self { queue, draft, after: Duration::ZERO, key: None, unique_key: None, unique_for: None, within: None }
+        Self {
+            queue,
+            draft,
+            after: Duration::ZERO,
+            key: None,
+            unique_key: None,
+            unique_for: None,
+            within: None,
+        }
     }
 
     /// Delays the job by `delay` from the time it is stored, measured by the database clock.

@@ -197,7 +197,8 @@ impl JobsBuilder {
         let health = Arc::new(Health::default());
         let (store, database, identity) = match source {
             Source::Postgres(url) => {
-                let database = Database::new(&node, &url, connector, password, Arc::clone(&health))?;
+                let database =
+                    Database::new(&node, &url, connector, password, Arc::clone(&health))?;
                 let (store, table) = PostgresStore::open(&database, schema.as_deref()).await?;
                 (Store::Postgres(Box::new(store)), table.database, table.identity)
             }

@@ -37,6 +37,10 @@ impl Health {
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.0.lock().iter().map(|(activity, error)| format!("cannot {activity}: {error}")).collect()
+        self.0
+            .lock()
+            .iter()
+            .map(|(activity, error)| format!("cannot {activity}: {error}"))
+            .collect()
     }
 }

@@ -71,7 +71,8 @@ impl<'a> IntoFuture for AddRecurring<'a> {
             let job = draft.encode(queue)?;
             let (now, stored_origin) = queue.store.origin(&name).await?;
             let schedule = Schedule::replace(rule, job.at, stored_origin, now);
-            let id = queue.store.upsert(&name, &job, &schedule.map_err(JobsError::Invalid)?).await?;
+            let id =
+                queue.store.upsert(&name, &job, &schedule.map_err(JobsError::Invalid)?).await?;
             queue.writer.announce();
             Ok(id)
         })

@@ -5,8 +5,8 @@
 use std::time::{Duration, SystemTime};
 
 use croner::parser::{CronParser, FixedTimeRule, Year};
-use jiff::tz::TimeZone;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Rule {
@@ -78,14 +78,19 @@ fn next_match(expression: &str, time_zone: &str, after: SystemTime) -> Result<Sy
              weekday`, such as `0 8 * * MON-FRI`"
         )
     })?;
-    let zone = TimeZone::get(time_zone).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
-        format!("unknown time zone {time_zone:?}; expected an IANA name such as `Europe/Berlin`")
-    })?;
+    let zone =
+        TimeZone::get(time_zone).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
+            format!(
+                "unknown time zone {time_zone:?}; expected an IANA name such as `Europe/Berlin`"
+            )
+        })?;
     let second = Timestamp::try_from(after).and_then(|it| Timestamp::from_second(it.as_second()));
     let after = second.map_err(|error| error.to_string())?.to_zoned_datetime(zone);
     let next = cron.find_next_occurrence(&after, false);
-    next.map(|next| SystemTime::UNIX_EPOCH + Duration::from_secs(next.timestamp().as_second().unsigned_abs()))
-        .map_err(|error| format!("cron expression {expression:?} never matches: {error}"))
+    next.map(|next| {
+        SystemTime::UNIX_EPOCH + Duration::from_secs(next.timestamp().as_second().unsigned_abs())
+    })
+    .map_err(|error| format!("cron expression {expression:?} never matches: {error}"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Background job benchmark: throughput and start latency, with apalis in the same run.
+//! Background job benchmark: throughput and start latency, with apalis and River in the same run.
 //!
 //! The benchmark starts Postgres with default settings in a temporary directory, on the loopback
 //! interface. Each system under test gets its own database. `--jobs N` and `--turns N` shorten the
@@ -6,6 +6,7 @@
 
 mod of_apalis;
 mod of_nebula;
+mod of_river;
 mod plain;
 mod probe;
 
@@ -64,9 +65,11 @@ async fn main() -> Result<(), Failure> {
 
     let (mut own, mut adding, mut one_by_one, mut inserts) = (vec![], vec![], vec![], vec![]);
     let (mut wide, mut apalis) = (Vec::new(), Setting::ALL.map(|_| Vec::new()));
+    let mut river = Vec::new();
     for _ in 0..turns {
         own.push(of_nebula::throughput(&fresh(), jobs, 256).await?);
         wide.push(of_nebula::throughput(&fresh(), jobs, 1024).await?);
+        river.push(of_river::throughput(&fresh(), jobs, 256).await?);
         for (setting, rates) in Setting::ALL.iter().zip(&mut apalis) {
             let jobs = jobs.min(setting.batch as u64 * MAX_BATCHES);
             rates.push(of_apalis::throughput(&fresh(), jobs, *setting).await?);
@@ -89,6 +92,7 @@ async fn main() -> Result<(), Failure> {
             3.0,
         ),
         ratio_row("the same at a concurrency of 256, nebula's default", own, best_with(256), 3.0),
+        ratio_row("the same, compared with River", own, ("River 0.5", median(river)), 1.0),
         ratio_row(
             "the same, compared with one transaction per job",
             own,
@@ -109,6 +113,13 @@ async fn main() -> Result<(), Failure> {
     ] {
         rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?, target));
     }
+    for (absent, what) in [
+        (100_000, "from `add`, beside 1000 slow jobs and 100,000 jobs that no node serves"),
+        (10_000, "the same beside 10,000 such jobs"),
+    ] {
+        let delays = of_nebula::delays_beside(&fresh(), samples, absent).await?;
+        rows.push(delay_row(what, delays, Some(1000.0)));
+    }
     let delays = of_apalis::delays(&fresh(), samples).await?;
     rows.push(delay_row(
         "apalis with `LISTEN`, from `push` to the start of the handler",
@@ -119,7 +130,7 @@ async fn main() -> Result<(), Failure> {
     println!(
         "Postgres {}. Handlers do nothing. A run lasts from the start of the runner until the \
          results of {jobs} jobs, or of {MAX_BATCHES} apalis batches, are stored. Rates are the \
-         median of {turns} rounds. River is not measured.\n",
+         median of {turns} rounds. River has a fetch cooldown of 1 ms.\n",
         server.sql("postgres", "show server_version"),
     );
     println!("{}\n| apalis 1.0 setting | jobs/s |\n|---|---|", harness::targets::table(&rows));

@@ -95,3 +95,45 @@ pub async fn delays(url: &str, samples: u64, way: EnqueueMode) -> Result<[f64; 2
     runner.shutdown().await?;
     Ok(delays)
 }
+
+#[service(global)]
+trait Videos {
+    #[api(idempotent)]
+    async fn encode(&self);
+}
+
+struct Encoder;
+
+impl Videos for Encoder {
+    async fn encode(&self) {
+        std::future::pending().await
+    }
+}
+
+/// No node serves this.
+#[service(global)]
+trait Search {
+    #[api(idempotent)]
+    async fn index(&self);
+}
+
+/// The start delay beside `absent` jobs that no node serves, and more slow jobs than the runner has
+/// slots.
+pub async fn delays_beside(url: &str, samples: u64, absent: u64) -> Result<[f64; 2], Failure> {
+    let probe = Probe::new(0);
+    let node = builder("runner").grace(Duration::from_millis(500)).serve(Encoder);
+    let node = node.serve(probe.clone()).start().await?;
+    let queue = Jobs::connect(&node, url).await?;
+    let (search, videos) = (SearchClient::new(&node), VideosClient::new(&node));
+    queue.add_all((0..absent).map(|_| queue.add(search.index()))).await?;
+    queue.add_all((0..1000).map(|_| queue.add(videos.encode()))).await?;
+    queue.run().await?;
+    let mail = MailClient::new(&node);
+    let add = async |number| {
+        let began = Instant::now();
+        Ok(queue.add(mail.send(text(number))).await.map(|_| began)?)
+    };
+    let delays = probe.delays(samples, add).await?;
+    node.shutdown().await?;
+    Ok(delays)
+}

@@ -44,12 +44,21 @@ async fn serve(path: &str) -> nebula::Result<()> {
 
 async fn serve_with_mails(url: &str) -> nebula::Result<()> {
     let node = node("server").serve(Printer).start().await?;
-    let jobs = Jobs::connect(&node, url).await?;
-    jobs.run().await?;
-    let store = PostgresStore::open(&node, url, jobs).await;
-    node.serve(store.map_err(|error| Error::msg(format!("{error:?}")))?).await?;
+    if let Err(error) = open_database(&node, url).await {
+        // Otherwise the cluster would report this node as lost.
+        node.shutdown().await?;
+        return Err(error);
+    }
     println!("serving; press Ctrl-C to stop");
     node.run_until_signal().await
+}
+
+async fn open_database(node: &Node, url: &str) -> nebula::Result<()> {
+    let jobs = Jobs::connect(node, url).await?;
+    jobs.run().await?;
+    let store = PostgresStore::open(node, url, jobs).await;
+    node.serve(store.map_err(|error| Error::msg(format!("{error:?}")))?).await?;
+    Ok(())
 }
 
 async fn place(order: Order) -> nebula::Result<ExitCode> {

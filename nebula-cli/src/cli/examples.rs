@@ -71,6 +71,10 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         "nebula jobs hold" => {
             &[("Pause the existing jobs of a method", "nebula jobs hold --method Mail.send")]
         }
+        "nebula jobs cancel" => &[("Stop a running job", "nebula jobs cancel 17")],
+        "nebula jobs pause" => &[("Stop sending emails", "nebula jobs pause Mail.send")],
+        "nebula jobs resume" => &[("Send emails again", "nebula jobs resume Mail.send")],
+        "nebula jobs migration" => &[("Print the SQL for a review", "nebula jobs migration")],
         "nebula jobs delete" => &[
             ("Preview a bulk delete", "nebula jobs delete --method Mail.send --dry-run"),
             (

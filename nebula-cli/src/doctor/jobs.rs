@@ -1,31 +1,99 @@
-//! Queries the background job runners for database health and failed jobs.
+//! Queries the background job runners for database health, and for late and failed jobs.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use nebula::Node;
-use nebula_jobs::admin::{self, JobFilter, JobState, KnownQueue, MAX_ROWS};
+use nebula_jobs::admin::{self, JobCount, JobFilter, JobState, KnownQueue, MAX_ROWS};
 
 use super::finding::{Finding, notice, passed, problem};
-use crate::jobs::counts_of;
-use crate::output::{count_of, join_limited};
+use crate::jobs::{counts_of, paused_methods};
+use crate::output::{age, count_of, join_limited};
+
+/// A job that has been due for this many seconds is a problem.
+const MAX_WAIT: u64 = 300;
+/// Other checks report the nodes that do not respond.
+const RUNNER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn check_jobs(node: &Node) -> Vec<Finding> {
     let queues = admin::queues(node);
     let checks = queues.iter().map(async |queue| {
-        check_queue(node, queue).await.unwrap_or_else(|error| {
+        let (jobs, runners) = tokio::join!(check_queue(node, queue), check_runners(node, queue));
+        let mut findings = jobs.unwrap_or_else(|error| {
             let text = format!("cannot read the jobs of queue `{}`: {error}", queue.name);
             let runners = join_limited(&queue.runners, 4);
             let remedy =
                 format!("check that its database is running, and read the logs of {runners}");
-            problem("jobs", text, remedy)
-        })
+            vec![problem("jobs", text, remedy)]
+        });
+        findings.extend(runners);
+        findings
     });
-    join_all(checks).await
+    join_all(checks).await.into_iter().flatten().collect()
 }
 
-async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Finding, String> {
-    let (name, counts) = (&queue.name, counts_of(node, queue).await?);
+/// Runners of release 0.1.0 cannot report their errors.
+async fn check_runners(node: &Node, queue: &KnownQueue) -> Option<Finding> {
+    let runners = queue.client(node).ok()?;
+    let replies = runners.problems().no_wait().timeout(RUNNER_TIMEOUT).all().await.ok()?;
+    let errors = Vec::from_iter(replies.iter().flat_map(|entry| {
+        entry.result.iter().flatten().map(|error| format!("{} {error}", entry.node.name))
+    }));
+    let text = format!("in queue `{}`, {}", queue.name, join_limited(&errors, 2));
+    let remedy = "check the database's log, its connection limits and the role's grants";
+    (!errors.is_empty()).then(|| problem("jobs", text, remedy))
+}
+
+async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Vec<Finding>, String> {
+    let (counts, paused) = tokio::join!(counts_of(node, queue), paused_methods(node, queue));
+    let (name, counts) = (&queue.name, counts?);
+    let mut findings = Vec::from_iter(check_failed(node, queue, &counts).await?);
+
+    let waiting = counts.iter().filter(|count| count.state == JobState::Due && !count.is_paused);
+    let oldest = waiting.max_by_key(|count| count.late_ms);
+    let wait = oldest
+        .map(|it| format!("a job of `{}` has been due for {}", it.method, age(it.late_ms / 1000)));
+    if let Some((oldest, wait)) =
+        oldest.filter(|it| it.late_ms / 1000 >= MAX_WAIT).zip(wait.as_ref())
+    {
+        let remedy = format!(
+            "check with `nebula why {}` that a node serves the method; if one does, add runners or \
+             raise their limits",
+            oldest.method
+        );
+        findings.push(problem("jobs", format!("in queue `{name}`, {wait}"), remedy));
+    }
+
+    let failing = counts.iter().filter(|count| count.failing > 0);
+    let failing = Vec::from_iter(BTreeSet::from_iter(failing.map(|count| &count.method)));
+    if let Some(first) = failing.first() {
+        let methods = join_limited(&failing, 4);
+        let text = format!("recurring jobs in queue `{name}` keep failing: {methods}");
+        let remedy =
+            format!("see the errors with `nebula jobs list --method {first} --queue {name}`");
+        findings.push(problem("jobs", text, remedy));
+    }
+    if let Some(first) = paused.first() {
+        let text = format!("paused methods in queue `{name}`: {}", join_limited(&paused, 4));
+        let remedy =
+            format!("run their jobs again with `nebula jobs resume {first} --queue {name}`");
+        findings.push(notice("jobs", text, remedy));
+    }
+    if findings.is_empty() {
+        let wait = wait.map(|wait| format!("; {wait}")).unwrap_or_default();
+        let text = format!("queue `{name}` can reach its database and has no failed jobs{wait}");
+        findings.push(passed("jobs", text));
+    }
+    Ok(findings)
+}
+
+async fn check_failed(
+    node: &Node,
+    queue: &KnownQueue,
+    counts: &[JobCount],
+) -> Result<Option<Finding>, String> {
+    let name = &queue.name;
     let jobs_in = |state| {
         let counts = counts.iter().filter(|count| count.state == state);
         let jobs = counts.fold(0, |all: u64, count| all.saturating_add(count.jobs));
@@ -33,10 +101,7 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Finding, String>
     };
     let failed = jobs_in(JobState::Failed);
     if failed == 0 {
-        return Ok(passed(
-            "jobs",
-            format!("queue `{name}` can reach its database and has no failed jobs"),
-        ));
+        return Ok(None);
     }
     let text = format!("{} in queue `{name}` failed permanently", count_of(failed, "job"));
     let remedy = format!(
@@ -50,11 +115,11 @@ async fn check_queue(node: &Node, queue: &KnownQueue) -> Result<Finding, String>
         keys.extend(failed.intersection(&blocked).map(|key| format!("`{key}`")));
     }
     if keys.is_empty() {
-        return Ok(notice("jobs", text, remedy));
+        return Ok(Some(notice("jobs", text, remedy)));
     }
     let text =
         format!("{text}, so later jobs with these keys are blocked: {}", join_limited(&keys, 4));
-    Ok(problem("jobs", text, remedy))
+    Ok(Some(problem("jobs", text, remedy)))
 }
 
 /// The keys of the oldest jobs in this state.

@@ -1,10 +1,10 @@
-//! `jobs retry`, `jobs hold` and `jobs delete`, with their dry run and confirmation prompt.
+//! The subcommands that change jobs or pause methods, with their dry run and confirmation prompt.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use nebula::Executed;
+use nebula::{CallError, Executed};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
@@ -58,6 +58,41 @@ pub(super) const DELETE: Operation = Operation {
     participle: "deleted",
     json_key: "deleted",
 };
+pub(super) const CANCEL: Operation = Operation {
+    change: Change::Cancel,
+    verb: "cancel",
+    participle: "cancelled",
+    json_key: "cancelled",
+};
+
+pub(super) async fn set_paused(
+    runners: &JobAdminClient,
+    method: &str,
+    is_paused: bool,
+    output: Output,
+) -> CommandResult {
+    let is_change = runners.set_paused(method.to_owned(), is_paused).await.map_err(change_error)?;
+    let state = match (is_paused, is_change) {
+        (true, true) => "is paused",
+        (true, false) => "was already paused",
+        (false, true) => "is resumed",
+        (false, false) => "was not paused",
+    };
+    match output {
+        Output::Json => output::json(
+            &json!({ "method": method, "paused": is_paused, "changed": is_change }),
+            output,
+        ),
+        Output::Table => output::text(&format!("{method} {state}")),
+    }
+}
+
+fn change_error(error: CallError<String>) -> CommandError {
+    match error.executed() {
+        Executed::No => CommandError::NotRun(error.to_string()),
+        _ => CommandError::MayHaveRun(error.to_string()),
+    }
+}
 
 pub(super) async fn run(
     runners: &JobAdminClient,
@@ -91,7 +126,7 @@ pub(super) async fn run(
     }
     result?;
     changed.sort_unstable();
-    check_all_changed(verb, &selection.ids, &changed)?;
+    check_all_changed(operation, &selection.ids, &changed)?;
     if change == Change::Repeat { check_not_blocked(runners, &changed).await } else { Ok(()) }
 }
 
@@ -105,7 +140,7 @@ impl Selection {
 
 async fn dry_run(
     runners: &JobAdminClient,
-    Operation { change, verb, participle, json_key }: Operation,
+    operation @ Operation { change, participle, json_key, .. }: Operation,
     selection: &Selection,
     output: Output,
 ) -> CommandResult {
@@ -116,7 +151,7 @@ async fn dry_run(
         Output::Table if ids.is_empty() => output::line(&summary)?,
         Output::Table => output::line(&format!("{summary}: {}", listed(&ids)))?,
     }
-    check_all_changed(verb, &selection.ids, &ids)
+    check_all_changed(operation, &selection.ids, &ids)
 }
 
 /// The sorted ids of the selected jobs that `change` would affect now.
@@ -125,7 +160,12 @@ async fn preview(
     change: Change,
     selection: &Selection,
 ) -> Result<Vec<JobId>, CommandError> {
-    let is_affected = |job: &&Job| change == Change::Hold || job.state != JobState::Running;
+    let is_affected = |job: &&Job| match change {
+        Change::Hold => true,
+        Change::Cancel if job.name.is_some() => job.state == JobState::Running,
+        Change::Cancel => job.state != JobState::Failed,
+        _ => job.state != JobState::Running,
+    };
     let mut ids = Vec::new();
     for id in BTreeSet::from_iter(&selection.ids) {
         let details = runners.show(*id).await.map_err(query_error)?;
@@ -178,10 +218,7 @@ async fn change_ids(
 ) -> CommandResult {
     for ids in ids.chunks(MAX_ROWS as usize) {
         let response = runners.change(change, ids.to_vec()).await;
-        changed.extend(response.map_err(|error| match error.executed() {
-            Executed::No => CommandError::NotRun(error.to_string()),
-            _ => CommandError::MayHaveRun(error.to_string()),
-        })?);
+        changed.extend(response.map_err(change_error)?);
     }
     Ok(())
 }
@@ -205,14 +242,19 @@ async fn change_matching(
 }
 
 /// Fails if a `requested` job is missing from `changed`, which must be sorted.
-fn check_all_changed(verb: &str, requested: &[JobId], changed: &[JobId]) -> CommandResult {
+fn check_all_changed(
+    Operation { change, verb, .. }: Operation,
+    requested: &[JobId],
+    changed: &[JobId],
+) -> CommandResult {
     let skipped = requested.iter().copied().filter(|id| changed.binary_search(id).is_err());
     let skipped = Vec::from_iter(skipped);
     if skipped.is_empty() {
         return Ok(());
     }
+    let why = if change == Change::Cancel { "failed, between runs" } else { "running" };
     Err(CommandError::Failed(format!(
-        "cannot {verb} {} (running or not found): {}",
+        "cannot {verb} {} ({why} or not found): {}",
         count_of(skipped.len(), "job"),
         listed(&skipped)
     )))

@@ -14,7 +14,7 @@ use nebula_jobs::admin::{
 };
 use serde_json::json;
 
-use self::change::{DELETE, HOLD, RETRY, Selection};
+use self::change::{CANCEL, DELETE, HOLD, RETRY, Selection};
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, join_limited};
 
@@ -57,6 +57,26 @@ enum Action {
     ///
     /// On a terminal, asks for confirmation if the jobs are selected by a filter.
     Delete(Selection),
+    /// Cancel jobs, even if they are running, and leave them as failed
+    ///
+    /// Of a recurring job, only the run in flight is cancelled. On a terminal, asks for
+    /// confirmation if the jobs are selected by a filter.
+    Cancel(Selection),
+    /// Stop running the jobs of a method, including those that are enqueued later
+    Pause(MethodName),
+    /// Run the jobs of a paused method again
+    Resume(MethodName),
+    /// Print the SQL that creates or upgrades the job tables, with the grants that a program needs
+    ///
+    /// Needs no cluster.
+    Migration,
+}
+
+#[derive(Args, Debug)]
+struct MethodName {
+    /// The method, such as `Mail.send`
+    #[arg(value_name = "SERVICE.METHOD", value_parser = full_method)]
+    method: String,
 }
 
 #[derive(Args, Debug)]
@@ -89,10 +109,24 @@ impl Filter {
 impl JobsCommand {
     pub(crate) fn is_change(&self) -> bool {
         match &self.action {
-            Some(Action::Retry(jobs) | Action::Hold(jobs) | Action::Delete(jobs)) => !jobs.dry_run,
+            Some(
+                Action::Retry(jobs)
+                | Action::Hold(jobs)
+                | Action::Delete(jobs)
+                | Action::Cancel(jobs),
+            ) => !jobs.dry_run,
+            Some(Action::Pause(_) | Action::Resume(_)) => true,
             _ => false,
         }
     }
+
+    pub(crate) fn is_migration(&self) -> bool {
+        matches!(self.action, Some(Action::Migration))
+    }
+}
+
+pub(crate) fn print_migration() -> CommandResult {
+    nebula_jobs::migration_sql().lines().try_for_each(output::line)
 }
 
 pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> CommandResult {
@@ -124,6 +158,10 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         Action::Retry(jobs) => change::run(&runners, RETRY, jobs, output).await,
         Action::Hold(jobs) => change::run(&runners, HOLD, jobs, output).await,
         Action::Delete(jobs) => change::run(&runners, DELETE, jobs, output).await,
+        Action::Cancel(jobs) => change::run(&runners, CANCEL, jobs, output).await,
+        Action::Pause(it) => change::set_paused(&runners, &it.method, true, output).await,
+        Action::Resume(it) => change::set_paused(&runners, &it.method, false, output).await,
+        Action::Migration => print_migration(),
     }
 }
 
@@ -154,19 +192,30 @@ pub(crate) async fn counts_of(node: &Node, queue: &KnownQueue) -> Result<Vec<Job
     queue.client(node)?.counts().await.map_err(|error| error.to_string())
 }
 
+/// Empty if no runner can tell, as during an upgrade from release 0.1.0.
+pub(crate) async fn paused_methods(node: &Node, queue: &KnownQueue) -> Vec<String> {
+    let Ok(runners) = queue.client(node) else { return Vec::new() };
+    runners.paused().no_wait().await.unwrap_or_default()
+}
+
 async fn counts(node: &Node, queues: &[KnownQueue], output: Output) -> CommandResult {
     let responses = join_all(queues.iter().map(|queue| counts_of(node, queue))).await;
+    let paused = join_all(queues.iter().map(|queue| paused_methods(node, queue))).await;
     let all = || queues.iter().zip(&responses);
     if output == Output::Json {
-        let queue = |(queue, counts): (&KnownQueue, &Result<Vec<JobCount>, String>)| {
-            json!({ "queue": queue.name, "runners": queue.runners,
+        let queue =
+            |((queue, counts), paused): ((&KnownQueue, &Result<Vec<JobCount>, String>), _)| {
+                json!({ "queue": queue.name, "runners": queue.runners, "paused": paused,
                     "counts": counts.as_ref().ok(), "error": counts.as_ref().err() })
-        };
-        output::json(&all().map(queue).collect(), output)?;
+            };
+        output::json(&all().zip(&paused).map(queue).collect(), output)?;
     } else {
-        for (queue, counts) in all() {
+        for ((queue, counts), paused) in all().zip(&paused) {
             output::text(&format!("{}, run by {}", queue.name, join_limited(&queue.runners, 5)))?;
             counts.as_ref().map_or(Ok(()), |counts| print_counts(counts))?;
+            if !paused.is_empty() {
+                output::text(&format!("paused: {}", join_limited(paused, 10)))?;
+            }
         }
     }
     let failed = all().find_map(|(queue, counts)| Some((&queue.name, counts.as_ref().err()?)));
@@ -255,6 +304,8 @@ fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandR
         ("key", job.key.clone()),
         ("name", job.name.clone()),
         ("period", period.map(|period| format!("{period:?}"))),
+        ("cron", job.cron.clone()),
+        ("time zone", job.time_zone.clone()),
         ("runner", job.runner.clone()),
         ("headers", (!headers.is_empty()).then(|| headers.join(", "))),
         ("trace", trace.clone()),

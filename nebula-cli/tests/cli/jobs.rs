@@ -109,3 +109,70 @@ async fn cli_reports_why_jobs_do_not_run() {
         is_database_down.store(true, Ordering::SeqCst);
     }
 }
+
+/// A runner with a late job, a failing recurring job and a rejected connection.
+#[derive(Default)]
+struct Struggling {
+    is_paused: AtomicBool,
+}
+
+impl JobAdmin for Struggling {
+    async fn counts(&self) -> Result<Vec<JobCount>, String> {
+        let is_paused = self.is_paused.load(Ordering::SeqCst);
+        let counts = json!([
+            { "method": "Mail.send", "state": "due", "jobs": 1, "late_ms": 600_000, "is_paused": is_paused },
+            { "method": "Report.build", "state": "scheduled", "jobs": 1, "late_ms": 0, "failing": 1 },
+        ]);
+        Ok(from_value(counts).unwrap())
+    }
+
+    async fn list(&self, _: JobFilter) -> Result<Vec<Job>, String> {
+        Ok(Vec::new())
+    }
+
+    async fn show(&self, _: JobId) -> Result<Option<JobDetails>, String> {
+        Ok(None)
+    }
+
+    async fn change(&self, change: Change, mut ids: Vec<JobId>) -> Result<Vec<JobId>, String> {
+        ids.retain(|id| (change, *id) == (Change::Cancel, 1));
+        Ok(ids)
+    }
+
+    async fn set_paused(&self, _: String, is_paused: bool) -> Result<bool, String> {
+        Ok(self.is_paused.swap(is_paused, Ordering::SeqCst) != is_paused)
+    }
+
+    async fn paused(&self) -> Result<Vec<String>, String> {
+        Ok(Vec::from_iter(self.is_paused.load(Ordering::SeqCst).then(|| "Mail.send".to_owned())))
+    }
+
+    async fn problems(&self) -> Vec<String> {
+        vec!["cannot open all database connections".to_owned()]
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_reports_late_and_failing_jobs_unless_their_method_is_paused() {
+    let cluster = TestCluster::start(&format!("cli-late-{}", std::process::id())).await;
+    let cli = async |args: &str| run(&cluster, &Vec::from_iter(args.split(' '))).await;
+    let migration = cli("jobs migration").await;
+    assert_eq!(text(&migration.stdout).trim_end(), nebula_jobs::migration_sql().trim_end());
+
+    let runner = nebula::Service::new(Struggling::default()).name("nebula.jobs.shop");
+    cluster.node.serve(runner).await.unwrap();
+    let doctor = cli("doctor").await;
+    for expected in
+        ["`Mail.send` has been due for 10 min", "keep failing: Report.build", "cannot open"]
+    {
+        assert_output(&doctor, 1, expected);
+    }
+    assert_output(&cli("jobs cancel 1").await, 0, r#"{"cancelled":[1]}"#);
+    assert_output(&cli("jobs cancel 2").await, 1, "cannot cancel 1 job");
+    assert_output(&cli("jobs pause Mail.send --table").await, 0, "Mail.send is paused");
+    assert_output(&cli("jobs --table").await, 0, "paused: Mail.send");
+    let doctor = cli("doctor").await;
+    assert_output(&doctor, 1, "nebula jobs resume Mail.send");
+    assert!(!text(&doctor.stdout).contains("has been due"), "{doctor:?}");
+    assert_output(&cli("jobs resume Mail.send").await, 0, r#""changed":true"#);
+}

@@ -120,8 +120,13 @@ impl Database {
         let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
         let sql = "select where current_setting('transaction_isolation') = 'read committed'";
         let is_read_committed = !client.query_typed(sql, &[]).await.map_err(failed)?.is_empty();
-        let session =
-            Arc::new(Session { client, io, transport, is_read_committed, sending: Mutex::default() });
+        let session = Arc::new(Session {
+            client,
+            io,
+            transport,
+            is_read_committed,
+            sending: Mutex::default(),
+        });
         let mut sessions = self.sessions.lock();
         sessions.retain(|session| session.strong_count() > 0);
         sessions.push(Arc::downgrade(&session));

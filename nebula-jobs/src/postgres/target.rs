@@ -108,7 +108,8 @@ impl Target {
         let user = self.config.get_user().unwrap_or_default();
         let database = self.config.get_dbname().unwrap_or(user);
         addresses(&self.config).find_map(|(host, port)| {
-            let find = |host| password::find_in_file(&text, [host, &port.to_string(), database, user]);
+            let find =
+                |host| password::find_in_file(&text, [host, &port.to_string(), database, user]);
             find(&host).or_else(|| host.starts_with('/').then(|| find("localhost"))?)
         })
     }
@@ -233,8 +234,13 @@ fn driver_config(mut given: Unused) -> Result<Config, String> {
                 return Err("GSSAPI encryption is not supported; use `sslmode` instead".into());
             }
             // The driver always uses UTF-8, and has neither GSSAPI nor compression.
-            "client_encoding" | "gssdelegation" | "gssencmode" | "gsslib" | "krbsrvname"
-            | "max_protocol_version" | "sslcompression" => continue,
+            "client_encoding"
+            | "gssdelegation"
+            | "gssencmode"
+            | "gsslib"
+            | "krbsrvname"
+            | "max_protocol_version"
+            | "sslcompression" => continue,
             name => name,
         };
         pairs += &format!("{name}='{}' ", value.replace('\\', "\\\\").replace('\'', "\\'"));

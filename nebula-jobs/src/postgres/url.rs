@@ -173,9 +173,9 @@ fn collect(pairs: Vec<(&str, Vec<u8>)>) -> Result<Parameters, String> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use rand::SeedableRng as _;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom as _;
-    use rand::SeedableRng as _;
 
     use super::*;
 
@@ -202,7 +202,8 @@ mod tests {
     fn error_has_no_password_when_the_url_is_invalid() {
         let schemes = ["postgresql+psycopg", "jdbc:postgresql", "\"postgres", " postgres"];
         let urls = schemes.map(|it| format!("{it}://shop:secret@db/shop?sslmode=require"));
-        let others = ["password=a secret=b", "postgres://h?password=a&secret=b", "password='secret"];
+        let others =
+            ["password=a secret=b", "postgres://h?password=a&secret=b", "password='secret"];
         for text in urls.iter().map(String::as_str).chain(others) {
             assert!(!parse(text).unwrap_err().contains("secret"), "{text}");
         }

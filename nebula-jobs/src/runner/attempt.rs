@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::NodeStatus;
-use nebula::CallError;
 use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
-use tokio::time::Instant;
+use nebula::{Node, NodeId};
+use tokio::time::{Instant, timeout_at};
 
 use super::Runner;
 use super::ends::Ended;
@@ -26,6 +26,8 @@ use crate::store::{AttemptResult, ClaimedJob};
 
 /// Replaces a schedule that this runner cannot evaluate, such as one with a newer time zone.
 const UNKNOWN_SCHEDULE_DELAY: Duration = Duration::from_secs(3600);
+/// How long a handler can outlive the connection to its runner: the mesh's default `idle_timeout`.
+const MAX_ORPHAN_TIME: Duration = Duration::from_secs(30);
 
 /// A job that this runner has claimed.
 pub(super) struct Attempt {
@@ -62,9 +64,15 @@ impl Attempt {
         let Self { job, slot, .. } = self;
         match outcome {
             Outcome::Refused if queue.node.count(&slot.method) == 0 => {
-                runner.scheduler.lock().found_absent(&slot, job.history.refused_for, Instant::now());
+                runner.scheduler.lock().found_absent(
+                    &slot,
+                    job.history.refused_for,
+                    Instant::now(),
+                );
             }
-            Outcome::Busy(delay) => runner.scheduler.lock().found_busy(&slot, delay, Instant::now()),
+            Outcome::Busy(delay) => {
+                runner.scheduler.lock().found_busy(&slot, delay, Instant::now())
+            }
             _ => {}
         }
         let is_recurring = job.schedule.is_some();
@@ -87,7 +95,11 @@ impl Attempt {
         let lease_ended = |end| match end {
             LeaseEnd::Revoked => (Outcome::Released, "the job's lease was revoked".to_owned()),
             LeaseEnd::Expired => (
-                if runner.leases.is_waiting_for_database() { Outcome::Interrupted } else { Outcome::Lost },
+                if runner.leases.is_waiting_for_database() {
+                    Outcome::Interrupted
+                } else {
+                    Outcome::Lost
+                },
                 "the call was cancelled because its lease was not renewed".to_owned(),
             ),
         };
@@ -105,7 +117,9 @@ impl Attempt {
 
         let value = format!("{id} {} {}", history.attempts, history.max_attempts);
         let headers = [(JOB_HEADER, value.as_str())];
-        let mut made = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
+        let timeout = call.timeout_on(node);
+        let deadline = Instant::now() + timeout;
+        let mut made = pin!(call.make_with_headers(node, timeout, &headers));
         // Many calls finish in their first poll, and need no timer.
         let first = std::future::poll_fn(|task| Poll::Ready(made.as_mut().poll(task))).await;
         let (result, reply_headers) = match first {
@@ -119,23 +133,40 @@ impl Attempt {
                 () = runner.release.cancelled() => return released(),
             },
         };
-        match (Outcome::from_call(&result, reply_headers.get(JOB_HEADER), call.is_fallible()), result) {
+        match (
+            Outcome::from_call(&result, reply_headers.get(JOB_HEADER), call.is_fallible()),
+            result,
+        ) {
             (Outcome::Done, _) => (Outcome::Done, String::new()),
             (Outcome::Discarded, Ok(())) => (Outcome::Discarded, "discarded by its handler".into()),
             (outcome, Ok(())) => (outcome, String::new()),
-            (Outcome::Lost, Err(error)) if was_shut_down(&runner.queue, &error) => {
-                (Outcome::Interrupted, error.to_string())
+            (Outcome::Lost, Err(error)) => {
+                let provider = error.attempts().last().and_then(|attempt| attempt.node);
+                let record = provider.and_then(|id| node.mesh().record(&id));
+                if record.is_some_and(|record| record.status != NodeStatus::Serving) {
+                    return (Outcome::Interrupted, error.to_string());
+                }
+                let limit = deadline.min(Instant::now() + MAX_ORPHAN_TIME);
+                runner
+                    .release
+                    .run_until_cancelled(timeout_at(limit, until_gone(node, provider)))
+                    .await;
+                (Outcome::Lost, error.to_string())
             }
             (outcome, Err(error)) => (outcome, error.to_string()),
         }
     }
 }
 
-/// Whether the call was lost because its provider was shutting down, rather than crashing.
-fn was_shut_down(queue: &Queue, error: &CallError<String>) -> bool {
-    let (view, provider) = (queue.node.mesh().view(), error.attempts().last().and_then(|it| it.node));
-    let record = provider.and_then(|id| view.node(&id)?.record.as_ref());
-    record.is_some_and(|record| record.status != NodeStatus::Serving)
+/// A provider that only this runner cannot reach does not declare the runner dead, so its handler
+/// runs on. The job therefore stays claimed while the provider is a member of the cluster.
+async fn until_gone(node: &Node, provider: Option<NodeId>) {
+    let mut changes = node.mesh().watch_view();
+    while provider.is_some_and(|id| node.mesh().view().node(&id).is_some()) {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Counts from the start of the attempt, so that a time that passes during it is made up for.

@@ -90,7 +90,8 @@ impl Claimer {
         let runner = Arc::clone(&self.runner);
         let Runner { queue, scheduler, has_work, .. } = &*runner;
         let is_outdated = has_work.notified().now_or_never().is_some();
-        let cached = self.cached.take().filter(|it| !is_outdated && it.at.elapsed() < MAX_SURVEY_AGE);
+        let cached =
+            self.cached.take().filter(|it| !is_outdated && it.at.elapsed() < MAX_SURVEY_AGE);
         let mut cached = match cached {
             Some(cached) => cached,
             None => {
@@ -106,7 +107,9 @@ impl Claimer {
             }
             let waits = [plan.retry_in, cached.survey.is_partial.then_some(CONTENDED_DELAY)];
             self.cached = Some(cached);
-            return Ok(Some(waits.into_iter().flatten().fold(queue.settings.poll_interval, Ord::min)));
+            return Ok(Some(
+                waits.into_iter().flatten().fold(queue.settings.poll_interval, Ord::min),
+            ));
         }
 
         let counts = self.claim(&plan.quotas).await?;
@@ -155,7 +158,8 @@ impl Claimer {
         drop(scheduler);
         for attempt in attempts {
             let (runner, ended) = (Arc::clone(&self.runner), self.ended.clone());
-            self.attempts.spawn(async move { drop(ended.send(attempt.run(&runner).await)) }.boxed());
+            self.attempts
+                .spawn(async move { drop(ended.send(attempt.run(&runner).await)) }.boxed());
         }
         Ok(counts)
     }

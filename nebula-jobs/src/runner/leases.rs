@@ -81,7 +81,13 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub(super) fn add(&self, id: JobId, token: Token, length: Duration, asked: Instant) -> Arc<Lease> {
+    pub(super) fn add(
+        &self,
+        id: JobId,
+        token: Token,
+        length: Duration,
+        asked: Instant,
+    ) -> Arc<Lease> {
         let (since, changed) = (Mutex::new(Some(asked)), Notify::new());
         let lease = Arc::new(Lease { id, token, length, since, changed });
         self.held.lock().insert(token, Arc::clone(&lease));

@@ -104,7 +104,11 @@ impl Outcome {
             (_, Executed::No, _) => Self::Refused,
             // Providers omit the value since 0.1.1, so the reply of a `Result` was its error.
             (.., Some(CallOutcome::ReplyTooLarge | CallOutcome::ReplyUnwritable(_))) => {
-                if is_fallible { Self::Failed } else { Self::Done }
+                if is_fallible {
+                    Self::Failed
+                } else {
+                    Self::Done
+                }
             }
             (.., Some(CallOutcome::Stopped)) => Self::Released,
             (CallError::Deadline(_), ..) => Self::TimedOut,
@@ -242,7 +246,8 @@ mod tests {
     }
 
     fn pause(outcome: Outcome, attempts: u32, refused_for: u32) -> Option<u64> {
-        let verdict = history(attempts, refused_for).judge(outcome, false, &Settings::default(), 0.0);
+        let verdict =
+            history(attempts, refused_for).judge(outcome, false, &Settings::default(), 0.0);
         verdict.backoff.map(|pause| pause.as_secs())
     }
 

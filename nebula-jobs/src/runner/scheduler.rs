@@ -158,7 +158,9 @@ impl Scheduler {
             let due_in = Duration::try_from_secs_f64(head.due_in.max(0.0)).unwrap_or(Duration::MAX);
             let delay = state.delayed_until.map(|until| until - now).unwrap_or_default();
             match delay.max(due_in.saturating_sub(age)) {
-                Duration::ZERO => due.push(((head.priority.index(), state.total(), state.last_turn), head)),
+                Duration::ZERO => {
+                    due.push(((head.priority.index(), state.total(), state.last_turn), head))
+                }
                 wait => plan.retry_within(wait),
             }
         }
@@ -182,6 +184,7 @@ impl Scheduler {
         let Settings { concurrency, method_limits, .. } = &self.settings;
         let state = &self.methods[&head.method];
         let is_exempt = method_limits.get(&*head.method).is_some_and(|limit| limit >= concurrency);
+        let is_exempt = is_exempt || cfg!(mutant = "one_method_takes_all_job_slots");
         let reserve = if is_exempt || *concurrency < 4 { 0 } else { concurrency.div_ceil(8) };
         let free = concurrency.saturating_sub(self.in_flight + plan.jobs(|_| true));
         let open = free.saturating_sub(reserve);
@@ -206,12 +209,14 @@ impl Scheduler {
     ) -> (usize, Option<usize>) {
         let (state, planned) = (&self.methods[method], plan.jobs(|quota| quota.method == *method));
         let own = state.total() + planned;
-        let left = |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
+        let left =
+            |limit: Option<usize>, used| limit.map_or(usize::MAX, |it| it.saturating_sub(used));
         let mut capacity = left(self.settings.method_limits.get(&**method).copied(), own);
         let cluster_limit = self.settings.cluster_limits.get(&**method).copied();
         capacity = capacity.min(left(cluster_limit, own));
         // Once its jobs are to fail, a method without a provider is no longer probed job by job.
-        let is_probed = state.absent.is_some() && state.absent_for(now) < self.settings.give_up_after;
+        let is_probed =
+            state.absent.is_some() && state.absent_for(now) < self.settings.give_up_after;
         if is_probed || state.limits.is_none() {
             capacity = capacity.min(left(Some(1), own));
         }
@@ -227,7 +232,8 @@ impl Scheduler {
         let all = siblings().map(MethodState::total).sum::<usize>() + all_planned;
         let nodes = providers.count(method).max(1);
         let total = |limit: Option<u32>| limit.map(|limit| (limit as usize).saturating_mul(nodes));
-        capacity = capacity.min(left(total(limits.method), own)).min(left(total(limits.service), all));
+        capacity =
+            capacity.min(left(total(limits.method), own)).min(left(total(limits.service), all));
         let Some(spare) = spare else {
             // All runners call the same providers, so they share their capacity.
             let limits = [cluster_limit, total(limits.method), total(limits.service)];
@@ -273,7 +279,12 @@ impl Scheduler {
     }
 
     /// Takes a slot for a claimed job. Also returns for how long its method has had no provider.
-    pub(super) fn occupy(&mut self, quota: &Quota, job: &ClaimedJob, now: Instant) -> (Slot, Duration) {
+    pub(super) fn occupy(
+        &mut self,
+        quota: &Quota,
+        job: &ClaimedJob,
+        now: Instant,
+    ) -> (Slot, Duration) {
         let (method, priority) = (Arc::clone(&quota.method), quota.priority);
         let state = self.methods.entry(Arc::clone(&method)).or_default();
         state.in_flight[priority.index()] += 1;
@@ -343,7 +354,8 @@ mod tests {
 
     /// Claims from an endless backlog of these methods until the plan is empty.
     fn fill(scheduler: &mut Scheduler, methods: &[usize]) -> Vec<Slot> {
-        let head = |n| Head { method: format!("S.m{n}").into(), priority: Priority::Low, due_in: 0.0 };
+        let head =
+            |n| Head { method: format!("S.m{n}").into(), priority: Priority::Low, due_in: 0.0 };
         let (heads, now) = (Vec::from_iter(methods.iter().map(head)), Instant::now());
         let zero = Duration::ZERO;
         let job = ClaimedJob {
@@ -352,7 +364,13 @@ mod tests {
             token: 0,
             call: Vec::new(),
             timeout: zero,
-            history: History { attempts: 1, max_attempts: 1, losses: 0, failures: 0, refused_for: zero },
+            history: History {
+                attempts: 1,
+                max_attempts: 1,
+                losses: 0,
+                failures: 0,
+                refused_for: zero,
+            },
             has_key: false,
             late: zero,
             claimed: SystemTime::UNIX_EPOCH,

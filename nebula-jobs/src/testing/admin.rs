@@ -57,11 +57,16 @@ impl Table {
     }
 
     pub(crate) fn show(&self, id: JobId) -> Result<Option<StoredJob>, JobsError> {
-        let show = |row: &Row| (row.summary(self.now()), row.job.call.clone(), row.log.clone().into());
+        let show =
+            |row: &Row| (row.summary(self.now()), row.job.call.clone(), row.log.clone().into());
         Ok(self.rows.get(&id).map(show))
     }
 
-    pub(crate) fn change(&mut self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
+    pub(crate) fn change(
+        &mut self,
+        change: Change,
+        ids: &[JobId],
+    ) -> Result<Vec<JobId>, JobsError> {
         let (now, mut ids) = (self.now(), BTreeSet::from_iter(ids.iter().copied()));
         ids.retain(|id| self.update(*id, |row| row.change(change, now)) == Some(true));
         if change == Change::Delete {

@@ -26,7 +26,10 @@ impl Table {
                 let (method, priority) = (Arc::clone(method), Priority::from_level(*level));
                 heads.push(Head { method, priority, due_in });
             }
-            next = self.ready.range((Arc::clone(method), level + 1, SystemTime::UNIX_EPOCH, 0)..).next();
+            next = self
+                .ready
+                .range((Arc::clone(method), level + 1, SystemTime::UNIX_EPOCH, 0)..)
+                .next();
         }
         Ok(Survey { heads, is_partial: false })
     }
@@ -110,7 +113,8 @@ impl Row {
             if alone > 0 && self.attempts < max_attempts {
                 self.due = now + exponential_backoff(first_backoff, alone);
             }
-            self.attempts = self.attempts.saturating_sub(u32::from(!isolation::uses_attempt(self.losses)));
+            self.attempts =
+                self.attempts.saturating_sub(u32::from(!isolation::uses_attempt(self.losses)));
         }
         let weight = if self.attempts >= max_attempts { 0 } else { isolation::weight(self.losses) };
         if self.due <= now && weight > spare {
@@ -170,6 +174,7 @@ impl Row {
     fn confirm_cancellation(&mut self, result: &AttemptResult, now: SystemTime) {
         self.revoked = None;
         self.shorten_lease(result.verdict.outcome, now);
-        self.due = self.lease.into_iter().chain(self.next_run.or(result.next_run)).fold(now, Ord::max);
+        self.due =
+            self.lease.into_iter().chain(self.next_run.or(result.next_run)).fold(now, Ord::max);
     }
 }

@@ -194,7 +194,9 @@ impl Table {
         let now = self.now();
         let stage = |job: &&NewJob| {
             let taken = unique_key(job).and_then(|key| self.unique_keys.get(&key)).filter(|key| {
-                key.transaction == transaction || key.until > now || self.rows.contains_key(&key.job)
+                key.transaction == transaction
+                    || key.until > now
+                    || self.rows.contains_key(&key.job)
             });
             if let Some(taken) = taken {
                 return Inserted { id: taken.job, is_new: false };

@@ -32,7 +32,10 @@ async fn runner_shares_the_one_connection_that_its_role_may_have_and_reports_it(
 #[ignore = "needs Postgres and PgBouncer"]
 async fn jobs_keep_their_order_behind_a_pooler_and_leave_no_session_state() {
     let server = Postgres::for_test();
-    server.sql("postgres", "alter database postgres set default_transaction_isolation = serializable");
+    server.sql(
+        "postgres",
+        "alter database postgres set default_transaction_isolation = serializable",
+    );
     let (_pooler, url) = server.pooler("postgres", 2);
     let site = TestQueue::at(url.clone(), |jobs| jobs).await;
     site.jobs.run().await.unwrap();
@@ -41,7 +44,8 @@ async fn jobs_keep_their_order_behind_a_pooler_and_leave_no_session_state() {
     jobs.await.unwrap().run().await.unwrap();
     let add = |n: usize| site.add(&n.to_string()).key((n % 4).to_string()).unique(n.to_string());
     site.jobs.add_all((0..60).map(add)).await.unwrap();
-    let mut db = sqlx::PgConnection::connect(&format!("{url}?statement-cache-capacity=0")).await.unwrap();
+    let mut db =
+        sqlx::PgConnection::connect(&format!("{url}?statement-cache-capacity=0")).await.unwrap();
     let mut transaction = db.begin().await.unwrap();
     site.jobs.add_all((60..80).map(add)).within(&mut transaction).await.unwrap();
     transaction.commit().await.unwrap();
@@ -115,8 +119,10 @@ async fn certificates_are_checked_as_the_sslmode_demands() {
         ("db.test", "sslrootcert=system", "certificate"),
         ("db.test", "sslmode=verify-full&sslrootcert=~/ca.key", "PEM"),
     ] {
-        let found = Jobs::connect(&site.node, url(host, options)).await.err().map(|it| it.to_string());
-        let is_expected = found.as_ref().map_or(error.is_empty(), |it| !error.is_empty() && it.contains(error));
+        let found =
+            Jobs::connect(&site.node, url(host, options)).await.err().map(|it| it.to_string());
+        let is_expected =
+            found.as_ref().map_or(error.is_empty(), |it| !error.is_empty() && it.contains(error));
         assert!(is_expected, "{host} {options}: {found:?}");
     }
 }
@@ -134,12 +140,16 @@ async fn new_connection_uses_the_current_password_of_the_callback_or_the_file() 
     let (secret, file) = (Arc::new(Mutex::new("")), server.home().join("passwords"));
     let rotate = |password| {
         server.sql("postgres", &format!("alter role rotating password '{password}'"));
-        server.sql("postgres", "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'rotating'");
+        server.sql(
+            "postgres",
+            "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'rotating'",
+        );
         std::fs::write(&file, format!("*:*:*:rotating:{password}\n")).unwrap();
         *secret.lock().unwrap() = password;
     };
     rotate("first");
-    let (url, own) = (server.url("postgres").replace("postgres@", "rotating@"), Arc::clone(&secret));
+    let (url, own) =
+        (server.url("postgres").replace("postgres@", "rotating@"), Arc::clone(&secret));
     let fetch = move || std::future::ready(Ok::<_, String>(own.lock().unwrap().to_string()));
     let by_callback = Jobs::connect(&site.node, &url).password(fetch).await.unwrap();
     let by_file = Jobs::connect(&site.node, format!("{url}?passfile={}", file.display()));
@@ -148,7 +158,8 @@ async fn new_connection_uses_the_current_password_of_the_callback_or_the_file() 
     for jobs in [by_callback, by_file] {
         eventually("a new connection", async || jobs.counts().await.ok()).await;
     }
-    let failed = Jobs::connect(&site.node, &url).password(|| async { Err("vault is sealed") }).await;
+    let failed =
+        Jobs::connect(&site.node, &url).password(|| async { Err("vault is sealed") }).await;
     assert!(matches!(&failed, Err(JobsError::Unreachable(why)) if why.contains("sealed")));
 }
 
@@ -165,7 +176,8 @@ async fn large_jobs_are_fetched_once_over_a_slow_link() {
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let (mut from_near, mut to_near) = near.into_split();
-            let (mut from_far, mut to_far) = UnixStream::connect(&socket).await.unwrap().into_split();
+            let (mut from_far, mut to_far) =
+                UnixStream::connect(&socket).await.unwrap().into_split();
             tokio::spawn(async move { tokio::io::copy(&mut from_near, &mut to_far).await });
             let (total, mut buffer) = (Arc::clone(&total), vec![0; 1 << 16]);
             tokio::spawn(async move {

@@ -188,9 +188,8 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
 
     let site = TestQueue::at(server.url("postgres"), |jobs| jobs).await;
     let connect = || Jobs::connect(&site.node, &url);
-    for refused in [connect().await, connect().tls(connector(None)).await] {
-        assert!(matches!(refused, Err(JobsError::Unreachable(_))), "{refused:?}");
-    }
+    let refused = connect().tls(connector(None)).await;
+    assert!(matches!(refused, Err(JobsError::Unreachable(_))), "{refused:?}");
     let certificate = std::fs::read(server.home().join("server.der")).unwrap();
     let jobs = connect().tls(connector(Some(certificate))).await.unwrap();
     jobs.run().await.unwrap();

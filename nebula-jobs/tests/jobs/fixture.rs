@@ -152,7 +152,8 @@ impl Backend {
     pub(crate) async fn queue_with(&self, options: fn(JobsBuilder) -> JobsBuilder) -> TestQueue {
         let (network, (worker, runs)) = (MemoryNetwork::new(1), Runs::new());
         let node = node_in(&network, 1).grace(TEST_TIMEOUT).serve(worker).start().await.unwrap();
-        let jobs = options(self.connect(&node).first_pause(Duration::from_millis(1))).await.unwrap();
+        let jobs =
+            options(self.connect(&node).first_pause(Duration::from_millis(1))).await.unwrap();
         let url = if let Self::Postgres(url) = self { url.clone() } else { String::new() };
         TestQueue { network, work: WorkClient::new(&node), node, url, jobs, runs }
     }

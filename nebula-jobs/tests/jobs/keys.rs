@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use nebula_jobs::admin::JobState;
 use nebula_jobs::Jobs;
+use nebula_jobs::admin::JobState;
 
 use crate::fixture::{HOUR, TestQueue, client, node_in, shared_server};
 

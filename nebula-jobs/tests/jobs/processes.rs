@@ -247,7 +247,8 @@ async fn only_the_job_that_crashes_its_process_fails() {
     let mut runner = Runner::start(home.path(), &site.url);
     let is_settled = async || {
         if runner.0.try_wait().unwrap().is_some() {
-            let expire = "update nebula_jobs set due = now(), lease = now() where token is not null";
+            let expire =
+                "update nebula_jobs set due = now(), lease = now() where token is not null";
             shared_server().sql("poison", expire);
             runner = Runner::start(home.path(), &site.url);
         }

@@ -129,7 +129,10 @@ async fn write_sample(path: &str) {
     jobs.add(send("first").header("tenant", "acme").on(sel!(@node-1))).key("k").await.unwrap();
     jobs.add(send("second")).key("k").priority(Priority::High).await.unwrap();
     jobs.every("report", 100 * 8760 * HOUR, send("recurring")).await.unwrap();
-    jobs.cron("leap", "0 8 29 2 *", "Europe/Berlin", send("cron")).at(std::time::UNIX_EPOCH + 200 * 8760 * HOUR).await.unwrap();
+    jobs.cron("leap", "0 8 29 2 *", "Europe/Berlin", send("cron"))
+        .at(std::time::UNIX_EPOCH + 200 * 8760 * HOUR)
+        .await
+        .unwrap();
     jobs.pause("Mail.weigh").await.unwrap();
     jobs.add(mail.weigh(1)).unique("parcel").await.unwrap();
     let dump = server.run("pg_dump", &["-d", &site.url, "--no-owner", "--inserts"]);
@@ -210,16 +213,23 @@ async fn runner_of_format_1_keeps_its_job_and_its_grants_through_the_migration()
          create role earlier; grant select, insert, update, delete on nebula_jobs to earlier",
     );
     let old = |sql: &str| server.sql("upgrade", &format!("set role earlier; {sql}"));
-    let take = || old("select nebula_jobs_give_turns(); select id from nebula_jobs_take(9, 0, 'old', 1000)");
+    let take = || {
+        old("select nebula_jobs_give_turns(); select id from nebula_jobs_take(9, 0, 'old', 1000)")
+    };
     assert_eq!(take(), "4");
 
     let node = crate::fixture::node_in(&macula::MemoryNetwork::new(1), 1).start().await.unwrap();
-    let ambiguous = nebula_jobs::Jobs::connect(&node, format!("{url}?options=-csearch_path%3Down,public"));
+    let ambiguous =
+        nebula_jobs::Jobs::connect(&node, format!("{url}?options=-csearch_path%3Down,public"));
     assert!(ambiguous.await.unwrap_err().to_string().contains("cannot choose a schema"));
     let site = TestQueue::at(url, |jobs| jobs).await;
-    assert_eq!(old("select nebula_jobs_end(false, '{4}', '{4}', '{}', '{}', '{}', '{}', '{}')"), "1");
+    assert_eq!(
+        old("select nebula_jobs_end(false, '{4}', '{4}', '{}', '{}', '{}', '{}', '{}')"),
+        "1"
+    );
 
-    let cron = site.jobs.cron("cron", "@yearly", "UTC", site.work.step("cron".into())).await.unwrap();
+    let cron =
+        site.jobs.cron("cron", "@yearly", "UTC", site.work.step("cron".into())).await.unwrap();
     site.jobs.change(Change::Repeat, &[cron]).await.unwrap();
     site.jobs.pause("Work.other").await.unwrap();
     site.jobs.add(site.work.other("paused".into())).await.unwrap();

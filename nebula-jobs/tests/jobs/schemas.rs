@@ -21,7 +21,7 @@ pub(crate) async fn assert_works(site: &TestQueue) {
 async fn queue_uses_the_first_or_the_named_schema_whatever_the_path_of_a_transaction() {
     let production = TestQueue::new("paths").await;
     let sql = |sql| shared_server().sql("paths", sql);
-    sql(r#"create schema staging; create schema "O'dd @ $1 ""name"""#);
+    sql(r#"create schema staging; create schema "O'dd @ $1 ""name""""#);
     let url = format!("{}?options=-csearch_path%3Dstaging,public", production.url);
     let staging = TestQueue::at(url, |jobs| jobs).await;
     let mut db = client(&production.url).await;
@@ -70,10 +70,14 @@ async fn second_role_needs_only_the_migration_script_and_its_grants() {
     assert!(refused.contains("nebula jobs migration"), "{refused}");
 
     let script = migration_sql();
-    let grants = String::from_iter(script.lines().filter_map(|line| line.strip_prefix("--   grant")).map(
-        |grant| format!("grant{}", grant.replace("public", "owner").replace(" app", " worker")),
-    ));
-    assert_eq!(sql(&format!("set role owner; {script} {script} {grants} show search_path")), "\"$user\", public");
+    let grants =
+        String::from_iter(script.lines().filter_map(|line| line.strip_prefix("--   grant")).map(
+            |grant| format!("grant{}", grant.replace("public", "owner").replace(" app", " worker")),
+        ));
+    assert_eq!(
+        sql(&format!("set role owner; {script} {script} {grants} show search_path")),
+        "\"$user\", public"
+    );
     assert_works(&TestQueue::at(url, |jobs| jobs).await).await;
 }
 
@@ -83,7 +87,9 @@ async fn rejected_result_delays_no_other_job_and_is_reported() {
     let site = TestQueue::new("rejected").await;
     let sql = |sql| shared_server().sql("rejected", sql);
     let pinned = site.add("pinned").await.unwrap();
-    sql("create table pin (job bigint references nebula_jobs); insert into pin select id from nebula_jobs");
+    sql(
+        "create table pin (job bigint references nebula_jobs); insert into pin select id from nebula_jobs",
+    );
     site.jobs.run().await.unwrap();
     site.runs.expect("pinned").await.succeed();
     let runner = nebula_jobs::admin::queues(&site.node)[0].client(&site.node).unwrap();

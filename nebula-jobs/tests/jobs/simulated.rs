@@ -63,28 +63,41 @@ async fn run_on(store: &MemoryStore, node: &TestNode) -> nebula_jobs::Jobs {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_job_keeps_its_lease_and_moves_within_seconds_of_a_crash() {
-    let (mut cluster, store, (worker, runs)) = (Cluster::new(1), MemoryStore::new(), Runs::new());
-    let server = cluster.node("server").serve(worker).start().await;
-    let first = cluster.node("first").start().await;
-    cluster.settle().await;
-    let jobs = run_on(&store, &first).await;
-    jobs.add(WorkClient::new(&first).other("a".into())).await.unwrap();
-    let run = runs.next().await;
-    run_on(&store, &server).await;
-    sleep(200 * SECOND).await;
-    assert!(!runs.has_next().await && !run.reply.is_closed());
+async fn long_job_keeps_its_lease_and_moves_without_overlap_when_its_runner_is_lost() {
+    type Fault = fn(&Cluster, &TestNode, &TestNode);
+    let faults: [(&str, u32, Fault); 3] = [
+        ("kill", 16, |cluster, runner, _| cluster.kill(runner)),
+        ("network stall", 30, |cluster, runner, _| cluster.pause(runner)),
+        ("partial partition", 60, |cluster, runner, server| {
+            cluster.partition(&[runner], &[server])
+        }),
+    ];
+    for (fault, seconds, inject) in faults {
+        let (mut cluster, store, (worker, runs)) =
+            (Cluster::new(1), MemoryStore::new(), Runs::new());
+        let server = cluster.node("server").serve(worker).start().await;
+        let (first, second) =
+            (cluster.node("first").start().await, cluster.node("second").start().await);
+        cluster.settle().await;
+        let jobs = run_on(&store, &first).await;
+        jobs.add(WorkClient::new(&first).other("a".into())).await.unwrap();
+        let run = runs.next().await;
+        run_on(&store, &second).await;
+        sleep(41 * SECOND).await;
+        assert!(!runs.has_next().await && !run.reply.is_closed());
 
-    cluster.kill(&first);
-    let again = timeout(16 * SECOND, runs.next()).await.unwrap();
-    assert!(run.reply.is_closed(), "the job runs concurrently with itself");
-    assert_eq!(again.job().attempt(), 2);
+        inject(&cluster, &first, &server);
+        let again = timeout(seconds * SECOND, runs.next()).await.expect(fault);
+        assert!(run.reply.is_closed(), "after a {fault}, the job runs concurrently with itself");
+        assert_eq!(again.job().attempt(), 2);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_provider_uses_an_attempt_and_one_that_shuts_down_does_not() {
     for (crashes, outcome, attempts) in [(true, "unknown", 1), (false, "released", 0)] {
-        let (mut cluster, store, (worker, runs)) = (Cluster::new(1), MemoryStore::new(), Runs::new());
+        let (mut cluster, store, (worker, runs)) =
+            (Cluster::new(1), MemoryStore::new(), Runs::new());
         let server = cluster.node("server").serve(worker).start().await;
         let runner = cluster.node("runner").start().await;
         cluster.settle().await;
@@ -155,13 +168,15 @@ async fn runners_share_the_capacity_of_a_remote_service_with_ordinary_calls() {
     let _server = cluster.node("server").serve(timer.clone()).start().await;
     let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
     cluster.settle().await;
-    let (jobs, _, timed) = (run_on(&store, &a).await, run_on(&store, &b).await, TimedClient::new(&a));
+    let (jobs, _, timed) =
+        (run_on(&store, &a).await, run_on(&store, &b).await, TimedClient::new(&a));
 
     // The first jobs wait 3 s behind these calls, which must not shorten their timeout of 5 s.
     let ordinary = || timed.queued("call".into(), 4 * SECOND);
     let add = async {
         sleep(SECOND).await;
-        let queued = (0..12).map(|_| jobs.add(timed.queued("queued".into(), 3 * SECOND)).attempts(1));
+        let queued =
+            (0..12).map(|_| jobs.add(timed.queued("queued".into(), 3 * SECOND)).attempts(1));
         jobs.add_all(queued).await.unwrap();
     };
     let (first, second, ()) = tokio::join!(ordinary(), ordinary(), add);
@@ -173,7 +188,10 @@ async fn runners_share_the_capacity_of_a_remote_service_with_ordinary_calls() {
     jobs.add_all(strict).await.unwrap();
     store.until_idle().await;
     assert!(began.elapsed() < 7 * SECOND, "5 s of work took {:?}", began.elapsed());
-    assert_eq!((timer.starts("queued"), timer.starts("strict"), store.enqueued().len()), (12, 100, 0));
+    assert_eq!(
+        (timer.starts("queued"), timer.starts("strict"), store.enqueued().len()),
+        (12, 100, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]

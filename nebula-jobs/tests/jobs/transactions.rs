@@ -94,7 +94,8 @@ async fn unique_key_of_an_open_transaction_delays_only_its_duplicates() {
         let first = site.add("first").unique(key).within(&transaction).await.unwrap();
         let finish = async {
             site.add("unrelated").await.unwrap();
-            if commits { transaction.commit().await } else { transaction.rollback().await }.unwrap();
+            if commits { transaction.commit().await } else { transaction.rollback().await }
+                .unwrap();
         };
         let (second, ()) = tokio::join!(biased; site.add("second").unique(key), finish);
         assert_eq!(second.unwrap() == first, commits);

@@ -42,7 +42,8 @@ async fn bulk_insert_stores_all_jobs_in_order_or_none(store: Backend) {
 
     let ids = site.jobs.add_all((0..20).map(|n| site.add(&n.to_string()).key("k"))).await.unwrap();
     let unique = ["x", "y", "x"].map(|name| site.add(name).key("k").unique(name));
-    let unique = site.jobs.add_all(unique.into_iter().chain([site.add("z").key("k")])).await.unwrap();
+    let unique =
+        site.jobs.add_all(unique.into_iter().chain([site.add("z").key("k")])).await.unwrap();
     assert_eq!(unique[0], unique[2]);
     site.jobs.run().await.unwrap();
     for id in ids.into_iter().chain([unique[0], unique[1], unique[3]]) {

@@ -8,9 +8,7 @@ use nebula_jobs::admin::{self, Change, JobFilter, JobState};
 use nebula_jobs::testing::MemoryStore;
 use nebula_jobs::{JobsError, Priority};
 
-use crate::fixture::{
-    Backend, HOUR, WorkClient, eventually, node_in, outcomes,
-};
+use crate::fixture::{Backend, HOUR, WorkClient, eventually, node_in, outcomes};
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 

@@ -75,7 +75,8 @@ async fn shutdown_releases_an_unfinished_job_without_using_an_attempt(store: Bac
 async fn cancelled_job_stops_running_and_can_be_retried(store: Backend) {
     let site = store.queue().await;
     site.jobs.run().await.unwrap();
-    let (running, waiting) = (site.add("a").await.unwrap(), site.add("b").after(HOUR).await.unwrap());
+    let (running, waiting) =
+        (site.add("a").await.unwrap(), site.add("b").after(HOUR).await.unwrap());
     let run = site.runs.expect("a").await;
     let recurring = site.jobs.every("r", HOUR, site.work.step("r".into())).await.unwrap();
     let recurring_run = site.runs.expect("r").await;

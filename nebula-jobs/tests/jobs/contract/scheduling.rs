@@ -107,7 +107,10 @@ async fn paused_method_keeps_its_jobs_until_it_is_resumed(store: Backend) {
     let site = store.queue().await;
     site.jobs.run().await.unwrap();
     assert!(site.jobs.pause("step").await.is_err());
-    assert_eq!([site.jobs.pause("Work.step").await, site.jobs.pause("Work.step").await], [Ok(true), Ok(false)]);
+    assert_eq!(
+        [site.jobs.pause("Work.step").await, site.jobs.pause("Work.step").await],
+        [Ok(true), Ok(false)]
+    );
     site.add("a").await.unwrap();
     site.pass_marker().await;
     let counts = site.jobs.counts().await.unwrap();
