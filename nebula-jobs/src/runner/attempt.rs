@@ -10,8 +10,8 @@ use futures_util::FutureExt as _;
 use macula::directory::NodeStatus;
 use nebula::call::StoredCall;
 use nebula::codec::{self, Format};
-use nebula::{Node, NodeId};
-use tokio::time::{Instant, timeout_at};
+use nebula::{CallError, Node};
+use tokio::time::Instant;
 
 use super::Runner;
 use super::ends::Ended;
@@ -26,8 +26,6 @@ use crate::store::{AttemptResult, ClaimedJob};
 
 /// Replaces a schedule that this runner cannot evaluate, such as one with a newer time zone.
 const UNKNOWN_SCHEDULE_DELAY: Duration = Duration::from_secs(3600);
-/// How long a handler can outlive the connection to its runner: the mesh's default `idle_timeout`.
-const MAX_ORPHAN_TIME: Duration = Duration::from_secs(30);
 
 /// A job that this runner has claimed.
 pub(super) struct Attempt {
@@ -117,9 +115,7 @@ impl Attempt {
 
         let value = format!("{id} {} {}", history.attempts, history.max_attempts);
         let headers = [(JOB_HEADER, value.as_str())];
-        let timeout = call.timeout_on(node);
-        let deadline = Instant::now() + timeout;
-        let mut made = pin!(call.make_with_headers(node, timeout, &headers));
+        let mut made = pin!(call.make_with_headers(node, call.timeout_on(node), &headers));
         // Many calls finish in their first poll, and need no timer.
         let first = std::future::poll_fn(|task| Poll::Ready(made.as_mut().poll(task))).await;
         let (result, reply_headers) = match first {
@@ -140,33 +136,19 @@ impl Attempt {
             (Outcome::Done, _) => (Outcome::Done, String::new()),
             (Outcome::Discarded, Ok(())) => (Outcome::Discarded, "discarded by its handler".into()),
             (outcome, Ok(())) => (outcome, String::new()),
-            (Outcome::Lost, Err(error)) => {
-                let provider = error.attempts().last().and_then(|attempt| attempt.node);
-                let record = provider.and_then(|id| node.mesh().record(&id));
-                if record.is_some_and(|record| record.status != NodeStatus::Serving) {
-                    return (Outcome::Interrupted, error.to_string());
-                }
-                let limit = deadline.min(Instant::now() + MAX_ORPHAN_TIME);
-                runner
-                    .release
-                    .run_until_cancelled(timeout_at(limit, until_gone(node, provider)))
-                    .await;
-                (Outcome::Lost, error.to_string())
+            (Outcome::Lost, Err(error)) if was_shut_down(node, &error) => {
+                (Outcome::Interrupted, error.to_string())
             }
             (outcome, Err(error)) => (outcome, error.to_string()),
         }
     }
 }
 
-/// A provider that only this runner cannot reach does not declare the runner dead, so its handler
-/// runs on. The job therefore stays claimed while the provider is a member of the cluster.
-async fn until_gone(node: &Node, provider: Option<NodeId>) {
-    let mut changes = node.mesh().watch_view();
-    while provider.is_some_and(|id| node.mesh().view().node(&id).is_some()) {
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
+/// Whether the call was lost because its provider was shutting down, rather than crashing.
+fn was_shut_down(node: &Node, error: &CallError<String>) -> bool {
+    let provider = error.attempts().last().and_then(|attempt| attempt.node);
+    let record = provider.and_then(|id| node.mesh().record(&id));
+    record.is_some_and(|record| record.status != NodeStatus::Serving)
 }
 
 /// Counts from the start of the attempt, so that a time that passes during it is made up for.

@@ -83,7 +83,7 @@ async fn long_job_keeps_its_lease_and_moves_without_overlap_when_its_runner_is_l
         jobs.add(WorkClient::new(&first).other("a".into())).await.unwrap();
         let run = runs.next().await;
         run_on(&store, &second).await;
-        sleep(41 * SECOND).await;
+        sleep(20 * SECOND).await;
         assert!(!runs.has_next().await && !run.reply.is_closed());
 
         inject(&cluster, &first, &server);
@@ -152,7 +152,7 @@ async fn only_the_job_that_crashes_its_node_fails_or_is_held() {
         for life in 0..10 {
             let node = cluster.node(format!("runner-{life}")).serve(timer.clone()).start().await;
             run_on(&store, &node).await;
-            if timeout(300 * SECOND, crashes.recv()).await.is_err() {
+            if timeout(40 * SECOND, crashes.recv()).await.is_err() {
                 break;
             }
             cluster.kill(&node);

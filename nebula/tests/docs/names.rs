@@ -153,13 +153,16 @@ fn guide_has_the_names_of_the_metrics() {
 fn pages_and_alerts_name_only_metrics_that_exist() {
     let (metrics, crates) =
         (metrics(), ["nebula_federation", "nebula_gateway", "nebula_jobs", "nebula_voter"]);
+    let tables = ["nebula_jobs_format", "nebula_jobs_paused", "nebula_jobs_unique"];
     for file in [files("docs/guide", ".md"), files("deploy", ".yaml")].concat() {
         let text = read(&file);
         for name in words(&text).filter(|word| word.starts_with("nebula_")) {
             let of_histogram = ["_bucket", "_count", "_sum"].map(|end| name.strip_suffix(end));
             let mut names = of_histogram.into_iter().flatten().chain([name]);
             assert!(
-                names.any(|it| metrics.contains(it)) || crates.contains(&name),
+                names.any(|it| metrics.contains(it))
+                    || crates.contains(&name)
+                    || tables.contains(&name),
                 "{file}: {name}"
             );
         }
