@@ -79,15 +79,28 @@ async fn long_job_keeps_its_lease_and_moves_without_overlap_when_its_runner_is_l
         let (first, second) =
             (cluster.node("first").start().await, cluster.node("second").start().await);
         cluster.settle().await;
-        let jobs = run_on(&store, &first).await;
-        jobs.add(WorkClient::new(&first).other("a".into())).await.unwrap();
+        let jobs = store.connect(&first).await.unwrap();
+        let runner = jobs.run().await.unwrap();
+        let id = jobs.add(WorkClient::new(&first).other("a".into())).await.unwrap();
         let run = runs.next().await;
         run_on(&store, &second).await;
         sleep(20 * SECOND).await;
         assert!(!runs.has_next().await && !run.reply.is_closed());
 
         inject(&cluster, &first, &server);
-        let again = timeout(seconds * SECOND, runs.next()).await.expect(fault);
+        // The first runner could win the retry, and would then not reach the server.
+        let stop_after_result = async {
+            while store.enqueued()[0].job.error.is_none() {
+                sleep(SECOND).await;
+            }
+            let _ = runner.stop().await;
+            std::future::pending().await
+        };
+        let again = tokio::select! {
+            again = timeout(seconds * SECOND, runs.next()) => again,
+            never = stop_after_result => never,
+        };
+        let Ok(again) = again else { panic!("{fault}: {:?}", jobs.show(id).await) };
         assert!(run.reply.is_closed(), "after a {fault}, the job runs concurrently with itself");
         assert_eq!(again.job().attempt(), 2);
     }
