@@ -123,6 +123,9 @@ incident_kinds! {
     Stalled = "stalled",
     /// The loader of this keyed service has failed or timed out.
     ActivationFailed = "activation_failed",
+    /// Calls with the named node stay on QUIC, which is slower, because a
+    /// [TCP link](crate::MeshBuilder::tcp_links) cannot be opened.
+    NoTcpLink = "no_tcp_link",
 }
 
 impl IncidentKind {
@@ -133,7 +136,8 @@ impl IncidentKind {
 
     /// Whether this kind indicates a problem with the recording node or its environment.
     pub const fn is_warning(self) -> bool {
-        !self.is_about_members() && !matches!(self, Self::Moved | Self::Drained | Self::Resumed)
+        !self.is_about_members()
+            && !matches!(self, Self::Moved | Self::Drained | Self::Resumed | Self::NoTcpLink)
     }
 }
 

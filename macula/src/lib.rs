@@ -7,7 +7,8 @@
 //! its error says whether the method ran.
 //!
 //! **Goals**: a cluster that assembles itself from one seed address, or from none on a single
-//! machine; every byte encrypted and authenticated; bounded memory whatever a peer sends.
+//! machine; every byte that leaves the machine encrypted, every peer authenticated;
+//! bounded memory whatever a peer sends.
 //! **Non-goals**: strongly consistent membership, exactly-once calls, a broker that stores
 //! messages.
 //!
@@ -59,4 +60,4 @@ pub use reports::{Traffic, TrafficCount};
 /// The former name of [`TrafficCount`].
 #[deprecated(note = "use `TrafficCount` instead")]
 pub type Sent = TrafficCount;
-pub use transport::{Faults, MemoryNetwork, NatMapping};
+pub use transport::{Faults, MemoryNetwork, NatMapping, Transport};

@@ -82,6 +82,10 @@ pub(crate) const LANE_FRAME: usize = 128 << 10;
 /// Maximum bytes of a frame beyond its body, for headers and a few fields.
 pub(crate) const FRAME_OVERHEAD: usize = 20 << 10;
 const _: () = assert!(LANE_BODY + FRAME_OVERHEAD <= LANE_FRAME);
+/// Maximum bytes of a body or of items in one fragment on a lane: 96 KiB.
+pub(crate) const FRAGMENT: usize = LANE_BODY;
+/// Maximum number of large messages per direction whose fragments are interleaved on a lane: 16.
+pub(crate) const BODY_SLOTS: u8 = 16;
 /// Maximum size of a digest or member table: 4 MiB, enough for 16 384 nodes.
 pub(crate) const DIRECTORY_BODY: usize = 4 << 20;
 /// Backpressure threshold: callers wait while the lane has more unsent bytes than this, excluding

@@ -9,6 +9,7 @@ pub(crate) mod fact_broadcast;
 mod hidden;
 mod hole_punching;
 mod join;
+mod links;
 mod missed_failures;
 mod nat_traversal;
 mod over_tcp;
@@ -65,6 +66,7 @@ use crate::rpc::channel::Channel;
 use crate::rpc::server::RpcServer;
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::endpoint::Endpoint;
+use crate::transport::socket::handshake::SocketConfig;
 use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
@@ -88,6 +90,9 @@ pub(crate) struct MeshInner {
     /// None if the I/O runs on the caller's runtime.
     pub(crate) io: Option<IoThread>,
     pub(crate) endpoint: Endpoint,
+    sockets: SocketConfig,
+    /// Locked during an offer of a socket, because all offers listen on the same TCP port.
+    socket_port: tokio::sync::Mutex<()>,
     /// The node listens on the wildcard address, and did not know at startup which of its addresses
     /// peers can reach.
     is_addr_guess: AtomicBool,

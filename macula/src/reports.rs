@@ -74,6 +74,10 @@ pub struct Traffic {
     /// Packets that the relay dropped, because the sender was unknown or exceeded its rate limit,
     /// the destination was not connected, or the OS send buffer was full.
     pub not_relayed: u64,
+    /// The number of TCP and Unix links that were opened.
+    pub links: u64,
+    /// The number of links that failed or stalled, so that their calls continued on QUIC.
+    pub link_failures: u64,
 }
 
 /// Counts the messages of one kind.
@@ -102,6 +106,8 @@ pub(crate) struct ControlTrafficCounters {
     pub(crate) facts: TrafficCounter,
     pub(crate) dials: AtomicU64,
     pub(crate) unused: AtomicU64,
+    pub(crate) links: AtomicU64,
+    pub(crate) link_failures: AtomicU64,
 }
 
 impl ControlTrafficCounters {
@@ -114,6 +120,8 @@ impl ControlTrafficCounters {
             unused: self.unused.load(Relaxed),
             relayed: TrafficCount::default(),
             not_relayed: 0,
+            links: self.links.load(Relaxed),
+            link_failures: self.link_failures.load(Relaxed),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! TLS 1.3 for QUIC, with mutual authentication of node ids.
+//! TLS 1.3 for QUIC and TCP links, with mutual authentication of node ids.
 //!
 //! Both sides present their Ed25519 key as an RFC 7250 raw public key. There are no certificates,
 //! host names or CAs. A client pins one node id, or accepts any node when it dials a seed by
@@ -34,6 +34,8 @@ use super::{NodeId, SecretKey};
 const ALPN: &[u8] = b"macula/1";
 /// The ALPN protocol between a member and a hidden node. Nodes of 0.1.0-alpha do not support it.
 const HIDDEN_ALPN: &[u8] = b"macula-hidden/1";
+/// The ALPN protocol of a TCP link.
+const LINK_ALPN: &[u8] = b"macula-link/1";
 /// The domain suffix of every server name, and the wildcard label that matches any node.
 const DOMAIN: &str = "macula";
 const ANY: &str = "any";
@@ -70,22 +72,40 @@ impl TlsIdentity {
 
     /// Returns the configuration for incoming connections, which requires client authentication.
     pub(crate) fn server(&self) -> Result<QuicServerConfig, TlsError> {
+        Ok(self.server_for(&[ALPN, HIDDEN_ALPN])?.try_into()?)
+    }
+
+    /// Like [`server`](Self::server), for a TCP link.
+    pub(crate) fn link_server(&self) -> Result<rustls::ServerConfig, rustls::Error> {
+        self.server_for(&[LINK_ALPN])
+    }
+
+    fn server_for(&self, protocols: &[&[u8]]) -> Result<rustls::ServerConfig, rustls::Error> {
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKeyVerifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(
                 self.certified.clone(),
             )));
-        config.alpn_protocols = vec![ALPN.to_vec(), HIDDEN_ALPN.to_vec()];
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.max_early_data_size = 0;
-        Ok(config.try_into()?)
+        Ok(config)
     }
 
     /// Returns the configuration for outgoing connections, which must use a name from
     /// [`server_name`].
     pub(crate) fn client(&self) -> Result<QuicClientConfig, TlsError> {
+        Ok(self.client_for(if self.is_hidden { HIDDEN_ALPN } else { ALPN })?.try_into()?)
+    }
+
+    /// Like [`client`](Self::client), for a TCP link.
+    pub(crate) fn link_client(&self) -> Result<rustls::ClientConfig, rustls::Error> {
+        self.client_for(LINK_ALPN)
+    }
+
+    fn client_for(&self, protocol: &[u8]) -> Result<rustls::ClientConfig, rustls::Error> {
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -93,11 +113,11 @@ impl TlsIdentity {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
                 self.certified.clone(),
             )));
-        config.alpn_protocols = vec![if self.is_hidden { HIDDEN_ALPN } else { ALPN }.to_vec()];
+        config.alpn_protocols = vec![protocol.to_vec()];
         config.enable_sni = false;
         config.enable_early_data = false;
         config.resumption = Resumption::disabled();
-        Ok(config.try_into()?)
+        Ok(config)
     }
 }
 
@@ -133,7 +153,12 @@ pub(crate) fn has_hidden_node(connection: &quinn::Connection) -> bool {
 /// key.
 pub(crate) fn peer_id(connection: &quinn::Connection) -> Option<NodeId> {
     let keys = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    match keys.as_slice() {
+    presented_id(&keys)
+}
+
+/// Returns the id in the raw public key that a peer has presented.
+pub(crate) fn presented_id(keys: &[CertificateDer<'_>]) -> Option<NodeId> {
+    match keys {
         [key] => public_key(key),
         _ => None,
     }

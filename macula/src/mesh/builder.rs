@@ -39,6 +39,8 @@ pub struct MeshBuilder {
     pub(crate) reach: Option<Reach>,
     pub(crate) relay: Option<RelayLimits>,
     pub(crate) relay_tcp: Option<SocketAddr>,
+    pub(crate) tcp_links: bool,
+    pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
     #[cfg(feature = "lan")]
     pub(crate) lan: bool,
@@ -81,6 +83,8 @@ impl MeshBuilder {
             reach: None,
             relay: None,
             relay_tcp: None,
+            tcp_links: true,
+            unix_links: true,
             hidden: false,
             #[cfg(feature = "lan")]
             lan: false,
@@ -273,6 +277,32 @@ impl MeshBuilder {
     pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
         self.relay.get_or_insert_default();
         self.relay_tcp = Some(addr);
+        self
+    }
+
+    /// Sets whether calls with a busy, nearby peer may move from QUIC to TLS over TCP, which takes
+    /// less CPU time. The default is true.
+    ///
+    /// A link opens at 100 calls or 256 KiB within a second, on a direct path with a round trip of
+    /// at most 5 ms, and closes when it is idle. It uses the number of the node's UDP port. If that
+    /// TCP port is taken or blocked, or if the link breaks, calls continue on QUIC: none fails,
+    /// runs twice or changes its order.
+    ///
+    /// ```
+    /// let quic_only = macula::Mesh::builder("api").tcp_links(false).unix_links(false);
+    /// ```
+    pub fn tcp_links(mut self, on: bool) -> Self {
+        self.tcp_links = on;
+        self
+    }
+
+    /// Sets whether calls with a busy peer on the same Linux machine may move to a Unix socket,
+    /// like those on a [TCP link](Self::tcp_links). The default is true.
+    ///
+    /// **A Unix link is not encrypted.** It connects only processes of the same user, after both
+    /// have proved that they are the ends of the authenticated QUIC connection.
+    pub fn unix_links(mut self, on: bool) -> Self {
+        self.unix_links = on;
         self
     }
 

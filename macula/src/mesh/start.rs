@@ -40,6 +40,7 @@ use crate::sync::Mutex;
 use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::socket::handshake::SocketConfig;
 use crate::transport::tunnel::TunnelListener;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;
@@ -163,6 +164,14 @@ pub(crate) fn start(
             limits: builder.limits,
             io,
             endpoint,
+            sockets: SocketConfig {
+                identity: tls,
+                bound,
+                memory: builder.memory,
+                allows_tcp: builder.tcp_links,
+                allows_unix: builder.unix_links,
+            },
+            socket_port: tokio::sync::Mutex::default(),
             is_addr_guess: AtomicBool::new(is_addr_guess),
             settling_addr: tokio::sync::Mutex::default(),
             reach,

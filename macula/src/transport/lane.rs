@@ -1,12 +1,19 @@
+mod bulk;
+
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
+use quinn::{SendStream, WriteError};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::bulk::BulkQueue;
+pub(super) use self::bulk::Taken;
 use crate::limits;
-use crate::sync::Mutex;
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::{Message, put_frame};
 
 /// How long a closed lane waits for the peer to acknowledge the last bytes.
@@ -16,6 +23,10 @@ const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500)
 const MIN_CAPACITY: usize = 512;
 /// The capacity that an active lane retains, as a multiple of its longest batch.
 const CAPACITY_FACTOR: usize = 4;
+/// The length in bytes from which the body of a call is queued by reference instead of copied.
+const MIN_SHARED_BODY: usize = 16 << 10;
+/// A batch of fewer bytes is worth delaying for more messages, and is copied out of the buffer.
+const SHORT_BATCH: usize = 16 << 10;
 
 /// The sending half of a lane, the shared stream for a connection's small messages. Callers append
 /// to a buffer, and one task writes the buffer in batches.
@@ -33,7 +44,13 @@ pub(crate) struct LaneSender {
 
 #[derive(Debug, Default)]
 struct LaneBuffer {
+    /// The queued bytes that precede `bytes`, and their number.
+    chunks: VecDeque<Bytes>,
+    chunk_bytes: usize,
     bytes: Vec<u8>,
+    bulk: Option<Box<BulkQueue>>,
+    /// The writer must stop writing to QUIC, because a socket may be ready.
+    is_interrupted: bool,
     /// The allocation for the next batch, while no batch is being written.
     spare: Vec<u8>,
     /// The longest batch since the last [`trim`](LaneSender::trim), in bytes.
@@ -41,6 +58,46 @@ struct LaneBuffer {
     closed: bool,
     /// Wakes the writer task if it is waiting for data.
     writer: Option<Waker>,
+}
+
+impl LaneBuffer {
+    /// The number of queued bytes, excluding bulk data.
+    fn len(&self) -> usize {
+        self.chunk_bytes + self.bytes.len()
+    }
+
+    /// Whether there is more to write than `bytes`.
+    fn has_chunks(&self) -> bool {
+        self.chunk_bytes > 0 || self.bulk.as_ref().is_some_and(|bulk| !bulk.is_empty())
+    }
+
+    /// Moves `bytes` to the end of `chunks`.
+    fn close_chunk(&mut self) {
+        let length = self.bytes.len();
+        self.longest = self.longest.max(length);
+        self.chunk_bytes += length;
+        if length >= SHORT_BATCH {
+            let bytes = std::mem::replace(&mut self.bytes, Vec::with_capacity(length));
+            self.chunks.push_back(bytes.into());
+        } else if length > 0 {
+            self.chunks.push_back(Bytes::copy_from_slice(&self.bytes));
+            self.bytes.clear();
+        }
+    }
+
+    fn wait(&mut self, cx: &Context<'_>) {
+        match &mut self.writer {
+            Some(writer) => writer.clone_from(cx.waker()),
+            none => *none = Some(cx.waker().clone()),
+        }
+    }
+}
+
+/// Why a lane's writer has stopped writing to QUIC.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum LaneStop {
+    Closed,
+    Interrupted,
 }
 
 /// The lane is closed, because the connection closed or the peer stopped reading.
@@ -61,8 +118,16 @@ impl LaneSender {
             return Err(LaneClosed);
         }
         let before = buffer.bytes.len();
-        put_frame(&mut buffer.bytes, |out| message.encode(out));
-        if buffer.bytes.len() > limits::LANE_CAPACITY {
+        let mut body = None;
+        if matches!(message, Message::Request { body, .. } | Message::Reply { body, .. } if body.len() >= MIN_SHARED_BODY)
+        {
+            let (head, shared) = message.clone().split_frame();
+            buffer.bytes.extend_from_slice(&head);
+            body = Some(shared);
+        } else {
+            put_frame(&mut buffer.bytes, |out| message.encode(out));
+        }
+        if buffer.len() + body.as_ref().map_or(0, Bytes::len) > limits::LANE_CAPACITY {
             // A rejected message is not sent.
             buffer.bytes.truncate(before);
             drop(buffer);
@@ -70,15 +135,44 @@ impl LaneSender {
             self.overflowed.cancel();
             return Err(LaneClosed);
         }
-        if buffer.bytes.len() >= limits::LANE_HIGH_WATER {
+        if let Some(body) = body {
+            buffer.close_chunk();
+            buffer.chunk_bytes += body.len();
+            buffer.chunks.push_back(body);
+        }
+        if buffer.len() >= limits::LANE_HIGH_WATER {
             self.crowded.store(true, Ordering::Relaxed);
         }
-        let writer = buffer.writer.take();
-        drop(buffer);
-        if let Some(writer) = writer {
-            writer.wake();
-        }
+        wake_writer(buffer);
         Ok(())
+    }
+
+    /// Queues bulk data, which only peers with protocol version 4 accept.
+    pub(super) fn with_bulk<T>(
+        &self,
+        push: impl FnOnce(&mut BulkQueue) -> T,
+    ) -> Result<T, LaneClosed> {
+        let mut buffer = self.buffer.lock();
+        if buffer.closed {
+            return Err(LaneClosed);
+        }
+        let pushed = push(buffer.bulk.get_or_insert_default());
+        wake_writer(buffer);
+        Ok(pushed)
+    }
+
+    /// Makes [`drive`](Self::drive) return after its current batch.
+    pub(super) fn interrupt(&self) {
+        let mut buffer = self.buffer.lock();
+        buffer.is_interrupted = true;
+        wake_writer(buffer);
+    }
+
+    /// Closes the lane and drops its bulk data, because the writer has exited.
+    pub(super) fn discard(&self) {
+        self.close();
+        let bulk = self.buffer.lock().bulk.take();
+        drop(bulk);
     }
 
     /// Whether the lane overflowed because the peer stopped reading.
@@ -100,7 +194,7 @@ impl LaneSender {
                 if buffer.closed {
                     return Err(LaneClosed);
                 }
-                if buffer.bytes.len() < limits::LANE_HIGH_WATER {
+                if buffer.len() < limits::LANE_HIGH_WATER {
                     return Ok(());
                 }
             }
@@ -134,9 +228,10 @@ impl LaneSender {
         let mut buffer = self.buffer.lock();
         let buffer = &mut *buffer;
         let enough = (CAPACITY_FACTOR * std::mem::take(&mut buffer.longest)).max(MIN_CAPACITY);
-        if !buffer.bytes.is_empty() {
+        if !buffer.bytes.is_empty() || buffer.has_chunks() {
             return;
         }
+        (buffer.chunks, buffer.bulk) = (VecDeque::new(), None);
         for room in [&mut buffer.bytes, &mut buffer.spare] {
             if room.capacity() > enough {
                 *room = Vec::new();
@@ -144,13 +239,13 @@ impl LaneSender {
         }
     }
 
-    /// Writes appended messages until the lane or the stream is closed. The `more` callback returns
-    /// whether other tasks are about to append.
-    pub(crate) async fn drive(
+    /// Writes appended messages to QUIC until the lane is closed or interrupted. The `more` callback
+    /// returns whether other tasks are about to append.
+    pub(super) async fn drive(
         &self,
-        mut stream: quinn::SendStream,
+        stream: &mut SendStream,
         more: impl Fn() -> bool,
-    ) -> Result<(), quinn::WriteError> {
+    ) -> Result<LaneStop, WriteError> {
         let mut batch = Vec::new();
         while poll_fn(|cx| self.poll_filled(&mut batch, cx)).await {
             if more() {
@@ -159,22 +254,46 @@ impl LaneSender {
                 // batch.
                 tokio::task::yield_now().await;
             }
-            self.take(&mut batch);
-            tokio::select! {
-                biased;
-                written = stream.write_all(&batch) => written?,
-                () = self.overflowed.cancelled() => return Ok(()),
+            if self.take(&mut batch) {
+                self.unless_overflowed(stream.write_all(&batch)).await?;
+                batch.clear();
+                continue;
             }
-            batch.clear();
+            if std::mem::take(&mut self.buffer.lock().is_interrupted) {
+                return Ok(LaneStop::Interrupted);
+            }
+            let mut chunks = VecDeque::new();
+            self.take_chunks(&mut chunks);
+            self.write_chunks(stream, &mut chunks).await?;
         }
-        finish(stream).await
+        finish(stream).await;
+        Ok(LaneStop::Closed)
     }
 
-    /// Resolves to `true` when there is data to write, and to `false` when the lane is empty and
-    /// closed. While pending, stores the allocation of `batch` for reuse.
+    pub(super) async fn write_chunks(
+        &self,
+        stream: &mut SendStream,
+        chunks: &mut VecDeque<Bytes>,
+    ) -> Result<(), WriteError> {
+        self.unless_overflowed(stream.write_all_chunks(chunks.make_contiguous())).await
+    }
+
+    async fn unless_overflowed(
+        &self,
+        write: impl Future<Output = Result<(), WriteError>>,
+    ) -> Result<(), WriteError> {
+        tokio::select! {
+            biased;
+            written = write => written,
+            () = self.overflowed.cancelled() => Err(WriteError::ClosedStream),
+        }
+    }
+
+    /// Resolves to `true` when there is data to write or an interrupt, and to `false` when the lane
+    /// is empty and closed. While pending, stores the allocation of `batch` for reuse.
     fn poll_filled(&self, batch: &mut Vec<u8>, cx: &Context<'_>) -> Poll<bool> {
         let mut buffer = self.buffer.lock();
-        if !buffer.bytes.is_empty() {
+        if !buffer.bytes.is_empty() || buffer.has_chunks() || buffer.is_interrupted {
             return Poll::Ready(true);
         }
         if batch.capacity() > 0 {
@@ -183,22 +302,62 @@ impl LaneSender {
         if buffer.closed {
             return Poll::Ready(false);
         }
-        match &mut buffer.writer {
-            Some(writer) => writer.clone_from(cx.waker()),
-            none => *none = Some(cx.waker().clone()),
-        }
+        buffer.wait(cx);
         Poll::Pending
     }
 
-    /// Moves the buffered bytes into the empty `batch`.
-    fn take(&self, batch: &mut Vec<u8>) {
+    /// Resolves when there is data to write. Fails as soon as the lane is closed.
+    pub(super) fn poll_open(&self, cx: &Context<'_>) -> Poll<Result<(), LaneClosed>> {
         let mut buffer = self.buffer.lock();
+        if buffer.closed {
+            return Poll::Ready(Err(LaneClosed));
+        }
+        if !buffer.bytes.is_empty() || buffer.has_chunks() {
+            return Poll::Ready(Ok(()));
+        }
+        buffer.wait(cx);
+        Poll::Pending
+    }
+
+    /// Whether the next batch is so short that more messages should join it.
+    pub(super) fn is_batch_short(&self) -> bool {
+        let buffer = self.buffer.lock();
+        buffer.bytes.len() < SHORT_BATCH && !buffer.has_chunks()
+    }
+
+    /// Moves the buffered bytes into the empty `batch`. Returns `false` instead if there are chunks
+    /// or an interrupt.
+    fn take(&self, batch: &mut Vec<u8>) -> bool {
+        let mut buffer = self.buffer.lock();
+        if buffer.has_chunks() || buffer.is_interrupted {
+            return false;
+        }
         if batch.capacity() == 0 {
             *batch = std::mem::take(&mut buffer.spare);
         }
         std::mem::swap(&mut buffer.bytes, batch);
         buffer.longest = buffer.longest.max(batch.len());
-        if batch.len() >= limits::LANE_HIGH_WATER && !buffer.closed {
+        self.on_taken(buffer, batch.len());
+        true
+    }
+
+    /// Appends all messages and some bulk data to `out`. Returns whether bulk data remains.
+    pub(super) fn take_chunks(&self, out: &mut VecDeque<Bytes>) -> bool {
+        let mut buffer = self.buffer.lock();
+        buffer.close_chunk();
+        out.append(&mut buffer.chunks);
+        let taken = std::mem::take(&mut buffer.chunk_bytes);
+        if let Some(bulk) = &mut buffer.bulk {
+            bulk.take(out);
+        }
+        let has_more = buffer.has_chunks();
+        self.on_taken(buffer, taken);
+        has_more
+    }
+
+    /// Releases the backpressure if a batch of `bytes` bytes had caused it.
+    fn on_taken(&self, buffer: MutexGuard<'_, LaneBuffer>, bytes: usize) {
+        if bytes >= limits::LANE_HIGH_WATER && !buffer.closed {
             self.crowded.store(false, Ordering::Relaxed);
             drop(buffer);
             self.emptied.notify_waiters();
@@ -206,14 +365,21 @@ impl LaneSender {
     }
 }
 
+fn wake_writer(mut buffer: MutexGuard<'_, LaneBuffer>) {
+    let writer = buffer.writer.take();
+    drop(buffer);
+    if let Some(writer) = writer {
+        writer.wake();
+    }
+}
+
 /// Finishes the stream and waits until the peer has received all of it, because closing the
 /// connection immediately would discard data in flight.
-async fn finish(mut stream: quinn::SendStream) -> Result<(), quinn::WriteError> {
+async fn finish(stream: &mut SendStream) {
     if stream.finish().is_ok() {
         // After the timeout, close anyway.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.stopped()).await;
     }
-    Ok(())
 }
 
 #[cfg(test)]

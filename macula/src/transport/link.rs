@@ -1,12 +1,16 @@
 //! A connection to an admitted peer.
 //!
 //! A link has one shared stream for small messages (the *lane*), a dedicated stream for each large
-//! message, and datagrams. A [`LinkHandler`] handles the messages.
+//! message, and datagrams. A [`LinkHandler`] handles the messages. While the lane is on a
+//! [socket](super::socket), it also carries the large messages, in fragments.
 
+mod fragments;
 mod lane_budget;
 mod liveness;
+mod migration;
 mod streams;
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -22,18 +26,22 @@ use tokio_util::task::TaskTracker;
 
 use self::lane_budget::LaneBudget;
 use self::liveness::PendingPings;
+pub(crate) use self::migration::Turns;
 use super::admission::AdmittedPeer;
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
 use super::relay::node_addr::NodeIdPrefix;
+use super::socket::SocketSlot;
+use super::socket::policy::MAX_ROUND_TRIP;
 use super::tunnel::is_tunnel;
 use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
 use crate::wire::{
-    FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION, WireError,
+    FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION,
+    WireError,
 };
 
 /// The TLS exporter label from which both ends derive the link's token.
@@ -43,11 +51,6 @@ const LANE_PRIORITY: i32 = 1;
 /// The number of digests, tables and record batches that a peer may request concurrently: twice the
 /// number needed to pull a maximum-size directory.
 const MAX_TRANSFERS: usize = 32;
-/// The number of messages from one read that share a timestamp. Most take less than a microsecond;
-/// handlers that run inline refresh the timestamp.
-const MESSAGES_PER_CLOCK_READ: u32 = 16;
-/// After this many messages, replies are written before reading continues.
-const MESSAGES_PER_YIELD: u32 = 256;
 
 /// An admitted connection to a peer.
 #[derive(Debug)]
@@ -62,6 +65,7 @@ pub(crate) struct PeerLink {
     pub(crate) since: Instant,
     pub(crate) lane: LaneSender,
     lane_budget: LaneBudget,
+    pub(crate) socket: SocketSlot,
     pub(crate) pings: PendingPings,
     pub(crate) items: ItemStreams,
     /// Permits for the in-flight transfers that the peer has requested.
@@ -149,6 +153,7 @@ impl PeerLink {
             since: Instant::now(),
             lane: LaneSender::with_initial_bytes(admitted.first),
             lane_budget: LaneBudget::default(),
+            socket: SocketSlot::default(),
             pings: PendingPings::default(),
             items: ItemStreams::default(),
             transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
@@ -175,7 +180,6 @@ impl PeerLink {
         lane: LaneStream,
         receiver: &Arc<R>,
     ) -> Option<ProtocolViolation> {
-        let (send, recv) = lane;
         self.items.set_limit(receiver.max_frame());
         let streams = TaskTracker::new();
         let violation = tokio::select! {
@@ -185,14 +189,14 @@ impl PeerLink {
             violation = self.read_streams(&streams, receiver) => Some(violation),
             () = self.read_datagrams(&**receiver) => None,
             () = self.accept_items(&streams) => None,
-            read = self.read_lane(recv, &**receiver) => read.err(),
-            _ = self.lane.drive(send, || receiver.is_busy()) => None,
+            read = self.run_lane(lane, &**receiver) => read.err(),
         };
         if violation.is_some() {
             self.connection.close(CLOSE_VIOLATION, b"");
         }
-        self.lane.close();
+        self.lane.discard();
         self.connection.close(CLOSE_DONE, b"");
+        self.socket.close();
         if receiver.is_complete() {
             // The peer's large messages arrived before it announced that it had finished sending.
             let _ = self.read_streams(&streams, receiver).now_or_never();
@@ -244,6 +248,27 @@ impl PeerLink {
     /// receiving it.
     pub(crate) fn supports_unknown_outcome(&self) -> bool {
         self.version >= UNKNOWN_OUTCOME_VERSION
+    }
+
+    /// Whether the peer supports link messages. Older peers close the connection on receiving one.
+    pub(super) fn supports_links(&self) -> bool {
+        self.version >= LINKS_VERSION
+    }
+
+    /// Whether the peer is a member that supports sockets, on a short and direct path.
+    pub(crate) fn suits_socket(&self) -> bool {
+        self.supports_links()
+            && !(self.is_relayed || self.is_tunnelled || self.has_hidden_node)
+            && self.connection.stats().path.min_rtt <= MAX_ROUND_TRIP
+    }
+
+    /// Derives a secret that only the two ends of this connection know.
+    pub(super) fn export(&self, label: &[u8], number: u64) -> io::Result<blake3::Hash> {
+        let mut secret = [0; 32];
+        let exported =
+            self.connection.export_keying_material(&mut secret, label, &number.to_le_bytes());
+        exported.map_err(|_| io::Error::other("cannot export keying material"))?;
+        Ok(secret.into())
     }
 
     /// Whether these headers may be sent to the peer.
@@ -323,47 +348,27 @@ impl PeerLink {
         self.connection.close(CLOSE_VIOLATION, b"");
     }
 
-    async fn read_lane<R: LinkHandler>(
-        &self,
-        mut stream: RecvStream,
-        receiver: &R,
-    ) -> Result<(), ProtocolViolation> {
-        let mut frames = FrameDecoder::new(limits::LANE_FRAME);
-        let mut since_yield = 0;
-        while let Ok(Some(chunk)) = stream.read_chunk(64 << 10, true).await {
-            self.heard.store(true, Ordering::Relaxed);
-            // This task also writes the lane, so pushes need not wake the writer.
-            self.lane.writes_next();
-            frames.push(chunk.bytes);
-            let (mut now, mut since_clock_read) = (Instant::now(), 0);
-            while let Some(frame) = frames.next_frame()? {
-                if since_clock_read == MESSAGES_PER_CLOCK_READ {
-                    (now, since_clock_read) = (Instant::now(), 0);
-                }
-                since_clock_read += 1;
-                since_yield += 1;
-                self.dispatch(frame, receiver, &mut now)?;
+    /// Decodes a frame, and rejects what the negotiated version does not have.
+    #[inline]
+    fn decode(&self, frame: Bytes) -> Result<Message, WireError> {
+        match Message::decode(frame)? {
+            Message::Link(message) if !self.supports_links() => {
+                Err(WireError::UnknownKind(message.kind()))
             }
-            if since_yield >= MESSAGES_PER_YIELD {
-                // Yield, so that continuous reads cannot starve the writing of replies.
-                since_yield = 0;
-                tokio::task::yield_now().await;
+            message if message.headers().is_some_and(|headers| !self.takes(headers)) => {
+                Err(WireError::BadField)
             }
+            message => Ok(message),
         }
-        Ok(())
     }
 
     /// Answers pings, and passes every other message to the receiver.
     fn dispatch<R: LinkHandler>(
         &self,
-        frame: Bytes,
+        message: Message,
         receiver: &R,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
-        let message = Message::decode(frame)?;
-        if !self.supports_long_headers() && message.headers().is_some_and(Headers::is_long) {
-            return Err(WireError::BadField.into());
-        }
         match message {
             Message::Ping(number) => self.answer(&Message::Pong(number)),
             Message::Credit { id, bytes } => {
@@ -382,12 +387,17 @@ impl PeerLink {
                 self.pings.answer(number);
                 Ok(())
             }
+            Message::Link(_) => Err(ProtocolViolation::Unexpected("link message outside the lane")),
             _ => receiver.message(message, now),
         }
     }
 
     async fn read_datagrams<R: LinkHandler>(&self, receiver: &R) {
         while let Ok(datagram) = self.connection.read_datagram().await {
+            // An empty datagram only keeps the connection alive while its lane is on a socket.
+            if datagram.is_empty() {
+                continue;
+            }
             self.heard.store(true, Ordering::Relaxed);
             receiver.datagram(datagram);
         }

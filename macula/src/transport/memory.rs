@@ -14,6 +14,7 @@
 
 mod delivery;
 mod fault;
+mod links;
 mod nat;
 mod streams;
 
@@ -28,6 +29,7 @@ use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +37,7 @@ pub(crate) use self::delivery::MemoryNetworkRuntime;
 use self::delivery::{Datagram, SocketInbox};
 pub use self::fault::Faults;
 use self::fault::{ArrivalDelays, SimulatedPath};
+use self::links::MemoryLink;
 use self::nat::Nat;
 pub use self::nat::NatMapping;
 use self::streams::ListenerEntry;
@@ -66,6 +69,8 @@ struct MemoryNetworkState {
     cuts: BTreeSet<LinkDirection>,
     without_udp: BTreeSet<SocketAddr>,
     listeners: BTreeMap<SocketAddr, ListenerEntry>,
+    link_listeners: BTreeMap<SocketAddr, mpsc::UnboundedSender<MemoryLink>>,
+    without_links: BTreeSet<SocketAddr>,
     /// Resets the current TCP connections.
     tcp_reset: CancellationToken,
     faults: Faults,
@@ -89,6 +94,8 @@ impl MemoryNetwork {
             cuts: BTreeSet::new(),
             without_udp: BTreeSet::new(),
             listeners: BTreeMap::new(),
+            link_listeners: BTreeMap::new(),
+            without_links: BTreeSet::new(),
             tcp_reset: CancellationToken::new(),
             faults: Faults::none(),
             link_faults: BTreeMap::new(),
@@ -151,12 +158,14 @@ impl MemoryNetwork {
         self.state.lock().cuts.insert((from, to));
     }
 
-    /// Reverts every [`partition`](Self::partition), [`cut`](Self::cut) and
-    /// [`block_udp`](Self::block_udp). Other faults remain.
+    /// Reverts every [`partition`](Self::partition), [`cut`](Self::cut),
+    /// [`block_udp`](Self::block_udp) and [`block_tcp_links`](Self::block_tcp_links). Other
+    /// faults remain.
     pub fn heal(&self) {
         let mut state = self.state.lock();
         state.cuts.clear();
         state.without_udp.clear();
+        state.without_links.clear();
     }
 
     /// Sets the loss rate of all directions, replacing earlier rates, including per-direction ones.
@@ -235,8 +244,8 @@ impl MemoryNetwork {
 
     /// The total traffic sent so far, including QUIC overhead and lost datagrams.
     ///
-    /// Each datagram counts as one message. UDP and IP headers (28 bytes per datagram with IPv4)
-    /// are not counted.
+    /// Each datagram, and each write to a TCP link, counts as one message. UDP and IP headers (28
+    /// bytes per datagram with IPv4) are not counted.
     pub fn sent(&self) -> TrafficCount {
         self.state.lock().sent
     }

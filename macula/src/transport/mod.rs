@@ -1,5 +1,6 @@
 //! Message transport over QUIC, on UDP or on an in-memory network with the same QUIC and TLS stack.
-//! One connection per pair of peers carries all traffic. This module does not interpret calls.
+//! One connection per pair of peers carries all traffic, helped by a [socket] while it is busy.
+//! This module does not interpret calls.
 
 pub(crate) mod admission;
 mod congestion;
@@ -11,6 +12,7 @@ mod memory;
 #[cfg(any(test, not(target_os = "linux")))]
 mod plain_udp;
 pub(crate) mod relay;
+pub(crate) mod socket;
 pub(crate) mod tunnel;
 #[cfg(target_os = "linux")]
 mod udp;
@@ -23,6 +25,7 @@ use self::admission::AdmissionError;
 use crate::text::Safe;
 pub(crate) use lane::LaneClosed;
 pub use memory::{Faults, MemoryNetwork, NatMapping};
+pub use socket::Transport;
 
 /// The close code for a connection that is no longer needed, or whose node stops.
 pub(crate) const CLOSE_DONE: VarInt = VarInt::from_u32(0);

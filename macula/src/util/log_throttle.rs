@@ -47,6 +47,7 @@ pub(crate) enum LogTopic {
     ClusterFull,
     SharedKey,
     Stalled,
+    NoTcpLink,
 }
 
 impl LogTopic {

@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 
 use super::frame::{FieldReader, put_micros, put_varint};
-use super::{Headers, ReplyStatus, WireError};
+use super::{Headers, LinkMessage, ReplyStatus, WireError};
 use crate::identity::NodeId;
 
 /// A message between two admitted peers.
@@ -76,6 +76,8 @@ pub(crate) enum Message {
         id: ItemStreamId,
         bytes: u64,
     },
+    /// Concerns a TCP or Unix link.
+    Link(LinkMessage),
 }
 
 /// Whether more items follow those in a [`Message::StreamReply`].
@@ -205,6 +207,7 @@ impl Message {
                 put_stream(out, *id);
                 put_varint(out, *bytes);
             }
+            Self::Link(message) => message.encode(out),
         }
     }
 
@@ -256,6 +259,13 @@ impl Message {
         let mut head = Vec::new();
         self.encode(&mut head);
         (head, body)
+    }
+
+    /// Like [`split`](Self::split), with the frame's length prefix before the head.
+    pub(crate) fn split_frame(self) -> (Vec<u8>, Bytes) {
+        let (head, body) = self.split();
+        let length = u32::try_from(head.len() + body.len()).unwrap_or(u32::MAX);
+        ([&length.to_le_bytes()[..], &head].concat(), body)
     }
 
     /// Decodes the entire content of a frame.
@@ -320,7 +330,7 @@ impl Message {
             }
             kind::ITEMS => Self::Items(read_stream(&mut fields)?),
             kind::CREDIT => Self::Credit { id: read_stream(&mut fields)?, bytes: fields.varint()? },
-            unknown => return Err(WireError::UnknownKind(unknown)),
+            other => return LinkMessage::decode(other, fields).map(Self::Link),
         };
         fields.end()?;
         Ok(message)
@@ -352,12 +362,12 @@ fn read_header_block(fields: &mut FieldReader, length: u64) -> Result<Headers, W
     Headers::read(&block).ok_or(WireError::BadField)
 }
 
-fn put_stream(out: &mut Vec<u8>, id: ItemStreamId) {
+pub(super) fn put_stream(out: &mut Vec<u8>, id: ItemStreamId) {
     put_varint(out, id.call);
     out.put_u8(id.is_input.into());
 }
 
-fn read_stream(fields: &mut FieldReader) -> Result<ItemStreamId, WireError> {
+pub(super) fn read_stream(fields: &mut FieldReader) -> Result<ItemStreamId, WireError> {
     let call = fields.varint()?;
     match fields.u8()? {
         direction @ 0..=1 => Ok(ItemStreamId { call, is_input: direction == 1 }),

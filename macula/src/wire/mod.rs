@@ -15,15 +15,17 @@
 mod frame;
 mod handshake;
 pub(crate) mod headers;
+mod link_message;
 mod message;
 mod reply_status;
 
 pub(crate) use frame::{FrameDecoder, put_frame};
 pub(crate) use handshake::{
-    Hello, Introduction, LONG_HEADERS_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome,
-    common_version,
+    Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS,
+    Welcome, common_version,
 };
 pub(crate) use headers::Headers;
+pub(crate) use link_message::{ITEMS_MOVED, LinkMessage, SocketOffer};
 pub(crate) use message::{ItemStreamId, Message, StreamReplyState};
 pub(crate) use reply_status::ReplyStatus;
 

@@ -125,6 +125,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             RETENTION_SECONDS,
             "check what the service's loader depends on, such as its database",
         ),
+        IncidentKind::NoTcpLink => (
+            "links",
+            None,
+            RETENTION_SECONDS,
+            "calls work, but take more CPU time: open the node's port number for TCP as well as \
+             UDP, or set `tcp_links = false`",
+        ),
         IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
         _ => return None,
     };

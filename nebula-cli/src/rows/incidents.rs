@@ -214,6 +214,9 @@ impl IncidentRow {
                 format!("`{subject}` blocked its thread on {nodes} for {detail}{times}")
             }
             IncidentKind::ActivationFailed => format!("`{subject}` on {nodes}{times}: {detail}"),
+            IncidentKind::NoTcpLink => {
+                format!("{nodes} has no TCP link to {subject}{times}: {detail}")
+            }
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),

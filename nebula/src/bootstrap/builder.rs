@@ -159,6 +159,30 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether calls with a busy, nearby node may move from QUIC to TLS over TCP, which takes
+    /// less CPU time. Defaults to `true`.
+    ///
+    /// The link uses the number of the node's UDP port. If that TCP port is taken or blocked, or if
+    /// the link breaks, calls continue on QUIC: none fails, runs twice or changes its order.
+    ///
+    /// ```
+    /// let quic_only = nebula::Node::builder("api").tcp_links(false).unix_links(false);
+    /// ```
+    pub fn tcp_links(mut self, on: bool) -> Self {
+        self.settings.tcp_links = on;
+        self
+    }
+
+    /// Sets whether calls with a busy node on the same Linux machine may move to a Unix socket,
+    /// like those on a [TCP link](Self::tcp_links). Defaults to `true`.
+    ///
+    /// **A Unix link is not encrypted.** It connects only processes of the same user, after both
+    /// have proved that they are the ends of the authenticated QUIC connection.
+    pub fn unix_links(mut self, on: bool) -> Self {
+        self.settings.unix_links = on;
+        self
+    }
+
     /// Sets whether the node is hidden, as in Erlang. Intended for tools and scripts. Defaults to
     /// `false`.
     ///

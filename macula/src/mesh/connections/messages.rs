@@ -14,7 +14,7 @@ use crate::mesh::fact_broadcast::BROADCAST;
 use crate::mesh::hole_punching::CANDIDATES;
 use crate::mesh::reach::needs_relay;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
-use crate::wire::Message;
+use crate::wire::{LinkMessage, Message};
 
 /// Passes the membership and directory messages of a peer to this node.
 pub(crate) struct PeerMessageHandler {
@@ -63,6 +63,7 @@ impl ControlMessageHandler for PeerMessageHandler {
                     self.on_goodbye(channel);
                 }
             }
+            Message::Link(LinkMessage::Offer(offer)) => node.on_socket_offer(link, offer),
             // The link and the channel handle these messages.
             Message::Request { .. }
             | Message::Reply { .. }
@@ -71,6 +72,7 @@ impl ControlMessageHandler for PeerMessageHandler {
             | Message::Ping(_)
             | Message::Pong(_)
             | Message::Done
+            | Message::Link(_)
             | Message::StreamReply { .. }
             // Only hidden nodes ask for these.
             | Message::GetMembers

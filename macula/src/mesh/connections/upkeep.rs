@@ -91,6 +91,7 @@ impl MeshInner {
                 if tick.is_multiple_of(TRIM_TICKS) {
                     channel.link.lane.trim();
                 }
+                self.tend_socket(&channel.link);
                 let peer = channel.link.peer.id;
                 let change = channel.check_health();
                 if channel.link.has_hidden_node && !self.is_hidden {

@@ -305,8 +305,7 @@ impl IncomingCall {
         let sent = async {
             let arrived = match channel.link.send_on_stream(message).await {
                 // If the link has closed, the caller sees the disconnect instead.
-                Ok(Some(sent)) => matches!(sent.stopped().await, Ok(None)),
-                Ok(None) => true,
+                Ok(delivery) => channel.link.confirm(delivery).await,
                 Err(error) => {
                     tracing::debug!(
                         target: "macula::rpc::server::call",

@@ -4,13 +4,17 @@
 //! stalled readers would block every call to that peer. Instead, the reader grants *credit*, the
 //! number of bytes that the sender may send, and the total credit of all streams leaves capacity
 //! for other messages.
+//!
+//! Items travel on a QUIC stream of their own. Once the lane is on a socket, they continue as
+//! fragments on the lane, and stay there.
 
 mod buffer;
 mod credit;
+mod fragments;
 mod receiver;
 mod sender;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -20,9 +24,11 @@ use quinn::RecvStream;
 
 pub use self::buffer::ItemBuffer;
 use self::credit::{SendCredit, WindowBudget};
+use self::fragments::ItemFragments;
 pub use self::receiver::ItemReader;
 pub use self::sender::ItemWriter;
-use crate::limits::STREAMING_CALLS;
+use super::link::ProtocolViolation;
+use crate::limits::{ADMITTED_WINDOW, STREAMING_CALLS};
 use crate::sync::Mutex;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
@@ -55,6 +61,12 @@ pub(crate) struct ArrivedStream {
     pub(super) frames: FrameDecoder,
 }
 
+/// Where the next items of a stream are.
+enum ItemSource {
+    Stream(Box<ArrivedStream>),
+    Lane,
+}
+
 /// The minimum concurrent stream limit for a peer that is allowed to open streams. Each stream slot
 /// costs memory, so the limit grows only with peak concurrent use.
 const MIN_STREAMS_ALLOWED: u32 = 16;
@@ -76,6 +88,8 @@ struct OpenItemStreams {
     receiving: BTreeMap<ItemStreamId, ExpectedItems>,
     /// The number of outgoing calls that may receive a streamed response.
     calls: usize,
+    /// The bytes of all queued fragments.
+    fragment_bytes: usize,
     /// The connection has closed.
     is_closed: bool,
 }
@@ -89,6 +103,7 @@ struct ExpectedItems {
     has_begun: bool,
     /// The stream with the items, until it is taken.
     stream: Option<Box<ArrivedStream>>,
+    fragments: Option<Box<ItemFragments>>,
     /// The stream was aborted, and will never be opened.
     is_aborted: bool,
 }
@@ -105,9 +120,11 @@ impl ItemStreams {
         let mut state = self.state.lock();
         let reader = Waker::noop().clone();
         let (first, has_begun, stream, is_aborted) = (None, false, None, false);
-        let expected = ExpectedItems { reader, first, has_begun, stream, is_aborted };
-        if state.receiving.insert(id, expected).is_none() {
-            state.calls += usize::from(!id.is_input);
+        let fragments = None;
+        let expected = ExpectedItems { reader, first, has_begun, stream, fragments, is_aborted };
+        match state.receiving.insert(id, expected) {
+            None => state.calls += usize::from(!id.is_input),
+            Some(former) => state.fragment_bytes -= former.fragments.map_or(0, |it| it.len()),
         }
         let expected = u32::try_from(state.receiving.len()).unwrap_or(u32::MAX);
         drop(state);
@@ -131,7 +148,8 @@ impl ItemStreams {
     pub(crate) fn forget(&self, id: ItemStreamId) {
         let mut state = self.state.lock();
         let forgotten = state.receiving.remove(&id);
-        if forgotten.is_some() {
+        if let Some(forgotten) = &forgotten {
+            state.fragment_bytes -= forgotten.fragments.as_ref().map_or(0, |it| it.len());
             state.calls -= usize::from(!id.is_input);
         }
         drop(state);
@@ -153,13 +171,59 @@ impl ItemStreams {
         self.poll_expected(id, cx, |expected| expected.first.take())
     }
 
-    /// Resolves when the peer has opened the stream for these items.
-    fn poll_stream(
+    /// Resolves when the peer has opened the stream for these items, or sent them on the lane.
+    fn poll_source(
         &self,
         id: ItemStreamId,
         cx: &Context<'_>,
-    ) -> Poll<Result<Box<ArrivedStream>, ItemsError>> {
-        self.poll_expected(id, cx, |expected| expected.stream.take())
+    ) -> Poll<Result<ItemSource, ItemsError>> {
+        self.poll_expected(id, cx, |expected| {
+            let is_on_lane = expected.fragments.as_ref().is_some_and(|it| !it.follows_stream);
+            let stream = expected.stream.take().map(ItemSource::Stream);
+            stream.or(is_on_lane.then_some(ItemSource::Lane))
+        })
+    }
+
+    /// Moves the fragments that have arrived to `chunks`, and returns the number of their bytes.
+    fn poll_fragments(
+        &self,
+        id: ItemStreamId,
+        chunks: &mut VecDeque<Bytes>,
+        cx: &Context<'_>,
+    ) -> Poll<Result<usize, ItemsError>> {
+        let taken = self.poll_expected(id, cx, |expected| {
+            let fragments = expected.fragments.as_mut()?;
+            expected.is_aborted |= fragments.is_truncated;
+            Some(fragments.take(chunks)).filter(|bytes| *bytes > 0)
+        });
+        if let Poll::Ready(Ok(bytes)) = taken {
+            self.state.lock().fragment_bytes -= bytes;
+        }
+        taken
+    }
+
+    /// Queues a fragment for its reader, which checks it against the stream's credit.
+    pub(super) fn on_fragment(
+        &self,
+        id: ItemStreamId,
+        follows_stream: bool,
+        bytes: Bytes,
+    ) -> Result<(), ProtocolViolation> {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        // The call may have just finished.
+        let Some(expected) = state.receiving.get_mut(&id) else { return Ok(()) };
+        if state.fragment_bytes + bytes.len() > ADMITTED_WINDOW as usize {
+            return Err(ProtocolViolation::Unexpected("items exceed their credit"));
+        }
+        state.fragment_bytes += bytes.len();
+        let fragments = expected.fragments.get_or_insert_default();
+        fragments.follows_stream = follows_stream;
+        fragments.push(bytes);
+        let reader = expected.reader.clone();
+        drop(guard);
+        reader.wake();
+        Ok(())
     }
 
     fn poll_expected<T>(

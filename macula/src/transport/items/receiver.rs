@@ -10,10 +10,10 @@ use quinn::RecvStream;
 use tokio::time::Instant;
 
 use super::credit::ReceiveWindow;
-use super::{FirstItems, ItemsError};
+use super::{FirstItems, ItemSource, ItemsError};
 use crate::limits::ITEM_WINDOW;
 use crate::transport::link::PeerLink;
-use crate::wire::{FrameDecoder, ItemStreamId, Message, WireError};
+use crate::wire::{FrameDecoder, ITEMS_MOVED, ItemStreamId, Message, WireError};
 
 /// The number of packets taken from a stream per read.
 const CHUNKS: usize = 32;
@@ -29,6 +29,8 @@ pub struct ItemReader {
     chunks: VecDeque<Bytes>,
     /// `None` until the peer has opened the stream.
     stream: Option<RecvStream>,
+    /// The remaining items arrive as fragments on the lane.
+    is_on_lane: bool,
     has_ended: bool,
 }
 
@@ -56,7 +58,7 @@ impl ItemReader {
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64) -> Self {
         let (window, chunks) = (ReceiveWindow::new(credit, Instant::now()), VecDeque::new());
         let frames = FrameDecoder::new(link.items.limit.load(Ordering::Relaxed));
-        Self { link, id, window, frames, chunks, stream: None, has_ended: false }
+        Self { link, id, window, frames, chunks, stream: None, is_on_lane: false, has_ended: false }
     }
 
     /// Polls for the next item, or `None` at the end of the stream. Once the stream is lost, no
@@ -73,6 +75,15 @@ impl ItemReader {
                 }
                 Ok(Some(item)) => return Poll::Ready(Ok(Some(item))),
                 Ok(None) => {}
+                Err(WireError::FrameTooLong { length, .. })
+                    if length == ITEMS_MOVED as usize
+                        && self.stream.is_some()
+                        && self.link.supports_links() =>
+                {
+                    self.frames.take_rest();
+                    self.chunks.clear();
+                    (self.stream, self.is_on_lane) = (None, true);
+                }
                 Err(WireError::FrameTooLong { limit, .. }) => {
                     return Poll::Ready(Err(ItemsError::TooLarge { limit }));
                 }
@@ -87,7 +98,16 @@ impl ItemReader {
                 ready!(self.poll_read(cx))?;
                 continue;
             }
-            let arrived = *ready!(self.link.items.poll_stream(self.id, cx))?;
+            if self.is_on_lane {
+                let bytes = ready!(self.link.items.poll_fragments(self.id, &mut self.chunks, cx))?;
+                self.count(bytes)?;
+                continue;
+            }
+            let ItemSource::Stream(arrived) = ready!(self.link.items.poll_source(self.id, cx))?
+            else {
+                self.is_on_lane = true;
+                continue;
+            };
             let mut frames = arrived.frames;
             // Data that arrived with the stream's first message counts against the window, too.
             let more = frames.take_rest();
@@ -113,6 +133,7 @@ impl ItemReader {
 
     /// Counts bytes that were read. A peer that exceeds its credit violates the protocol.
     fn count(&mut self, bytes: usize) -> Result<(), ItemsError> {
+        self.link.socket.note_load(bytes);
         self.window.read(bytes as u64).inspect_err(|_| self.link.close_violated())
     }
 

@@ -9,9 +9,12 @@ use quinn::SendStream;
 
 use super::credit::SendCredit;
 use super::{ItemBuffer, ItemsError};
-use crate::limits::ITEM_WINDOW;
+use crate::limits::{FRAGMENT, ITEM_WINDOW};
+use crate::transport::lane::Taken;
 use crate::transport::link::PeerLink;
-use crate::wire::{Headers, ItemStreamId, Message, StreamReplyState, put_frame};
+use crate::wire::{
+    Headers, ITEMS_MOVED, ItemStreamId, LinkMessage, Message, StreamReplyState, put_frame,
+};
 
 /// The number of chunks per write.
 const CHUNKS: usize = 8;
@@ -27,6 +30,10 @@ pub struct ItemWriter {
     credit: Arc<SendCredit>,
     /// The number of bytes sent.
     sent: u64,
+    /// All items so far are written completely.
+    is_flushed: bool,
+    /// The QUIC stream has ended with [`ITEMS_MOVED`].
+    has_moved: bool,
     state: ItemWriterState,
 }
 
@@ -39,6 +46,8 @@ enum ItemWriterState {
     Open(SendStream),
     /// The stream is blocked, and a write is pending.
     Writing(BoxFuture<'static, Result<SendStream, ItemsError>>),
+    /// The items are sent as fragments, after the lane has taken an earlier one if it is full.
+    OnLane(Option<Taken>),
     Finished,
     Failed(ItemsError),
 }
@@ -59,7 +68,7 @@ impl ItemWriter {
 
     fn new(link: Arc<PeerLink>, id: ItemStreamId, credit: u64, state: ItemWriterState) -> Self {
         let credit = link.items.send(id, credit);
-        Self { link, id, credit, sent: 0, state }
+        Self { link, id, credit, sent: 0, is_flushed: false, has_moved: false, state }
     }
 
     /// Resolves when the reader has granted the first credit.
@@ -93,6 +102,7 @@ impl ItemWriter {
             match &mut self.state {
                 ItemWriterState::Opening(busy) | ItemWriterState::Writing(busy) => {
                     self.state = match ready!(busy.poll_unpin(cx)) {
+                        Ok(_) if self.has_moved => ItemWriterState::OnLane(None),
                         Ok(stream) => ItemWriterState::Open(stream),
                         Err(error) => ItemWriterState::Failed(error),
                     };
@@ -102,15 +112,39 @@ impl ItemWriter {
                     let headers = std::mem::take(headers);
                     self.announce(headers, items);
                 }
-                _ if items.is_empty() => return Poll::Ready(Ok(())),
+                _ if items.is_empty() => {
+                    self.is_flushed = true;
+                    return Poll::Ready(Ok(()));
+                }
+                ItemWriterState::OnLane(Some(taken)) => {
+                    self.state = match ready!(taken.poll_unpin(cx)) {
+                        Ok(()) => ItemWriterState::OnLane(None),
+                        Err(_) => ItemWriterState::Failed(ItemsError::Lost),
+                    };
+                }
+                ItemWriterState::OnLane(None) => {
+                    let credit = ready!(self.credit.poll(self.sent, cx))?;
+                    let mut chunks: [Bytes; CHUNKS] = Default::default();
+                    let taken = items.take(credit.min(FRAGMENT as u64) as usize, &mut chunks);
+                    self.push_fragment(chunks.get(..taken).unwrap_or_default());
+                }
                 ItemWriterState::Unopened => {
                     ready!(self.credit.poll(self.sent, cx))?;
+                    if self.link.socket.is_open() {
+                        self.state = ItemWriterState::OnLane(None);
+                        continue;
+                    }
                     let stream = open(Arc::clone(&self.link), self.id);
                     self.state = ItemWriterState::Opening(Box::pin(stream));
                 }
                 ItemWriterState::Open(_) => {
                     let credit = ready!(self.credit.poll(self.sent, cx))?;
-                    self.write(items, usize::try_from(credit).unwrap_or(usize::MAX));
+                    let is_between_items = std::mem::take(&mut self.is_flushed);
+                    if is_between_items && credit >= 4 && self.link.socket.is_open() {
+                        self.move_to_lane();
+                    } else {
+                        self.write(items, usize::try_from(credit).unwrap_or(usize::MAX));
+                    }
                 }
                 ItemWriterState::Finished => return Poll::Ready(Err(ItemsError::Lost)),
             }
@@ -131,6 +165,9 @@ impl ItemWriter {
                     Ok(None) => Ok(()),
                     Ok(Some(_)) | Err(_) => Err(ItemsError::Lost),
                 }
+            }
+            ItemWriterState::OnLane(_) => {
+                self.link.confirm_fragments().await.then_some(()).ok_or(ItemsError::Lost)
             }
             unfinished => {
                 self.state = unfinished;
@@ -156,6 +193,35 @@ impl ItemWriter {
         self.link.lane.push(&reply).is_ok()
     }
 
+    /// Ends the QUIC stream with the marker that the items continue on the lane.
+    fn move_to_lane(&mut self) {
+        let lost = ItemWriterState::Failed(ItemsError::Lost);
+        let ItemWriterState::Open(mut stream) = std::mem::replace(&mut self.state, lost) else {
+            return;
+        };
+        let marker = ITEMS_MOVED.to_le_bytes();
+        self.sent += marker.len() as u64;
+        self.has_moved = true;
+        self.state = ItemWriterState::Writing(Box::pin(async move {
+            stream.write_all(&marker).await.map_err(|_| ItemsError::Lost)?;
+            Ok(stream)
+        }));
+    }
+
+    /// Queues these chunks on the lane as one fragment.
+    fn push_fragment(&mut self, chunks: &[Bytes]) {
+        let length = chunks.iter().map(Bytes::len).sum();
+        let (id, follows_stream) = (self.id, self.has_moved);
+        let head = LinkMessage::ItemFragment { id, follows_stream, bytes: Bytes::new() };
+        let frame = std::iter::once(head.frame(length)).chain(chunks.iter().cloned()).collect();
+        self.sent += length as u64;
+        self.link.socket.note_load(length);
+        self.state = match self.link.lane.with_bulk(|bulk| bulk.push_items(frame)) {
+            Ok(taken) => ItemWriterState::OnLane(taken),
+            Err(_) => ItemWriterState::Failed(ItemsError::Lost),
+        };
+    }
+
     /// Writes up to `most` bytes.
     fn write(&mut self, items: &mut ItemBuffer, most: usize) {
         let lost = ItemWriterState::Failed(ItemsError::Lost);
@@ -167,6 +233,7 @@ impl ItemWriter {
         let bytes = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
         let chunks = chunks.get_mut(..taken).unwrap_or_default();
         let before = bytes(chunks);
+        self.link.socket.note_load(before);
         // The stream removes the written bytes from `chunks`. Usually it accepts everything without
         // waiting.
         let written = stream.write_chunks(chunks).now_or_never();
@@ -209,6 +276,10 @@ impl Drop for ItemWriter {
             // No stream was opened, so signal the abort explicitly. If the link is closed, the
             // caller sees the disconnect instead.
             self.reply(StreamReplyState::Aborted, Headers::new(), Bytes::new());
+        }
+        if let ItemWriterState::OnLane(_) = self.state {
+            // An empty fragment truncates the stream.
+            self.push_fragment(&[]);
         }
         self.link.items.stop_sending(self.id);
     }

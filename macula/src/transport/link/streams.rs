@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quinn::{RecvStream, SendStream, VarInt};
+use quinn::{RecvStream, SendStream, VarInt, WriteError};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
@@ -21,30 +21,40 @@ use crate::wire::{FrameDecoder, ItemStreamId, Message};
 /// The size in bytes of a large message's head: its length, kind and id.
 const HEAD_BYTES: usize = 15;
 
+/// A large message that was sent: its stream, or `None` if it was sent in fragments.
+pub(crate) struct Delivery(Option<SendStream>);
+
 impl PeerLink {
     /// Decides whether a request or reply with a body of this length is sent on the lane. If so,
     /// the caller must push that message next.
     #[inline]
     pub(crate) fn reserve_lane(&self, length: usize) -> bool {
+        self.socket.note_load(length);
         length <= limits::LANE_THRESHOLD
-            || (length <= limits::LANE_BODY && self.lane.has_room() && {
-                let stats = self.connection.stats();
-                self.lane_budget.take(length, stats.udp_tx.bytes, stats.path.cwnd, stats.path.rtt)
-            })
+            || (length <= limits::LANE_BODY
+                && self.lane.has_room()
+                && (self.socket.is_open() || {
+                    let stats = self.connection.stats();
+                    self.lane_budget.take(
+                        length,
+                        stats.udp_tx.bytes,
+                        stats.path.cwnd,
+                        stats.path.rtt,
+                    )
+                }))
     }
 
-    /// Sends a message on a dedicated stream.
+    /// Sends a message on a dedicated stream, or in fragments if the lane is on a socket.
     ///
-    /// Resolves once the message is handed to QUIC, and returns the stream, which reports delivery.
-    /// Dropping the future before then cancels the message.
-    pub(crate) async fn send_on_stream(
-        &self,
-        message: Message,
-    ) -> Result<Option<SendStream>, quinn::WriteError> {
+    /// Resolves once the message is handed to the transport. Dropping the future before then
+    /// cancels the message.
+    pub(crate) async fn send_on_stream(&self, message: Message) -> Result<Delivery, WriteError> {
+        if self.socket.is_open() {
+            self.send_fragments(message).await.map_err(|_| WriteError::ClosedStream)?;
+            return Ok(Delivery(None));
+        }
         let mut stream = ResetOnDrop(Some(self.connection.open_uni().await?));
-        let (head, body) = message.split();
-        let length = u32::try_from(head.len() + body.len()).unwrap_or(u32::MAX);
-        let frame = [&length.to_le_bytes()[..], &head].concat();
+        let (frame, body) = message.split_frame();
         if let Some(stream) = stream.0.as_mut() {
             stream.write_all(&frame).await?;
             stream.write_chunk(body).await?;
@@ -54,7 +64,15 @@ impl PeerLink {
             // The stream has not been finished or reset yet.
             let _ = stream.finish();
         }
-        Ok(stream)
+        Ok(Delivery(stream))
+    }
+
+    /// Returns whether the peer has received the whole message.
+    pub(crate) async fn confirm(&self, delivery: Delivery) -> bool {
+        match delivery.0 {
+            Some(stream) => matches!(stream.stopped().await, Ok(None)),
+            None => self.confirm_fragments().await,
+        }
     }
 
     /// Reads each large message in its own task, until a message violates the protocol.
@@ -112,7 +130,8 @@ impl PeerLink {
                 return Ok(());
             }
             if let Some(frame) = frames.next_frame()? {
-                return self.dispatch(frame, receiver, &mut Instant::now());
+                self.socket.note_load(frame.len());
+                return self.dispatch(self.decode(frame)?, receiver, &mut Instant::now());
             }
         }
     }

@@ -117,7 +117,7 @@ impl Listener {
     }
 }
 
-fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() && addr.ip().is_unspecified() {
         // `[::]` also accepts IPv4, where the system allows that.

@@ -15,8 +15,9 @@ mod stream;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-pub(crate) use self::accept::TunnelListener;
+pub(crate) use self::accept::{TunnelListener, tcp_listener};
 pub(crate) use self::dial::TunnelTarget;
+pub(crate) use self::stream::ByteStream;
 
 /// The HTTPS port, which firewalls and proxies allow.
 pub(crate) const HTTPS_PORT: u16 = 443;

@@ -3,6 +3,7 @@
 
 mod headers;
 mod lane;
+mod links;
 mod refusals;
 mod streams;
 

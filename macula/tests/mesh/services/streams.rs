@@ -297,3 +297,51 @@ async fn dropped_streams_leave_nothing_behind() {
     let failed = held.iter().find_map(|opened| opened.as_ref().err());
     assert_eq!(failed, None, "the full stream capacity is available again");
 }
+
+#[tokio::test(start_paused = true)]
+async fn items_keep_their_order_while_they_move_to_links_that_break() {
+    let network = MemoryNetwork::new(1);
+    let (server, client) = two(&network, Some(streaming_service())).await;
+    let is_done = AtomicBool::new(false);
+    // Both streams of the call start on QUIC, and open the link.
+    let echo = async {
+        let input = input(usize::MAX, 30_000);
+        let mut reply = open(&client, &server, ECHO, Bytes::new(), input).await.unwrap();
+        for n in (0..).take_while(|_| !is_done.load(Ordering::SeqCst)) {
+            assert!(receive(&mut reply).await.unwrap().unwrap() == item(n, 30_000), "item {n}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let faults = async {
+        links::break_links(&network, [&client, &server], 4).await;
+        is_done.store(true, Ordering::SeqCst);
+    };
+    timeout(10 * PATIENCE, async { tokio::join!(echo, faults) }).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_on_a_link_end_like_those_on_quic() {
+    let network = MemoryNetwork::new(1);
+    let (server, client) = two(&network, Some(streaming_service())).await;
+    let mut large = open(&client, &server, SEND, sizes(100, 9000), None).await.unwrap();
+    while let Ok(Some(_)) = receive(&mut large).await {}
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert_eq!(client.transport(&server.id()), Some(macula::Transport::Tcp));
+    for method in [SEND, SEND_AND_PANIC] {
+        for (items, length) in [(1, 1), (3000, 7), (9, 300_000)] {
+            let body = sizes(items, length);
+            let mut reply = open(&client, &server, method, body, None).await.unwrap();
+            for n in 0..items {
+                assert!(receive(&mut reply).await.unwrap().unwrap() == item(n, length));
+            }
+            match receive(&mut reply).await {
+                Ok(None) => assert_eq!(method, SEND),
+                end => assert!(matches!(end, Err(RpcError::Panicked(_))), "{end:?}"),
+            }
+        }
+    }
+    let upload = client.open_to(server.id(), request(RECEIVE, ""), input(20, 70_000));
+    assert_eq!(upload.await.result.unwrap(), sizes(20, 20 * 70_000));
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert_eq!(server.serving(), 0);
+}

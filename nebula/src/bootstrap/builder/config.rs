@@ -34,6 +34,8 @@ struct SettingOverrides {
     relay: Option<bool>,
     #[serde(deserialize_with = "listen_addr")]
     relay_tcp: Option<SocketAddr>,
+    tcp_links: Option<bool>,
+    unix_links: Option<bool>,
     seeds: Option<StringList>,
     seed_files: Option<StringList>,
     local_discovery: Option<bool>,
@@ -161,7 +163,7 @@ impl NodeBuilder {
     /// values override those set in code, regardless of the order of the builder calls. The keys
     /// are named like the methods of this builder: `tags`, `realm`, `identity`, `listen`,
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
-    /// `seeds`, `seed_files`, `local_discovery`, `lan` (with the feature of that name),
+    /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `grace`,
     /// `overload_protection`, `routing` and `limits`. The keys of the `limits` table are the fields
     /// of [`Limits`](crate::Limits). Durations are written as `500ms`, `2s`, `5m` or `1h`.
@@ -252,6 +254,8 @@ impl NodeSettings {
         if let Some(is_relay) = config.relay.or(config.relay_tcp.map(|_| true)) {
             self.relay = is_relay.then(|| self.relay.unwrap_or_default());
         }
+        set(&mut self.tcp_links, config.tcp_links);
+        set(&mut self.unix_links, config.unix_links);
         set(&mut self.seeds, config.seeds.map(|list| list.0));
         set(&mut self.seed_files, config.seed_files.map(paths));
         set(&mut self.local_discovery, config.local_discovery);

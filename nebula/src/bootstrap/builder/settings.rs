@@ -44,6 +44,8 @@ pub(crate) struct NodeSettings {
     pub(crate) reach: Option<Reach>,
     pub(crate) relay: Option<RelayLimits>,
     pub(crate) relay_tcp: Option<SocketAddr>,
+    pub(crate) tcp_links: bool,
+    pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
     pub(crate) seeds: Vec<String>,
     pub(crate) seed_files: Vec<PathBuf>,
@@ -76,6 +78,8 @@ impl NodeSettings {
     pub(super) fn new(name: String) -> Self {
         Self {
             name,
+            tcp_links: true,
+            unix_links: true,
             seeds_from_env: true,
             local_discovery: true,
             join_timeout: JOIN_TIMEOUT,
@@ -130,7 +134,7 @@ impl NodeSettings {
                 mesh = mesh.relay_tcp(addr);
             }
         }
-        mesh = mesh.hidden(self.hidden);
+        mesh = mesh.hidden(self.hidden).tcp_links(self.tcp_links).unix_links(self.unix_links);
         if let Some(dir) = &self.runtime_dir {
             mesh = mesh.runtime_dir(dir);
         }

@@ -1,0 +1,147 @@
+//! Negotiates [TCP and Unix links](crate::transport::socket), and reports their failures.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Mesh, MeshInner};
+use crate::identity::NodeId;
+use crate::incidents::IncidentKind;
+use crate::transport::link::PeerLink;
+use crate::transport::socket::{Socket, Transport};
+use crate::util::log_throttle::{LogSubject, LogTopic};
+use crate::wire::{LinkMessage, Message, SocketOffer};
+
+/// Timeout for connecting to an offered socket, including the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the peer to accept or decline an offer.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Mesh {
+    /// Returns what currently carries the calls to and from a peer, or `None` without a connection.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh) {
+    /// for node in mesh.view().nodes() {
+    ///     if let Some(transport) = mesh.transport(&node.id) {
+    ///         println!("{}: {transport}", node.id);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn transport(&self, node: &NodeId) -> Option<Transport> {
+        Some(self.0.channel(node)?.link.socket.transport())
+    }
+}
+
+impl MeshInner {
+    /// Offers a socket to a busy peer, and closes an idle socket. Must be called once per tick.
+    pub(super) fn tend_socket(self: &Arc<Self>, link: &Arc<PeerLink>) {
+        if let Some(reason) = link.socket.take_ended() {
+            self.traffic.link_failures.fetch_add(reason.is_failure().into(), Relaxed);
+            tracing::debug!(
+                target: "macula::mesh::links",
+                peer = %link.peer.id,
+                %reason,
+                "calls returned to QUIC"
+            );
+        }
+        if link.dialled || !link.socket.tick() || !link.suits_socket() {
+            return;
+        }
+        let memory = self.sockets.memory.as_ref();
+        if memory.is_none_or(|network| network.is_flawless(self.sockets.bound, link.remote_addr()))
+            && link.socket.begin_negotiation()
+        {
+            let (inner, link) = (Arc::clone(self), Arc::clone(link));
+            self.spawn(async move {
+                let socket = link.closed.run_until_cancelled(inner.offer_socket(&link)).await;
+                inner.attach(&link, socket.flatten());
+            });
+        }
+    }
+
+    async fn offer_socket(&self, link: &PeerLink) -> Option<Socket> {
+        let _port = self.socket_port.lock().await;
+        let (number, declined) = link.socket.next_offer();
+        let mut listeners = self.sockets.listen(link, number);
+        let (offer, tcp_error) = (listeners.offer, listeners.tcp_error.take());
+        let mut socket = None;
+        if offer.has_tcp || offer.has_unix {
+            link.lane.push(&Message::Link(LinkMessage::Offer(offer))).ok()?;
+            // The peer reports why it could not connect.
+            socket = tokio::select! {
+                biased;
+                accepted = timeout(OFFER_TIMEOUT, listeners.accept()) => accepted.ok(),
+                _ = declined => None,
+            };
+        }
+        if let (None, Some(error)) = (&socket, tcp_error) {
+            self.report_no_link(
+                link,
+                &format!("cannot listen on TCP port {}: {error}", offer.port),
+            );
+        }
+        socket
+    }
+
+    /// Connects to the socket that a peer has offered.
+    pub(super) fn on_socket_offer(self: &Arc<Self>, link: &Arc<PeerLink>, offer: SocketOffer) {
+        if !link.dialled || !link.socket.begin_negotiation() {
+            return;
+        }
+        let (inner, link) = (Arc::clone(self), Arc::clone(link));
+        self.spawn(async move {
+            let socket = inner.connect_socket(&link, offer).await;
+            if socket.is_none() {
+                // If the connection has closed, so has the offer.
+                let decline = LinkMessage::Decline { socket: offer.socket };
+                let _ = link.lane.push(&Message::Link(decline));
+            }
+            inner.attach(&link, socket);
+        });
+    }
+
+    async fn connect_socket(&self, link: &PeerLink, offer: SocketOffer) -> Option<Socket> {
+        if !link.suits_socket() {
+            return None;
+        }
+        let connected = timeout(CONNECT_TIMEOUT, self.sockets.connect(link, offer));
+        let connected = link.closed.run_until_cancelled(connected).await?;
+        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).unwrap_or_else(|error| {
+            let addr = self.endpoint.origin(link.remote_addr());
+            self.report_no_link(link, &format!("cannot connect to {addr} over TCP: {error}"));
+            None
+        })
+    }
+
+    fn attach(&self, link: &PeerLink, socket: Option<Socket>) {
+        if let Some(Socket { transport, .. }) = &socket {
+            self.traffic.links.fetch_add(1, Relaxed);
+            tracing::debug!(
+                target: "macula::mesh::links",
+                peer = %link.peer.id,
+                %transport,
+                "calls moved to a link"
+            );
+        }
+        link.attach(socket);
+    }
+
+    fn report_no_link(&self, link: &PeerLink, reason: &str) {
+        let peer = self.name_of(&link.peer.id);
+        self.note_incident(IncidentKind::NoTcpLink, &peer, reason);
+        if let Some(left_out) = self.may_log(LogTopic::NoTcpLink, LogSubject::ThisNode) {
+            tracing::info!(
+                target: "macula::mesh::links",
+                peer,
+                reason,
+                left_out,
+                "calls stay on QUIC, which is slower; allow TCP on the node's port number"
+            );
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Reads and writes the lane, on QUIC or on a [socket](crate::transport::socket).
+//!
+//! Each direction migrates on its own, marked on the QUIC stream: after `Switch`, the lane
+//! continues on the socket, and after `Resume` on the QUIC stream again.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use quinn::{RecvStream, SendStream, WriteError};
+use tokio::time::Instant;
+
+use super::fragments::PartialFrames;
+use super::{LinkHandler, PeerLink, ProtocolViolation};
+use crate::limits;
+use crate::transport::lane::LaneStop;
+use crate::transport::socket::{Socket, SocketReader};
+use crate::wire::{FrameDecoder, LinkMessage, Message};
+
+/// The number of messages from one read that share a timestamp. Most take less than a microsecond;
+/// handlers that run inline refresh the timestamp.
+const MESSAGES_PER_CLOCK_READ: u32 = 16;
+/// After this many messages from QUIC, replies are written before reading continues.
+const MESSAGES_PER_YIELD: u32 = 256;
+/// The number of turns after which the task yields to the runtime.
+const TURNS_PER_YIELD: u32 = 8;
+/// Maximum number of reads from the socket after the QUIC stream has ended.
+const LAST_READS: usize = 64;
+
+/// Alternates a lane's reader and writer within one poll of their task, because yielding to the
+/// runtime would wake another worker thread.
+#[derive(Debug, Default)]
+pub(crate) struct Turns(AtomicBool);
+
+impl Turns {
+    /// Lets the other half run.
+    pub(crate) async fn pass(&self) {
+        let mut has_passed = false;
+        poll_fn(|_| {
+            if std::mem::replace(&mut has_passed, true) {
+                return Poll::Ready(());
+            }
+            self.0.store(true, Relaxed);
+            Poll::Pending
+        })
+        .await;
+    }
+}
+
+/// The state of the peer's lane.
+#[derive(Default)]
+struct IncomingLane {
+    /// The number of the socket to which the peer has switched.
+    switched: Option<u64>,
+    socket: Option<Box<SocketReader>>,
+    /// The number of retransmitted bytes that were already handled.
+    duplicate_bytes: u64,
+    partial: PartialFrames,
+}
+
+/// The timestamp of the messages of one read.
+struct ReadClock {
+    now: Instant,
+    messages: u32,
+}
+
+impl ReadClock {
+    fn new() -> Self {
+        Self { now: Instant::now(), messages: 0 }
+    }
+
+    fn next(&mut self) -> &mut Instant {
+        self.messages += 1;
+        if self.messages.is_multiple_of(MESSAGES_PER_CLOCK_READ) {
+            self.now = Instant::now();
+        }
+        &mut self.now
+    }
+}
+
+impl PeerLink {
+    /// Finishes the negotiation of a socket. If it succeeded, the lane migrates to the socket.
+    pub(crate) fn attach(&self, socket: Option<Socket>) {
+        let socket = socket.filter(|_| self.connection.close_reason().is_none());
+        self.socket.end_negotiation(socket);
+        self.lane.interrupt();
+    }
+
+    /// Reads and writes the lane until either direction ends.
+    pub(super) async fn run_lane<R: LinkHandler>(
+        &self,
+        (send, recv): (SendStream, RecvStream),
+        receiver: &R,
+    ) -> Result<(), ProtocolViolation> {
+        let turns = Turns::default();
+        let mut read = pin!(self.read_lane(recv, receiver, &turns));
+        let mut write = pin!(self.write_lane(send, receiver, &turns));
+        poll_fn(|cx| {
+            for _ in 0..TURNS_PER_YIELD {
+                // The reader does not wake the writer, so the writer must be polled after it.
+                if let Poll::Ready(read) = read.as_mut().poll(cx) {
+                    return Poll::Ready(read);
+                }
+                if write.as_mut().poll(cx).is_ready() {
+                    return Poll::Ready(Ok(()));
+                }
+                if !turns.0.swap(false, Relaxed) {
+                    return Poll::Pending;
+                }
+            }
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await
+    }
+
+    async fn write_lane<R: LinkHandler>(
+        &self,
+        mut stream: SendStream,
+        receiver: &R,
+        turns: &Turns,
+    ) -> Result<(), WriteError> {
+        let more = || receiver.is_busy();
+        while self.lane.drive(&mut stream, more).await? == LaneStop::Interrupted {
+            let Some(mut writer) = self.socket.take_writer() else { continue };
+            let socket = writer.number();
+            // Boxed, so that a connection without a socket has no memory for it.
+            let on_socket = Box::pin(async {
+                let switch = LinkMessage::Switch { socket }.frame(0);
+                self.lane.write_chunks(&mut stream, &mut [switch].into()).await?;
+                let end = writer.run(&self.lane, &self.connection, turns, more).await;
+                self.socket.on_left(socket, end);
+                self.lane.write_chunks(&mut stream, &mut writer.into_retransmission()).await
+            });
+            on_socket.await?;
+        }
+        Ok(())
+    }
+
+    async fn read_lane<R: LinkHandler>(
+        &self,
+        mut stream: RecvStream,
+        receiver: &R,
+        turns: &Turns,
+    ) -> Result<(), ProtocolViolation> {
+        let (mut frames, mut lane) =
+            (FrameDecoder::new(limits::LANE_FRAME), IncomingLane::default());
+        let mut since_yield = 0;
+        loop {
+            let read = poll_fn(|cx| match pin!(stream.read_chunk(64 << 10, true)).poll(cx) {
+                Poll::Ready(chunk) => Poll::Ready(Some(chunk)),
+                Poll::Pending => self.poll_socket(&mut lane, cx).map(|()| None),
+            });
+            let chunk = match read.await {
+                Some(Ok(Some(chunk))) => chunk,
+                Some(_) => break,
+                None => {
+                    self.handle_socket_frames(&mut lane, receiver)?;
+                    turns.pass().await;
+                    continue;
+                }
+            };
+            self.begin_read();
+            frames.push(chunk.bytes);
+            let mut clock = ReadClock::new();
+            while let Some(frame) = frames.next_frame()? {
+                self.handle_quic_frame(frame, &mut lane, receiver, clock.next())?;
+            }
+            since_yield += clock.messages;
+            if since_yield >= MESSAGES_PER_YIELD {
+                // Yield, so that continuous reads cannot starve the writing of replies.
+                since_yield = 0;
+                tokio::task::yield_now().await;
+            }
+        }
+        // The peer's last messages may have arrived together with the close.
+        for _ in 0..LAST_READS {
+            if poll_fn(|cx| Poll::Ready(self.poll_socket(&mut lane, cx))).await.is_pending() {
+                break;
+            }
+            self.handle_socket_frames(&mut lane, receiver)?;
+        }
+        Ok(())
+    }
+
+    fn begin_read(&self) {
+        self.note_heard();
+        // This task also writes the lane, so pushes need not wake the writer.
+        self.lane.writes_next();
+    }
+
+    /// Resolves when bytes have arrived on the socket to which the peer has switched.
+    fn poll_socket(&self, lane: &mut IncomingLane, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(number) = lane.switched else { return Poll::Pending };
+        let socket = match &mut lane.socket {
+            Some(socket) => socket,
+            none => none.insert(ready!(self.socket.poll_reader(number, cx))),
+        };
+        socket.poll_read(cx)
+    }
+
+    fn handle_socket_frames<R: LinkHandler>(
+        &self,
+        lane: &mut IncomingLane,
+        receiver: &R,
+    ) -> Result<(), ProtocolViolation> {
+        let Some(socket) = &mut lane.socket else { return Ok(()) };
+        self.begin_read();
+        let mut clock = ReadClock::new();
+        while let Some(frame) = socket.next_frame()? {
+            let length = frame.len();
+            match self.decode(frame)? {
+                Message::Link(LinkMessage::Ack { offset }) => socket.on_ack(offset),
+                message => {
+                    socket.count(length);
+                    self.dispatch_lane(message, &mut lane.partial, receiver, clock.next())?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_quic_frame<R: LinkHandler>(
+        &self,
+        frame: Bytes,
+        lane: &mut IncomingLane,
+        receiver: &R,
+        now: &mut Instant,
+    ) -> Result<(), ProtocolViolation> {
+        let bad_offset = ProtocolViolation::Unexpected("lane resumes at an invalid offset");
+        if lane.duplicate_bytes > 0 && !cfg!(mutant = "retransmitted_bytes_handled_twice") {
+            let rest = lane.duplicate_bytes.checked_sub(4 + frame.len() as u64);
+            lane.duplicate_bytes = rest.ok_or(bad_offset)?;
+            return Ok(());
+        }
+        match (self.decode(frame)?, lane.switched) {
+            (Message::Link(LinkMessage::Switch { socket }), None) => lane.switched = Some(socket),
+            (Message::Link(LinkMessage::Resume { offset }), Some(socket)) => {
+                let received = lane.socket.take().map_or(0, |socket| socket.received());
+                lane.duplicate_bytes = received.checked_sub(offset).ok_or(bad_offset)?;
+                lane.switched = None;
+                self.socket.on_resume(socket);
+            }
+            (_, Some(_)) => {
+                return Err(ProtocolViolation::Unexpected("message on QUIC after a switch"));
+            }
+            (message, None) => self.dispatch_lane(message, &mut lane.partial, receiver, now)?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Unix sockets in Linux's abstract namespace, between processes of one user.
+//!
+//! An abstract name leaves no file behind, and is visible only within one network namespace.
+
+use std::io::{self, ErrorKind, IoSlice, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::unix::pipe;
+use tokio::net::{UnixListener, UnixStream};
+
+/// Requested size of the kernel's send buffer, in bytes; the OS may grant less.
+const SEND_BUFFER: usize = 1 << 20;
+
+pub(super) fn listen(name: &str) -> io::Result<UnixListener> {
+    let listener = net::UnixListener::bind_addr(&net::SocketAddr::from_abstract_name(name)?)?;
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
+}
+
+/// Connects without blocking: a Unix socket connects immediately or fails.
+pub(super) fn connect(name: &str) -> io::Result<UnixStream> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    socket.connect(&SockAddr::unix(format!("\0{name}"))?)?;
+    UnixStream::from_std(socket.into())
+}
+
+/// A Unix stream that watches for writability only while it is full.
+///
+/// Otherwise each read by the peer would wake this process, which adds more than one context
+/// switch to a call. Tokio's pipe ends register a descriptor for one direction only.
+pub(super) struct UnixSocket {
+    reader: pipe::Receiver,
+    writer: net::UnixStream,
+    blocked: Option<pipe::Sender>,
+}
+
+impl UnixSocket {
+    /// Fails unless the peer's process has the same effective user as this one.
+    pub(super) fn from_same_user(stream: UnixStream) -> io::Result<Self> {
+        let own = UnixStream::pair()?.0.peer_cred()?.uid();
+        if stream.peer_cred()?.uid() != own {
+            return Err(io::Error::new(ErrorKind::PermissionDenied, "peer runs as another user"));
+        }
+        let writer = stream.into_std()?;
+        // A small buffer only makes large bodies slower.
+        let _ = SockRef::from(&writer).set_send_buffer_size(SEND_BUFFER);
+        let reader = pipe::Receiver::from_owned_fd_unchecked(writer.try_clone()?.into())?;
+        Ok(Self { reader, writer, blocked: None })
+    }
+}
+
+impl AsyncRead for UnixSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for UnixSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            if let Some(blocked) = &mut self.blocked {
+                return Pin::new(blocked).poll_write_vectored(cx, bufs);
+            }
+            match self.writer.write_vectored(bufs) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    let descriptor = self.writer.try_clone()?.into();
+                    self.blocked = Some(pipe::Sender::from_owned_fd_unchecked(descriptor)?);
+                }
+                written => return Poll::Ready(written),
+            }
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.blocked = None;
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.as_mut().poll_flush(cx))?;
+        Poll::Ready(self.writer.shutdown(std::net::Shutdown::Write))
+    }
+}

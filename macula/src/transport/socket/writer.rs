@@ -1,0 +1,277 @@
+//! Writes a lane to a socket, retains what is not acknowledged, and detects a stalled socket.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::io::{ErrorKind, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use quinn::Connection;
+use tokio::io::{AsyncWrite, WriteHalf};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::SocketProgress;
+use crate::transport::lane::LaneSender;
+use crate::transport::link::Turns;
+use crate::transport::tunnel::ByteStream;
+use crate::wire::LinkMessage;
+
+/// No batch is started while this many bytes are unacknowledged. This bounds the retained bytes,
+/// and the bulk data in the kernel ahead of a small message.
+const WINDOW: u64 = 2 << 20;
+/// Received bytes after which an `Ack` is added to a batch, and after which it is sent alone.
+const ACK_WITH_BATCH: u64 = 32 << 10;
+const ACK_ALONE: u64 = WINDOW / 4;
+/// The interval of `Ack`s while bytes are unacknowledged in either direction. They double as tail
+/// loss probes, without which TCP retransmits a lost last segment only after 200 ms.
+const TICK: Duration = Duration::from_millis(10);
+/// Ticks without an acknowledgement after which the socket is stalled: 200 ms, so that QUIC takes
+/// over before the peer is marked unresponsive. A frozen process misses its ticks.
+const STALL_TICKS: u32 = 20;
+/// The interval of the empty datagrams that keep the QUIC connection alive.
+const HEARTBEAT: Duration = Duration::from_millis(200);
+/// Heartbeats without any QUIC packet after which the lane returns to QUIC, where the failure
+/// detector sees the outage and looks for another path.
+const MAX_MISSED_HEARTBEATS: u32 = 3;
+/// Maximum number of chunks per write.
+const CHUNKS: usize = 64;
+
+/// Why a lane returned to QUIC.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub(crate) enum SocketEnd {
+    #[error("link is idle")]
+    Idle,
+    #[error("connection is closing")]
+    Closing,
+    #[error("peer closed the link")]
+    PeerLeft,
+    #[error("peer acknowledged nothing for 200 ms")]
+    Stalled,
+    #[error("no QUIC packets arrive")]
+    QuicSilent,
+    #[error("{0}")]
+    Failed(ErrorKind),
+}
+
+impl SocketEnd {
+    pub(crate) const fn is_failure(self) -> bool {
+        matches!(self, Self::Stalled | Self::QuicSilent | Self::Failed(_))
+    }
+}
+
+impl From<ErrorKind> for SocketEnd {
+    fn from(error: ErrorKind) -> Self {
+        // The end of the stream may overtake the peer's `Resume`.
+        if error == ErrorKind::UnexpectedEof { Self::PeerLeft } else { Self::Failed(error) }
+    }
+}
+
+pub(crate) struct SocketWriter {
+    half: WriteHalf<Box<dyn ByteStream>>,
+    progress: Arc<SocketProgress>,
+    /// The chunks that the socket has not accepted yet.
+    unwritten: VecDeque<Bytes>,
+    needs_flush: bool,
+    /// The bytes of the lane from offset `acked` to offset `sent`.
+    retained: VecDeque<Bytes>,
+    acked: u64,
+    sent: u64,
+    /// The offset in the last `Ack` to the peer.
+    reported: u64,
+    is_ack_due: bool,
+    timer: Pin<Box<Sleep>>,
+    /// The timer is set for the next tick rather than the next heartbeat.
+    is_ticking: bool,
+    stalled_ticks: u32,
+    next_heartbeat: Instant,
+    quic_packets: u64,
+    missed_heartbeats: u32,
+}
+
+impl SocketWriter {
+    pub(super) fn new(half: WriteHalf<Box<dyn ByteStream>>, progress: Arc<SocketProgress>) -> Self {
+        Self {
+            half,
+            progress,
+            unwritten: VecDeque::new(),
+            needs_flush: false,
+            retained: VecDeque::new(),
+            acked: 0,
+            sent: 0,
+            reported: 0,
+            is_ack_due: false,
+            timer: Box::pin(sleep(HEARTBEAT)),
+            is_ticking: false,
+            stalled_ticks: 0,
+            next_heartbeat: Instant::now(),
+            quic_packets: 0,
+            missed_heartbeats: 0,
+        }
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.progress.number
+    }
+
+    /// Writes the lane until it must return to QUIC. `more` returns whether other tasks are about
+    /// to append messages.
+    pub(crate) async fn run(
+        &mut self,
+        lane: &LaneSender,
+        quic: &Connection,
+        turns: &Turns,
+        more: impl Fn() -> bool,
+    ) -> SocketEnd {
+        loop {
+            if let Err(end) = poll_fn(|cx| self.poll_ready(lane, quic, cx)).await {
+                return end;
+            }
+            if more() && lane.is_batch_short() {
+                tokio::task::yield_now().await;
+            }
+            let has_more = lane.take_chunks(&mut self.unwritten);
+            self.sent += self.unwritten.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
+            self.retained.extend(self.unwritten.iter().cloned());
+            if self.unreported() >= ACK_WITH_BATCH {
+                self.push_ack();
+            }
+            if has_more {
+                turns.pass().await;
+            }
+        }
+    }
+
+    /// Returns what continues the lane on QUIC: `Resume`, and the unacknowledged bytes.
+    pub(crate) fn into_retransmission(mut self) -> VecDeque<Bytes> {
+        if cfg!(mutant = "socket_bytes_not_retransmitted") {
+            self.retained.clear();
+        }
+        self.retained.push_front(LinkMessage::Resume { offset: self.acked }.frame(0));
+        self.retained
+    }
+
+    /// Resolves when the last batch is written, and the next one may be taken.
+    fn poll_ready(
+        &mut self,
+        lane: &LaneSender,
+        quic: &Connection,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), SocketEnd>> {
+        if let Some(end) = self.progress.end.get() {
+            return Poll::Ready(Err(*end));
+        }
+        self.release();
+        self.poll_timer(quic, cx)?;
+        let has_data = lane.poll_open(cx).map_err(|_| SocketEnd::Closing)?.is_ready();
+        ready!(self.poll_write(cx))?;
+        if self.is_ack_due || self.unreported() >= ACK_ALONE {
+            self.push_ack();
+            ready!(self.poll_write(cx))?;
+        }
+        // The reader, which handles the next `Ack`, is polled before this writer.
+        if has_data && self.sent - self.acked < WINDOW {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
+    }
+
+    fn unreported(&self) -> u64 {
+        self.progress.received.load(Relaxed) - self.reported
+    }
+
+    fn push_ack(&mut self) {
+        (self.reported, self.is_ack_due) = (self.progress.received.load(Relaxed), false);
+        self.unwritten.push_back(LinkMessage::Ack { offset: self.reported }.frame(0));
+    }
+
+    /// Drops the retained bytes that the peer has acknowledged.
+    fn release(&mut self) {
+        let acked = self.progress.acked.load(Relaxed).min(self.sent);
+        if acked > self.acked {
+            advance(&mut self.retained, (acked - self.acked) as usize);
+            (self.acked, self.stalled_ticks) = (acked, 0);
+        }
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SocketEnd>> {
+        let failed = |error: std::io::Error| SocketEnd::Failed(error.kind());
+        while let Some(first) = self.unwritten.front() {
+            let half = Pin::new(&mut self.half);
+            let written = if self.unwritten.len() == 1 {
+                half.poll_write(cx, first)
+            } else {
+                let mut slices = [IoSlice::new(&[]); CHUNKS];
+                for (slice, chunk) in slices.iter_mut().zip(&self.unwritten) {
+                    *slice = IoSlice::new(chunk);
+                }
+                half.poll_write_vectored(cx, &slices[..self.unwritten.len().min(CHUNKS)])
+            };
+            match ready!(written).map_err(failed)? {
+                0 => return Poll::Ready(Err(SocketEnd::Failed(ErrorKind::WriteZero))),
+                written => advance(&mut self.unwritten, written),
+            }
+            self.needs_flush = true;
+        }
+        if self.needs_flush {
+            ready!(Pin::new(&mut self.half).poll_flush(cx)).map_err(failed)?;
+            self.needs_flush = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Runs the ticks and heartbeats that are due.
+    fn poll_timer(&mut self, quic: &Connection, cx: &mut Context<'_>) -> Result<(), SocketEnd> {
+        let is_active = self.sent > self.acked || self.unreported() > 0;
+        if is_active && !self.is_ticking {
+            self.is_ticking = true;
+            self.timer.as_mut().reset(Instant::now() + TICK);
+        }
+        while self.timer.as_mut().poll(cx).is_ready() {
+            let now = Instant::now();
+            self.stalled_ticks += u32::from(self.sent > self.acked);
+            if self.stalled_ticks > STALL_TICKS && !cfg!(mutant = "stalled_socket_kept") {
+                return Err(SocketEnd::Stalled);
+            }
+            if now >= self.next_heartbeat {
+                self.next_heartbeat = now + HEARTBEAT;
+                self.heartbeat(quic)?;
+            }
+            (self.is_ack_due, self.is_ticking) = (is_active, is_active);
+            let next = if is_active { now + TICK } else { self.next_heartbeat };
+            self.timer.as_mut().reset(next);
+        }
+        Ok(())
+    }
+
+    fn heartbeat(&mut self, quic: &Connection) -> Result<(), SocketEnd> {
+        let packets = quic.stats().udp_rx.datagrams;
+        let is_missed = std::mem::replace(&mut self.quic_packets, packets) == packets;
+        self.missed_heartbeats = if is_missed { self.missed_heartbeats + 1 } else { 0 };
+        if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
+            return Err(SocketEnd::QuicSilent);
+        }
+        quic.send_datagram(Bytes::new()).map_err(|_| SocketEnd::Closing)
+    }
+}
+
+/// Removes `bytes` bytes from the front of `chunks`.
+fn advance(chunks: &mut VecDeque<Bytes>, mut bytes: usize) {
+    while let Some(first) = chunks.front_mut() {
+        if bytes < first.len() {
+            return first.advance(bytes);
+        }
+        bytes -= first.len();
+        chunks.pop_front();
+    }
+}
+
+impl fmt::Debug for SocketWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SocketWriter").field("sent", &self.sent).finish_non_exhaustive()
+    }
+}
