@@ -31,5 +31,5 @@ ENV NODE__REALM=shop NODE__LISTEN=[::]:9443 NODE__LOCAL_DISCOVERY=false
 # `/live`, `/ready` and `/metrics`, without authentication.
 # `[::]` is IPv6 and IPv4.
 ENV PROBES=[::]:8081
-EXPOSE 9443/udp 8081
+EXPOSE 9443/udp 9443/tcp 8081
 CMD ["server"]

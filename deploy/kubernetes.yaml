@@ -93,6 +93,10 @@ spec:
             - name: nebula
               containerPort: 9443
               protocol: UDP
+            # Optional, for faster calls between busy nodes.
+            - name: nebula-links
+              containerPort: 9443
+              protocol: TCP
             # `/live`, `/ready` and `/metrics`.
             - name: probes
               containerPort: 8081

@@ -51,9 +51,10 @@ pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> Comm
         "QUEUED", "P99", "UP", "VERSION", "ERRORS/S", "RUNNING",
     ];
     let optional = [
-        "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "RUNNING", "GAUGES", "ERRORS/S",
-        "CALLS/S", "FAILED/S",
+        "LINKS", "VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "RUNNING", "GAUGES",
+        "ERRORS/S", "CALLS/S", "FAILED/S",
     ];
+    headings.extend(nodes.iter().any(|node| node.links_text().is_some()).then_some("LINKS"));
     headings.extend(nodes.iter().any(|node| !node.gauges.is_empty()).then_some("GAUGES"));
     let cells = |node: &NodeRow| headings.iter().map(|heading| node.cell(heading)).collect();
     output::table(&headings, &optional, nodes.iter().map(cells))?;

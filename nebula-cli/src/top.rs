@@ -307,6 +307,7 @@ mod tests {
             p99_us: 2000,
             uptime_seconds: 60,
             version: "0.1.0".into(),
+            ..NodeMetrics::default()
         };
         let name = if number == 7 { "a\u{1b}[2Jb".into() } else { format!("node-{number}") };
         NodeRow { metrics: Some(metrics), ..NodeRow::sample(&name, 1) }

@@ -35,6 +35,11 @@ impl Mesh {
     pub fn transport(&self, node: &NodeId) -> Option<Transport> {
         Some(self.0.channel(node)?.link.socket.transport())
     }
+
+    /// Returns the number of [connections](Self::connections) whose calls use this transport.
+    pub fn connections_on(&self, transport: Transport) -> usize {
+        self.0.pool().all().filter(|channel| channel.link.socket.transport() == transport).count()
+    }
 }
 
 impl MeshInner {

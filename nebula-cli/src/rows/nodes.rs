@@ -86,6 +86,8 @@ pub(crate) struct NodeMetrics {
     pub(crate) p99_us: u64,
     pub(crate) uptime_seconds: u64,
     pub(crate) version: String,
+    pub(crate) tcp_links: u8,
+    pub(crate) unix_links: u8,
 }
 
 /// All live nodes except this one, sorted by name.
@@ -131,6 +133,8 @@ impl NodeRow {
             p99_us: micros(runtime.latency_p99),
             uptime_seconds: runtime.uptime.as_secs(),
             version: runtime.version.to_string(),
+            tcp_links: runtime.tcp_links,
+            unix_links: runtime.unix_links,
         });
         let is_voter = node.services().any(|name| name == nebula::lock::contract::SERVICE);
         let services = node.services().filter(|name| !is_internal_service(name));
@@ -201,6 +205,7 @@ impl NodeRow {
             "MACHINE" => self.machine.clone(),
             "TAGS" => Some(self.tags.join(" ")),
             "GAUGES" => self.gauges_text(),
+            "LINKS" => self.links_text(),
             "VERSION" => self.metrics.as_ref().map(|metrics| metrics.version.clone()),
             "CPU" => metric.map(|permille| format!("{} %", permille / 10)),
             "MEMORY" => metric.map(|bytes| format!("{} MiB", bytes >> 20)),
@@ -209,6 +214,15 @@ impl NodeRow {
             _ => metric.map(|count| count.to_string()),
         };
         text.unwrap_or_else(|| "-".to_owned())
+    }
+
+    /// `2 tcp, 1 unix`, or `None` without links.
+    pub(crate) fn links_text(&self) -> Option<String> {
+        let metrics = self.metrics.as_ref()?;
+        let links = [(metrics.tcp_links, "tcp"), (metrics.unix_links, "unix")];
+        let links = links.iter().filter(|(count, _)| *count > 0);
+        let links = Vec::from_iter(links.map(|(count, transport)| format!("{count} {transport}")));
+        (!links.is_empty()).then(|| links.join(", "))
     }
 
     /// The gauges as `name=value`, with their age if it is unusually high.

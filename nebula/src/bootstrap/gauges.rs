@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula::{IncidentKind, Mesh};
+use macula::{IncidentKind, Mesh, Transport};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
 use crate::service::slot::ServiceSlots;
@@ -17,6 +17,8 @@ pub(crate) struct PeriodicNodeMetrics {
     node: String,
     members: Gauge,
     connections: Gauge,
+    links: [(Transport, Gauge); 2],
+    link_failures: Counter,
     lost_nodes: Gauge,
     crash_loops: Gauge,
     unreachable: Gauge,
@@ -53,6 +55,10 @@ impl PeriodicNodeMetrics {
             unreachable: gauge!("nebula_peers_unreachable", "node" => node.clone()),
             members: gauge!("nebula_members", "node" => node.clone()),
             connections: gauge!("nebula_connections", "node" => node.clone()),
+            links: [Transport::Tcp, Transport::Unix].map(|kind| {
+                (kind, gauge!("nebula_links", "node" => node.clone(), "transport" => kind.name()))
+            }),
+            link_failures: counter!("nebula_link_failures_total", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
             refused: BTreeMap::new(),
             services: BTreeMap::new(),
@@ -81,6 +87,10 @@ impl PeriodicNodeMetrics {
             messages.absolute(sent.messages);
         }
         self.dials.absolute(traffic.dials);
+        self.link_failures.absolute(traffic.link_failures);
+        for (transport, gauge) in &self.links {
+            gauge.set(mesh.connections_on(*transport) as f64);
+        }
         for (reason, count) in mesh.refused_calls() {
             let node = || self.node.clone();
             let counter = self.refused.entry(reason).or_insert_with(
@@ -119,6 +129,7 @@ impl Drop for PeriodicNodeMetrics {
     fn drop(&mut self) {
         self.members.set(0.0);
         self.connections.set(0.0);
+        self.links.iter().for_each(|(_, gauge)| gauge.set(0.0));
         self.lost_nodes.set(0.0);
         self.crash_loops.set(0.0);
         self.unreachable.set(0.0);
@@ -134,6 +145,8 @@ fn describe() {
     describe_gauge!("nebula_peers_unreachable", "live members that this node cannot reach");
     describe_gauge!("nebula_warnings", "incidents on this node in the last minute");
     describe_gauge!("nebula_connections", "connections to other nodes");
+    describe_gauge!("nebula_links", "connections whose calls use a TCP or Unix link");
+    describe_counter!("nebula_link_failures_total", "links that failed, so that QUIC took over");
     describe_gauge!("nebula_calls_here", "running and queued calls of a service");
     describe_gauge!("nebula_calls_queued", "queued calls of a service");
     let bytes = "gossip bytes sent";

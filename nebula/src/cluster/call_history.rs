@@ -122,6 +122,9 @@ impl CallMetricsSampler {
         sample.failed_per_second = per_second(calls.failed);
         sample.errors_per_second = per_second(calls.errors);
         (sample.latency_p50, sample.latency_p99) = (calls.percentile(50), calls.percentile(99));
+        let links = |transport| u8::try_from(mesh.connections_on(transport)).unwrap_or(u8::MAX);
+        sample.tcp_links = links(macula::Transport::Tcp);
+        sample.unix_links = links(macula::Transport::Unix);
         (self.before, self.at) = (counts, now);
         history.store(mesh, now);
     }

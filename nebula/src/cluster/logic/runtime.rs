@@ -70,6 +70,11 @@ pub struct Runtime {
     pub is_drained: bool,
     /// How many calls of the last second returned an application error. 0 from nodes up to 0.1.0.
     pub errors_per_second: u32,
+    /// The number of peers with which the node has a [TCP link](crate::NodeBuilder::tcp_links), at
+    /// most 255. 0 from nodes up to 0.1.0.
+    pub tcp_links: u8,
+    /// The same for [Unix links](crate::NodeBuilder::unix_links).
+    pub unix_links: u8,
     /// A digest of the known departures: equal on nodes that know the same departures, 0 if none.
     pub(crate) departures_digest: u16,
 }
@@ -123,7 +128,13 @@ impl Runtime {
         let errors = self.errors_per_second.min(MAX_ERRORS);
         let room = (MAX_BYTES - 4).saturating_sub(bytes.len()).min(MAX_MACHINE);
         let machine = self.machine.get(..self.machine.floor_char_boundary(room));
-        postcard::to_extend(&(machine.unwrap_or_default(), errors), bytes).unwrap_or_default()
+        let mut bytes =
+            postcard::to_extend(&(machine.unwrap_or_default(), errors), bytes).unwrap_or_default();
+        let links = [self.tcp_links, self.unix_links];
+        if links != [0, 0] && bytes.len() + links.len() <= MAX_BYTES {
+            bytes.extend(links);
+        }
+        bytes
     }
 
     /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
@@ -140,7 +151,8 @@ impl Runtime {
         let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
         let last = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
         let (((is_drained, departures), machine), rest) = last.unwrap_or_default();
-        let (errors_per_second, _) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
+        let (errors_per_second, rest) = postcard::take_from_bytes::<u32>(rest).unwrap_or_default();
+        let [tcp_links, unix_links] = rest.first_chunk().copied().unwrap_or_default();
         let is_sane = machine.len() <= MAX_MACHINE && !machine.chars().any(is_hidden);
         let micros = |micros: u32| Duration::from_micros(micros.into());
         let sane = version.len() <= MAX_VERSION && version.bytes().all(|b| b.is_ascii_graphic());
@@ -167,6 +179,8 @@ impl Runtime {
             machine: if is_sane { machine } else { "" }.into(),
             is_drained,
             errors_per_second,
+            tcp_links,
+            unix_links,
             departures_digest: departures,
         })
     }
@@ -205,6 +219,8 @@ pub(crate) mod tests {
             machine: if version.len() < 30 { "m1" } else { "" }.into(),
             is_drained: s.4 % 2 == 0,
             errors_per_second: calls.1 % MAX_ERRORS,
+            tcp_links: 0,
+            unix_links: 0,
             departures_digest: s.8,
         })
     }
@@ -280,6 +296,8 @@ pub(crate) mod tests {
             machine: "é".repeat(100).into(),
             is_drained: true,
             errors_per_second: u32::MAX,
+            tcp_links: u8::MAX,
+            unix_links: u8::MAX,
             departures_digest: u16::MAX,
         };
         assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 1 + 3);
@@ -294,6 +312,13 @@ pub(crate) mod tests {
         assert_eq!(&*Runtime::decode(&longer.encode()).unwrap().version, "");
         let steering = Runtime { version: "1\u{1b}[2J".into(), ..longer };
         assert_eq!(&*Runtime::decode(&steering.encode()).unwrap().version, "");
+    }
+
+    #[test]
+    fn links_are_appended_only_if_there_are_any() {
+        let linked = Runtime { tcp_links: 3, unix_links: 1, ..Runtime::default() };
+        assert_eq!(linked.encode(), [Runtime::default().encode(), vec![3, 1]].concat());
+        assert_eq!(Runtime::decode(&linked.encode()), Some(linked));
     }
 
     #[test]
