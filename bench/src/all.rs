@@ -56,6 +56,7 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
         ".",
         "cargo run --release -- overload --chart ../docs/guide/overload.svg",
     ),
+    benchmark("links", "TCP and Unix links", "links", "cargo run --release"),
     benchmark("streams", "Streams", "streams", "cargo run --release"),
     benchmark("events", "Events", "events", "cargo run --release"),
     benchmark("shared-state", "Shared state", "shared", "cargo run --release"),

@@ -271,6 +271,8 @@ mod pages {
     struct Keyed;
     #[doc = include_str!("../../docs/guide/limits.md")]
     struct Limits;
+    #[doc = include_str!("../../docs/guide/links.md")]
+    struct Links;
     #[doc = include_str!("../../docs/guide/observability.md")]
     struct Observability;
     #[doc = include_str!("../../docs/guide/overload.md")]

@@ -50,7 +50,11 @@ impl Handler for EchoServer {
 }
 
 fn mesh(name: String) -> Result<MeshBuilder, Failure> {
-    Ok(Mesh::builder(name).cookie(Cookie::new(COOKIE)?).local_discovery(false))
+    Ok(Mesh::builder(name)
+        .cookie(Cookie::new(COOKIE)?)
+        .local_discovery(false)
+        .tcp_links(false)
+        .unix_links(false))
 }
 
 /// The services of a node. All methods behave identically; the last method is `METHOD`.

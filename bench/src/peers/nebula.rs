@@ -105,7 +105,13 @@ impl Nebula {
             if let Some(seed) = &place.seed {
                 node = node.seed(seed.as_str());
             }
-            let node = node.cookie(COOKIE).local_discovery(false).io(io).serve(Parrot);
+            let node = node
+                .cookie(COOKIE)
+                .local_discovery(false)
+                .tcp_links(false)
+                .unix_links(false)
+                .io(io)
+                .serve(Parrot);
             nodes.push(node.start().await?);
         }
         let addr = nodes.first().ok_or("a server must have at least one node")?.local_addr();
@@ -113,7 +119,12 @@ impl Nebula {
     }
 
     async fn connect_on(io: Io, addr: &str) -> Result<Self, Failure> {
-        let node = Node::builder("client").cookie(COOKIE).local_discovery(false).seed(addr);
+        let node = Node::builder("client")
+            .cookie(COOKIE)
+            .local_discovery(false)
+            .tcp_links(false)
+            .unix_links(false)
+            .seed(addr);
         let node = node.io(io).start().await?;
         Ok(Self { echoer: EchoerClient::new(&node), node })
     }

@@ -59,7 +59,7 @@ pub async fn encrypt(
     Ok(stream)
 }
 
-async fn answer(stream: impl AsyncRead + AsyncWrite) -> Result<(), Failure> {
+async fn answer(stream: impl AsyncRead + AsyncWrite + 'static) -> Result<(), Failure> {
     let transport = serde_transport::Transport::from((stream, Bincode::default()));
     let calls = BaseChannel::with_defaults(transport).execute(Parrot.serve());
     calls.for_each(async |call| drop(tokio::spawn(call))).await;

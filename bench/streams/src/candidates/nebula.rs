@@ -61,6 +61,8 @@ fn node(name: &str) -> nebula::NodeBuilder {
         .cookie("bench")
         .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
         .local_discovery(false)
+        .tcp_links(false)
+        .unix_links(false)
         .seeds_from_env(false)
 }
 

@@ -1,5 +1,7 @@
 //! Tests calls over a link without a mesh, membership or directory.
 
+mod links;
+
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Duration;
@@ -40,6 +42,7 @@ impl Handler for Echo {
 
 /// A node that only sends and handles calls.
 struct Peer {
+    key: SecretKey,
     realm: Realm,
     endpoint: Endpoint,
     me: Member,
@@ -87,6 +90,7 @@ impl Peer {
                 CallSpawner::default(),
                 Arc::<LogThrottle>::default(),
             )),
+            key,
         }
     }
 

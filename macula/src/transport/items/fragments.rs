@@ -6,6 +6,9 @@ use bytes::{Bytes, BytesMut};
 
 /// Shorter fragments are joined, so that the queue's overhead stays small beside its content.
 const MIN_CHUNK: usize = 4 << 10;
+/// The size of a read. The reader grants credit between reads, and the sender's idle timeout takes
+/// that credit as progress, so a slow reader must not take everything in one read.
+const READ_BYTES: usize = 32 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct ItemFragments {
@@ -35,11 +38,21 @@ impl ItemFragments {
         self.chunks.push_back(bytes);
     }
 
-    /// Moves the queued bytes to `chunks`, and returns their number.
-    pub(super) fn take(&mut self, chunks: &mut VecDeque<Bytes>) -> usize {
-        self.close_last();
-        chunks.append(&mut self.chunks);
-        std::mem::take(&mut self.len)
+    /// Takes the next bytes. If they start an item, they are not cut within that item, which the
+    /// reader would then have to copy.
+    pub(super) fn take(&mut self, starts_item: bool) -> Option<Bytes> {
+        if self.chunks.is_empty() {
+            self.close_last();
+        }
+        let chunk = self.chunks.front_mut()?;
+        let prefix = chunk.first_chunk().filter(|_| starts_item);
+        let item = prefix.map_or(0, |prefix| u32::from_le_bytes(*prefix).saturating_add(4));
+        let taken = chunk.split_to(chunk.len().min(READ_BYTES.max(item as usize)));
+        if chunk.is_empty() {
+            self.chunks.pop_front();
+        }
+        self.len -= taken.len();
+        Some(taken)
     }
 
     fn close_last(&mut self) {

@@ -14,7 +14,7 @@ mod fragments;
 mod receiver;
 mod sender;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -184,20 +184,20 @@ impl ItemStreams {
         })
     }
 
-    /// Moves the fragments that have arrived to `chunks`, and returns the number of their bytes.
+    /// Takes the next bytes that have arrived in fragments.
     fn poll_fragments(
         &self,
         id: ItemStreamId,
-        chunks: &mut VecDeque<Bytes>,
+        starts_item: bool,
         cx: &Context<'_>,
-    ) -> Poll<Result<usize, ItemsError>> {
+    ) -> Poll<Result<Bytes, ItemsError>> {
         let taken = self.poll_expected(id, cx, |expected| {
             let fragments = expected.fragments.as_mut()?;
             expected.is_aborted |= fragments.is_truncated;
-            Some(fragments.take(chunks)).filter(|bytes| *bytes > 0)
+            fragments.take(starts_item)
         });
-        if let Poll::Ready(Ok(bytes)) = taken {
-            self.state.lock().fragment_bytes -= bytes;
+        if let Poll::Ready(Ok(bytes)) = &taken {
+            self.state.lock().fragment_bytes -= bytes.len();
         }
         taken
     }

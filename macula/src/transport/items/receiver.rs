@@ -99,8 +99,10 @@ impl ItemReader {
                 continue;
             }
             if self.is_on_lane {
-                let bytes = ready!(self.link.items.poll_fragments(self.id, &mut self.chunks, cx))?;
-                self.count(bytes)?;
+                let starts_item = self.frames.len() == 0;
+                let bytes = ready!(self.link.items.poll_fragments(self.id, starts_item, cx))?;
+                self.count(bytes.len())?;
+                self.frames.push(bytes);
                 continue;
             }
             let ItemSource::Stream(arrived) = ready!(self.link.items.poll_source(self.id, cx))?

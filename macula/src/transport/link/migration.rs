@@ -25,6 +25,9 @@ use crate::wire::{FrameDecoder, LinkMessage, Message};
 const MESSAGES_PER_CLOCK_READ: u32 = 16;
 /// After this many messages from QUIC, replies are written before reading continues.
 const MESSAGES_PER_YIELD: u32 = 256;
+/// After this many messages from a socket, replies are written before reading continues. The peer
+/// then works on them while this node handles the next messages.
+const MESSAGES_PER_TURN: u32 = 32;
 /// The number of turns after which the task yields to the runtime.
 const TURNS_PER_YIELD: u32 = 8;
 /// Maximum number of reads from the socket after the QUIC stream has ended.
@@ -158,7 +161,9 @@ impl PeerLink {
                 Some(Ok(Some(chunk))) => chunk,
                 Some(_) => break,
                 None => {
-                    self.handle_socket_frames(&mut lane, receiver)?;
+                    while self.handle_socket_frames(&mut lane, receiver)? {
+                        turns.pass().await;
+                    }
                     turns.pass().await;
                     continue;
                 }
@@ -181,7 +186,7 @@ impl PeerLink {
             if poll_fn(|cx| Poll::Ready(self.poll_socket(&mut lane, cx))).await.is_pending() {
                 break;
             }
-            self.handle_socket_frames(&mut lane, receiver)?;
+            while self.handle_socket_frames(&mut lane, receiver)? {}
         }
         Ok(())
     }
@@ -202,12 +207,13 @@ impl PeerLink {
         socket.poll_read(cx)
     }
 
+    /// Handles the messages of one turn. Returns whether more may be buffered.
     fn handle_socket_frames<R: LinkHandler>(
         &self,
         lane: &mut IncomingLane,
         receiver: &R,
-    ) -> Result<(), ProtocolViolation> {
-        let Some(socket) = &mut lane.socket else { return Ok(()) };
+    ) -> Result<bool, ProtocolViolation> {
+        let Some(socket) = &mut lane.socket else { return Ok(false) };
         self.begin_read();
         let mut clock = ReadClock::new();
         while let Some(frame) = socket.next_frame()? {
@@ -219,8 +225,11 @@ impl PeerLink {
                     self.dispatch_lane(message, &mut lane.partial, receiver, clock.next())?;
                 }
             }
+            if clock.messages == MESSAGES_PER_TURN {
+                return Ok(true);
+            }
         }
-        Ok(())
+        Ok(false)
     }
 
     fn handle_quic_frame<R: LinkHandler>(
