@@ -320,6 +320,26 @@ fn failing_calls_are_a_problem_unless_they_are_rare_a_burst_or_denied() {
 }
 
 #[test]
+fn burst_is_no_problem_however_long_its_calls_are_queued_or_retried() {
+    let overload = |rejected: u64, calls: &[Value]| {
+        let mut overload = incident("overloaded", "Users.find", (6, 1));
+        overload["count"] = json!(rejected);
+        survey(json!({ "incidents": [overload], "outgoing": calls }), Vec::new())
+    };
+    let calls = |caller, span| outgoing(caller, "Users.find", "overloaded", 90, span);
+    assert_found(&overload(90, &[calls(None, 0)]), &["! overload"]);
+    assert_found(&overload(90, &[calls(None, 5)]), &["✗ overload"]);
+    assert_found(&overload(180, &[calls(None, 0), calls(Some("Web"), 5)]), &["✗ overload"]);
+    // Most rejections hit callers without statistics.
+    assert_found(&overload(900, &[calls(None, 0)]), &["✗ overload"]);
+
+    // 1.1 s, but two whole seconds apart.
+    let mut short = overload(90, &[]);
+    (short.incidents[0].first_ms, short.incidents[0].last_ms) = (3050, 1950);
+    assert_found(&short, &["! overload"]);
+}
+
+#[test]
 fn only_the_deepest_method_of_a_chain_is_reported_and_a_cycle_is_not_lost() {
     let chain = |first: Option<&str>| {
         let links = [(first, "A.a"), (Some("A"), "B.b"), (Some("B"), "C.c")];

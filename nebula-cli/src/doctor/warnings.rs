@@ -8,7 +8,7 @@ use nebula::diagnostics::IncidentKind;
 
 use super::finding::{Finding, notice, passed};
 use crate::output::{age, join_limited};
-use crate::rows::{IncidentRow, MemberState};
+use crate::rows::{Edge, IncidentRow, MemberState, edges};
 use crate::survey::{Survey, reports};
 
 pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
@@ -182,11 +182,7 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let up_nodes = || survey.nodes.iter().filter(|node| node.state == MemberState::Up);
     let relays = || up_nodes().filter(|node| node.is_relay());
     let is_excused = match incident.kind {
-        // Shedding load during a burst is expected.
-        IncidentKind::Overloaded => {
-            let lasted = first.saturating_sub(last);
-            lasted < 2 || incident.count < lasted / 4
-        }
+        IncidentKind::Overloaded => is_burst(incident, survey),
         IncidentKind::NoSeed => {
             let seed = &incident.subject;
             // After an outage, a node retries its seeds only when its backoff has passed. A name
@@ -218,6 +214,21 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let finding = notice(rule.check, format!("{} ({when})", incident.text), remedy);
     let is_problem = !is_excused && rule.problem_for.is_some_and(|seconds| last <= seconds);
     Some(Finding { is_problem, ..finding })
+}
+
+/// Whether the rejections belong to a burst, during which shedding load is expected.
+fn is_burst(overload: &IncidentRow, survey: &Survey) -> bool {
+    let lasted = overload.first_ms.saturating_sub(overload.last_ms) / 1000;
+    if lasted < 2 || overload.count < lasted / 4 {
+        return true;
+    }
+    // A server rejects the queued and retried calls of one burst until their timeout, so only the
+    // callers know that they started together. Hidden nodes and older releases report nothing.
+    let mut edges = edges(&reports(&survey.responses));
+    edges.retain(|edge| edge.calls.last_failure.is_some() && edge.method() == overload.subject);
+    let counts = edges.iter().flat_map(|edge| [edge.calls.failed, edge.calls.unanswered]);
+    edges.iter().all(Edge::has_failed_in_a_burst)
+        && counts.fold(0, u64::saturating_add) >= overload.count.div_ceil(2)
 }
 
 /// Nodes of 0.1.0-beta do not report when they rejected a peer.

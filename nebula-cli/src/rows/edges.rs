@@ -66,6 +66,11 @@ impl<'r> Edge<'r> {
         (is_ongoing && last.span >= MIN_SPAN).then_some(last)
     }
 
+    /// Whether the calls of the latest series of failures all started at about the same time.
+    pub(crate) fn has_failed_in_a_burst(&self) -> bool {
+        self.calls.last_failure.as_ref().is_some_and(|last| last.span < MIN_SPAN)
+    }
+
     /// The latest method error, if the caller has ejected the node for its rate of errors.
     pub(crate) fn ejecting_error(&self) -> Option<&'r Symptom> {
         let error = self.calls.last_error.as_ref().filter(|_| self.calls.is_ejected)?;

@@ -141,5 +141,14 @@ fn drop_packets_one_way(all: &Machines) {
             has(printed, &[link]) && !printed.contains("may be frozen")
         });
     }
-    all.expect("why Orders.now --from web-1", 0, &["orders-1…unreachable"]);
+    // Between the end of the silent connection and the first failed dial, it is only ejected.
+    let began = Instant::now();
+    loop {
+        let (_, printed) = all.nebula("r", "why Orders.now --from web-1");
+        if has(&printed, &["orders-1…unreachable"]) {
+            break;
+        }
+        assert!(began.elapsed() < LIMIT, "{printed}");
+        thread::sleep(Duration::from_millis(500));
+    }
 }
