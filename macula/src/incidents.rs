@@ -123,6 +123,8 @@ incident_kinds! {
     Stalled = "stalled",
     /// The loader of this keyed service has failed or timed out.
     ActivationFailed = "activation_failed",
+    /// This node's bridge exports the named event, which no node has published so far.
+    UnpublishedExport = "unpublished_export",
 }
 
 impl IncidentKind {

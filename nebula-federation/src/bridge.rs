@@ -6,19 +6,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use macula::rpc::Method;
-use macula::rpc::admission::Gate;
-use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
 use nebula::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
-use crate::events;
 use crate::names::{AllowList, is_cluster_name};
 use crate::quota::{Quota, Usages};
-use crate::state::{BridgeState, marker_service};
+use crate::state::{BridgeState, bridge_marker};
 
 /// Default grace period for in-flight calls at shutdown.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -99,6 +94,7 @@ impl BridgeBuilder {
             }
             services.check(&cluster)?;
             events.check(&cluster)?;
+            let events = events.without_first_versions();
             let inner = start_node("inner", inner, &cluster).await?;
             // The seeds in the environment belong to the inner cluster.
             let outer = match start_node("outer", outer.seeds_from_env(false), &cluster).await {
@@ -112,17 +108,18 @@ impl BridgeBuilder {
                 let _ = tokio::join!(inner.shutdown(), outer.shutdown());
                 return Err(BridgeError::SameRealm);
             }
-            let (usages, stopping) = (Usages::new(quota), CancellationToken::new());
-            let state = Arc::new(BridgeState { cluster, inner, outer, usages, stopping });
-            let exported = events::export(&state, &events).await;
-            let mut follower = DirectoryWatcher::new(Arc::clone(&state), services, events);
-            follower.update(false);
-            let follower = tokio::spawn(follower.run().boxed()).map(drop).boxed().shared();
-            let bridge = Bridge { state, follower, grace };
-            if exported.is_err() {
-                let _ = bridge.shutdown().await;
+            let (usages, [closing, stopping]) = (Usages::new(quota), Default::default());
+            let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
+            match DirectoryWatcher::start(Arc::clone(&state), services, events).await {
+                Ok(watcher) => {
+                    let follower = tokio::spawn(watcher.run().boxed()).map(drop).boxed().shared();
+                    Ok(Bridge { state, follower, grace })
+                }
+                Err(error) => {
+                    let _ = tokio::join!(state.inner.shutdown(), state.outer.shutdown());
+                    Err(error)
+                }
             }
-            exported.map(|()| bridge)
         })
     }
 }
@@ -133,10 +130,7 @@ async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node
         BridgeError::Node(format!("cannot start the {side} node of the bridge: {error}"))
     };
     let node = node.start().await.map_err(|error| failed(&error))?;
-    let (service, method) = BRIDGE_METHOD;
-    let method = Method::new(method, method_id(service, method), [0; 8], Gate::new(1, 0));
-    let service = marker_service(service.to_owned(), [method]).metadata(CLUSTERS_METADATA, cluster);
-    if let Err(error) = node.mesh().serve(service) {
+    if let Err(error) = node.mesh().serve(bridge_marker(cluster)) {
         let _ = node.shutdown().await;
         return Err(failed(&error));
     }
@@ -210,7 +204,8 @@ impl Bridge {
     ///
     /// New calls are rejected as not executed, so that they fail over to another bridge. In-flight
     /// calls get up to the [grace period](BridgeBuilder::grace) to finish. A stream that is idle
-    /// for a second is aborted.
+    /// for a second is aborted. Before that, other clusters get up to two seconds to read the
+    /// buffered events, and imported events are handed over to another bridge.
     ///
     /// # Errors
     ///
@@ -223,10 +218,11 @@ impl Bridge {
     fn shutdown_boxed(&self) -> BoxFuture<'_, Result<(), BridgeError>> {
         Box::pin(async move {
             let (inner, outer) = (self.inner().mesh(), self.outer().mesh());
+            // Events are handed over first, because a draining node rejects the calls for that.
+            self.state.closing.cancel();
+            self.follower.clone().await;
             inner.drain();
             outer.drain();
-            self.state.stopping.cancel();
-            self.follower.clone().await;
             // Every call needs both nodes, so neither may leave until all calls have finished.
             let idle = async {
                 while inner.serving() + outer.serving() > 0 {

@@ -3,24 +3,26 @@
 //! A service is offered while one of its providers responds. A few providers are pinged every
 //! second, so that an offer is withdrawn long before the realm declares them dead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::Mesh;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use crate::events::{EventImports, event_name};
+use crate::diagnosis::Diagnosis;
+use crate::error::BridgeError;
+use crate::events::{EventExports, EventImports, event_name};
 use crate::forward;
-use crate::names::{AllowList, cluster_of};
-use crate::offers::{self, Offer, Source};
+use crate::names::AllowList;
+use crate::offers::{self, KnownClusters, Offer, Source};
 use crate::state::{BridgeState, Direction};
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Startup grace period, during which missing imports and exports are not reported.
-const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long a stopping bridge lets other clusters read its buffered events.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a bridge offers in one realm.
 #[derive(Default)]
@@ -75,23 +77,40 @@ pub(crate) struct DirectoryWatcher {
     events: AllowList,
     exports: Offered,
     imports: Offered,
+    known_clusters: KnownClusters,
+    event_exports: EventExports,
     event_imports: EventImports,
-    /// Exports for which a missing provider has already been logged.
-    unserved: BTreeSet<String>,
-    started: Instant,
+    diagnosis: Diagnosis,
     pings: JoinSet<()>,
 }
 
 impl DirectoryWatcher {
-    pub(crate) fn new(bridge: Arc<BridgeState>, services: AllowList, events: AllowList) -> Self {
-        let (exports, imports, event_imports, unserved) = Default::default();
-        let (started, pings) = (Instant::now(), JoinSet::new());
-        Self { bridge, services, events, exports, imports, event_imports, unserved, started, pings }
+    /// Serves the events, and offers the services that are already reachable.
+    pub(crate) async fn start(
+        bridge: Arc<BridgeState>,
+        services: AllowList,
+        events: AllowList,
+    ) -> Result<Self, BridgeError> {
+        let mut watcher = Self {
+            event_imports: EventImports::start(&bridge, &events).await?,
+            event_exports: EventExports::start(&bridge, &events).await?,
+            exports: Offered::default(),
+            imports: Offered::default(),
+            known_clusters: KnownClusters::new(&services),
+            diagnosis: Diagnosis::new(Arc::clone(&bridge)),
+            pings: JoinSet::new(),
+            bridge,
+            services,
+            events,
+        };
+        watcher.update(false);
+        Ok(watcher)
     }
 
     /// Runs until the bridge stops.
     pub(crate) async fn run(mut self) {
         let bridge = Arc::clone(&self.bridge);
+        let _stopping = bridge.stopping.clone().drop_guard();
         let (inner, outer) = (bridge.inner.mesh(), bridge.outer.mesh());
         let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
         let mut ticks = interval(PING_INTERVAL);
@@ -101,21 +120,23 @@ impl DirectoryWatcher {
         while !inner.is_draining() && !outer.is_draining() {
             tokio::select! {
                 biased;
-                () = bridge.stopping.cancelled() => break,
+                () = bridge.closing.cancelled() => break,
                 _ = ticks.tick() => self.update(true),
                 Ok(()) = inner_views.changed() => self.update(false),
                 Ok(()) = outer_views.changed() => self.update(false),
             }
         }
-        self.event_imports.update(&bridge, &self.events, &[]);
         // Break the reference cycle: the offers' handlers hold both nodes, which would otherwise
         // leak.
         self.exports.set(&bridge, Direction::Export, BTreeMap::new());
         self.imports.set(&bridge, Direction::Import, BTreeMap::new());
+        // Readers that are still behind continue at another bridge, or count their loss.
+        let flush = timeout(FLUSH_TIMEOUT, self.event_exports.flush());
+        let _ = tokio::join!(flush, self.event_imports.stop(&bridge));
     }
 
     /// Offers the services that are currently reachable. `is_tick` is true once per second.
-    pub(crate) fn update(&mut self, is_tick: bool) {
+    fn update(&mut self, is_tick: bool) {
         let bridge = Arc::clone(&self.bridge);
         let (inner, outer, own) = (bridge.inner.mesh(), bridge.outer.mesh(), &*bridge.cluster);
         let (near, far) = (inner.view(), outer.view());
@@ -127,6 +148,8 @@ impl DirectoryWatcher {
             self.ping(inner, &exported);
             self.ping(outer, &[&imported[..], &feeds].concat());
         }
+        self.known_clusters.add(&imported);
+        self.event_imports.update(&bridge, &feeds);
         for (mesh, sources) in [(inner, &mut exported), (outer, &mut imported), (outer, &mut feeds)]
         {
             sources.retain(|source| !mesh.peer(&source.node).suspect);
@@ -137,15 +160,19 @@ impl DirectoryWatcher {
             true => Default::default(),
             false => (offers::offers(&exported, false), offers::offers(&imported, true)),
         };
+        self.known_clusters.count(&mut imports);
         offers::remove_colliding_ids(&mut imports, &near);
         self.exports.set(&bridge, Direction::Export, exports);
         self.imports.set(&bridge, Direction::Import, imports);
-        self.event_imports.update(&bridge, &self.events, &feeds);
         if is_tick {
             bridge.usages.evict_idle(Instant::now());
-            self.report_unserved(&exported);
-            self.note_missing(&self.services, &imported);
-            self.note_missing(&self.events, &feeds);
+            self.event_exports.evict_idle(Instant::now());
+            self.diagnosis.check_exports(
+                &self.services,
+                &exported,
+                self.event_exports.unpublished(),
+            );
+            self.diagnosis.check_imports((&self.services, &imported), (&self.events, &feeds));
             self.imports.failed.iter().for_each(|(name, why)| bridge.note_missing(name, why));
         }
     }
@@ -155,54 +182,6 @@ impl DirectoryWatcher {
         for node in offers::to_ping(sources, |node| mesh.peer(node).suspect) {
             let mesh = mesh.clone();
             self.pings.spawn(async move { mesh.probe(node).await }.boxed());
-        }
-    }
-
-    /// Reports exported services that have no provider, for example because of a typo.
-    fn report_unserved(&mut self, sources: &[Source<'_>]) {
-        if self.started.elapsed() < STARTUP_GRACE_PERIOD {
-            return;
-        }
-        let served = BTreeSet::from_iter(sources.iter().map(|source| source.name));
-        self.unserved.retain(|name| !served.contains(name.as_str()));
-        for name in self.services.exports.iter().filter(|name| !served.contains(name.as_str())) {
-            if self.unserved.insert(name.clone()) {
-                tracing::warn!(
-                    target: "nebula_federation::directory",
-                    service = name,
-                    "exported service has no provider"
-                );
-            }
-            self.bridge.note_missing(name, "exported, but no node of this cluster serves it");
-        }
-    }
-
-    /// Reports allowlist entries that have no source, and why.
-    fn note_missing(&self, list: &AllowList, sources: &[Source<'_>]) {
-        if self.started.elapsed() < STARTUP_GRACE_PERIOD {
-            return;
-        }
-        let found = sources.iter().filter_map(|source| list.import_of(source.name, source.cluster));
-        let (found, outer) = (BTreeSet::from_iter(found), self.bridge.outer.mesh());
-        let view = outer.view();
-        for import in list.distinct_imports().filter(|import| !found.contains(import)) {
-            let answering = offers::serving(&view).filter(|it| !outer.peer(&it.node).suspect);
-            let mut clusters = answering.filter_map(cluster_of);
-            let tried = outer.joining().borrow().tried.first().cloned();
-            let why = match (import.split_once('@').map_or("", |(_, cluster)| cluster), tried) {
-                (_, Some(tried)) if view.nodes().len() < 2 => {
-                    format!(
-                        "no other node found in the outer realm ({}: {})",
-                        tried.target, tried.outcome
-                    )
-                }
-                ("*", _) => "no reachable cluster offers it".to_owned(),
-                (from, _) if clusters.any(|cluster| cluster == from) => {
-                    format!("cluster `{from}` does not export it, or has no node that serves it")
-                }
-                (from, _) => format!("no bridge of cluster `{from}` is reachable"),
-            };
-            self.bridge.note_missing(import, &why);
         }
     }
 }

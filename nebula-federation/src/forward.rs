@@ -5,36 +5,35 @@
 //! also fail over once after its node is lost.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
-use macula::Mesh;
-use macula::directory::View;
 use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, CallControl, DeadlineExtension, Executed, Handled, Handler, HandlerError,
     HandlerFuture, Headers, Incoming, Method, Request, RpcError, Service, StopReason,
 };
 use nebula::bridging::{
-    CLUSTERS_METADATA, CallHints, DrainGuard, HINTS_HEADER, VIA_HEADER, method_id,
+    CLUSTERS_METADATA, CallHints, HINTS_HEADER, KNOWN_CLUSTERS_METADATA, READABLE_TYPES_HEADER,
+    VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER, method_id,
 };
-use nebula::call::{KEY_HEADER, TURNS_HEADER};
-use nebula::{NodeId, Status};
+use nebula::call::TURNS_HEADER;
+use nebula::{Status, VersionRequirement};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::keyed;
 use crate::names::{Via, routing_loop_message};
+use crate::node_types::parse_keys;
 use crate::offers::Offer;
 use crate::quota::Usage;
+use crate::route::{Route, Target};
 use crate::state::{BridgeState, Direction};
 
 /// Maximum number of nodes tried for one call.
 const MAX_ATTEMPTS: usize = 4;
-/// Maximum number of nodes per cluster whose load is compared.
-const MAX_LOAD_CANDIDATES: usize = 8;
+/// Maximum number of nodes that one call skips because they have other types.
+const MAX_SKIPPED: usize = 64;
 /// Maximum number of in-flight calls per offered service.
 const MAX_CALLS: usize = 16_384;
 
@@ -51,98 +50,18 @@ pub(crate) fn service(
         let method = Method::new(method, method_id(name, method), *key, Arc::clone(&gate));
         Some(method.more_keys(more.iter().copied()))
     });
-    let clusters = Vec::from_iter(offer.targets.keys().cloned());
-    let ids = |method: &String| offer.targets.values().map(|it| method_id(it, method)).collect();
-    let route = Route {
-        bridge: Arc::clone(bridge),
-        direction,
-        clusters,
-        ids: offer.methods.keys().map(ids).collect(),
-        turn: AtomicUsize::new(0),
-        _drain: DrainGuard::new(&bridge.inner),
-    };
-    let service = Service::new(name, methods, Arc::new(Forwarder(Arc::new(route))));
-    service.version(&offer.version).metadata(CLUSTERS_METADATA, offer.clusters())
-}
-
-/// Routing state for the calls of an offered service.
-pub(crate) struct Route {
-    pub(crate) bridge: Arc<BridgeState>,
-    direction: Direction,
-    clusters: Vec<String>,
-    /// For each method, its wire id in each of the clusters.
-    ids: Vec<Vec<u64>>,
-    /// Round-robin counter that spreads calls over equally loaded nodes.
-    turn: AtomicUsize,
-    /// A route is dropped once its offer is withdrawn and its last call has finished.
-    _drain: DrainGuard,
-}
-
-/// A candidate node for a call. The best candidate sorts first.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-struct Target {
-    is_silent: bool,
-    /// The lowest round-trip time to any node of the candidate's cluster.
-    round_trip: Duration,
-    load: usize,
-    place: usize,
-    node: NodeId,
-    cluster: usize,
-    method: u64,
+    let forwarder = Forwarder(Arc::new(Route::new(bridge, direction, offer)));
+    let mut service = Service::new(name, methods, Arc::new(forwarder));
+    if let Some(versions) = offer.mixed_versions() {
+        service = service.metadata(VERSIONS_METADATA, versions);
+    }
+    if let Some(known) = offer.known_clusters {
+        service = service.metadata(KNOWN_CLUSTERS_METADATA, known.to_string());
+    }
+    service.version(offer.common_version()).metadata(CLUSTERS_METADATA, offer.clusters())
 }
 
 impl Route {
-    /// The mesh of the realm that calls are forwarded to.
-    pub(crate) fn mesh(&self) -> &Mesh {
-        self.bridge.source_of(self.direction).mesh()
-    }
-
-    /// Picks the best node that is not in `asked`, and also returns whether another responsive node
-    /// exists.
-    fn choose(
-        &self,
-        view: &View,
-        call: &ForwardedCall,
-        asked: &[NodeId],
-    ) -> Option<(Target, bool)> {
-        let (mesh, ids) = (self.mesh(), self.ids.get(call.method)?);
-        let via = Via::read(call.headers.get(VIA_HEADER));
-        let object = call.headers.get(KEY_HEADER);
-        let turn = if object.is_some() { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) };
-        // If the type key matches no provider's signature, it identifies the caller's own types.
-        // Only a node that has those types can validate it, so every provider is a candidate.
-        let is_signature =
-            ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
-        let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
-        let clusters = self.clusters.iter().zip(ids).enumerate();
-        for (cluster, (_, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
-            // Actor calls try the nodes in the actor key's ranking order, regardless of load.
-            let ranked = object.map(|object| keyed::ranked_providers(view, method, object));
-            let providers = ranked.as_deref().unwrap_or(view.providers(method));
-            let is_only_one = ids.len() == 1 && providers.len() == 1;
-            let (before, after) = providers.split_at(turn % providers.len().max(1));
-            let fitting =
-                after.iter().chain(before).filter(|it| !is_signature || it.key == call.key);
-            // A node is listed once for each of its signatures.
-            let mut last = None;
-            let nodes = fitting.map(|it| it.node).filter(|node| last.replace(*node) != Some(*node));
-            let nodes = nodes.filter(|node| *node != mesh.id() && !asked.contains(node));
-            let mut round_trip = Duration::MAX;
-            let targets = nodes.take(MAX_LOAD_CANDIDATES).enumerate().map(|(place, node)| {
-                // Skip the lookup if there is only one candidate, because it takes locks.
-                let peer = if is_only_one { Default::default() } else { mesh.peer(&node) };
-                round_trip = round_trip.min(peer.round_trip.unwrap_or(Duration::MAX));
-                has_other |= !peer.suspect && *answering.get_or_insert(node) != node;
-                let load = peer.in_flight + usize::from(peer.foreign_load);
-                let (is_silent, load) = (peer.suspect, if object.is_some() { 0 } else { load });
-                Target { is_silent, round_trip: Duration::MAX, load, place, node, cluster, method }
-            });
-            let least = targets.min();
-            best = best.into_iter().chain(least.map(|it| Target { round_trip, ..it })).min();
-        }
-        best.map(|best| (best, has_other))
-    }
-
     /// Checks that the call may cross the bridge, and prepares it for forwarding.
     fn admit(
         self: &Arc<Self>,
@@ -152,7 +71,9 @@ impl Route {
         let Incoming { method, body, mut headers, caller, lease: control } = call;
         let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
         let via = Via::read(headers.get(VIA_HEADER));
-        let mut usage = None;
+        let version = headers.get(VERSION_HEADER).map(str::parse::<VersionRequirement>).transpose();
+        let version = version.map_err(|error| HandlerError::Malformed(error.to_string()))?;
+        let (mut usage, mut readable) = (None, None);
         match self.direction {
             Direction::Import => {
                 if let Some(left) = self.clusters.first()
@@ -175,14 +96,29 @@ impl Route {
                 let permit =
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
                 usage = Some((used, permit));
-                headers.remove(HINTS_HEADER);
+                readable = headers.get(READABLE_TYPES_HEADER).map(parse_keys);
+                for header in [HINTS_HEADER, VERSION_HEADER, READABLE_TYPES_HEADER] {
+                    headers.remove(header);
+                }
                 // This header names actors of the caller's cluster, whose keys may collide with
                 // those of local actors.
                 headers.remove(TURNS_HEADER);
             }
         }
         let (route, has_items) = (Arc::clone(self), AtomicBool::new(false));
-        Ok(ForwardedCall { route, method, key, body, headers, hints, control, usage, has_items })
+        Ok(ForwardedCall {
+            route,
+            method,
+            key,
+            body,
+            headers,
+            hints,
+            version,
+            readable,
+            control,
+            usage,
+            has_items,
+        })
     }
 }
 
@@ -194,11 +130,14 @@ fn denied(reason: String) -> HandlerError {
 pub(crate) struct ForwardedCall {
     pub(crate) route: Arc<Route>,
     /// Index of the method in the offer.
-    method: usize,
-    key: [u8; 8],
+    pub(crate) method: usize,
+    pub(crate) key: [u8; 8],
     body: Bytes,
-    headers: Headers,
+    pub(crate) headers: Headers,
     hints: CallHints,
+    pub(crate) version: Option<VersionRequirement>,
+    /// The types keys of the nodes whose replies the caller can read, if it names any.
+    readable: Option<Vec<[u8; 8]>>,
     pub(crate) control: CallControl,
     /// The quota that the call uses, if it comes from another cluster.
     pub(crate) usage: Option<(Arc<Usage>, OwnedSemaphorePermit)>,
@@ -218,16 +157,29 @@ impl ForwardedCall {
     /// Tries nodes in sequence.
     async fn try_nodes(&self) -> Result<Answer, RpcError> {
         let (mut refusal, mut lost, mut asked) = (RpcError::Draining, None, Vec::new());
-        while asked.len() < MAX_ATTEMPTS {
+        // The types key and the load of the best node that was skipped for its types.
+        let (mut other_types, mut attempts) = (None, 0);
+        while attempts < MAX_ATTEMPTS && asked.len() < MAX_ATTEMPTS + MAX_SKIPPED {
             let chosen = self.route.mesh().with_view(|view| self.route.choose(view, self, &asked));
             let Some((target, has_other)) = chosen else { break };
-            let is_last = !has_other || asked.len() + 1 == MAX_ATTEMPTS;
+            asked.push(target.node);
+            if let Some(theirs) = self.other_types(&target).await {
+                other_types.get_or_insert((theirs, target.load));
+                continue;
+            }
+            // Resending costs the caller two round trips once, and then spreads its load evenly.
+            if self.hints.can_use_names
+                && other_types.is_some_and(|(_, load)| load + 1 < target.load)
+            {
+                break;
+            }
+            attempts += 1;
+            let is_last = !has_other || attempts == MAX_ATTEMPTS;
             let may_repeat = self.hints.is_idempotent && lost.is_none() && !is_last;
             let error = match self.attempt(&target, may_repeat).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            asked.push(target.node);
             let has_items = self.has_items.load(Ordering::Relaxed);
             match error {
                 RpcError::Disconnected | RpcError::Silent => {
@@ -248,9 +200,11 @@ impl ForwardedCall {
                 // During an upgrade, the nodes of a cluster may have different types. The next
                 // cluster is not tried, since the caller can retry the nearest one with another
                 // encoding.
-                RpcError::Incompatible { .. } | RpcError::Malformed(_)
-                    if self.route.direction == Direction::Export =>
-                {
+                RpcError::Incompatible { theirs } if self.route.direction == Direction::Export => {
+                    self.route.types.insert(self.route.mesh(), &target, theirs);
+                    other_types.get_or_insert((theirs, target.load));
+                }
+                RpcError::Malformed(_) if self.route.direction == Direction::Export => {
                     refusal = error;
                 }
                 error if error.executed() == Executed::No => {
@@ -260,9 +214,30 @@ impl ForwardedCall {
                 error => return Err(error),
             }
         }
+        let may_renegotiate = match refusal {
+            RpcError::Overloaded { .. } => self.hints.can_use_names,
+            _ => refusal == RpcError::Draining,
+        };
+        if let Some((theirs, _)) = other_types.filter(|_| may_renegotiate) {
+            refusal = RpcError::Incompatible { theirs };
+        }
         // Prefer the lost-node error to a rejection, because an earlier node may have run the
         // method.
         Err(lost.unwrap_or(refusal))
+    }
+
+    /// The target's types key, if the call must not be sent to a node with these types.
+    async fn other_types(&self, target: &Target) -> Option<[u8; 8]> {
+        let (mesh, types) = (self.route.mesh(), &self.route.types);
+        match &self.readable {
+            Some(readable) => {
+                let theirs =
+                    Box::pin(types.get_or_probe(mesh, target, self.control.budget())).await;
+                theirs.filter(|theirs| !readable.contains(theirs))
+            }
+            None if target.is_signature => None,
+            None => types.get(mesh, target).filter(|theirs| *theirs != self.key),
+        }
     }
 
     async fn attempt(&self, target: &Target, may_repeat: bool) -> Result<Answer, RpcError> {

@@ -30,14 +30,17 @@
 struct Guide;
 
 mod bridge;
+mod diagnosis;
 mod directory;
 mod error;
 mod events;
 mod forward;
 mod keyed;
 mod names;
+mod node_types;
 mod offers;
 mod quota;
+mod route;
 mod state;
 mod streams;
 

@@ -66,6 +66,18 @@ impl AllowList {
         }
     }
 
+    /// Removes `:1` and `:0` from event names, since an event's first version has no suffix.
+    pub(crate) fn without_first_versions(self) -> Self {
+        let strip = |entry: String| {
+            let (name, cluster) = entry.split_at(entry.find('@').unwrap_or(entry.len()));
+            let name = name.strip_suffix(":1").or(name.strip_suffix(":0")).unwrap_or(name);
+            format!("{name}{cluster}")
+        };
+        let [exports, imports] =
+            [self.exports, self.imports].map(|it| it.into_iter().map(strip).collect());
+        Self { exports, imports }
+    }
+
     /// The allowlist entry that permits this import.
     pub(crate) fn import_of(&self, name: &str, cluster: &str) -> Option<&str> {
         let entry = |cluster| self.imports.get(&in_cluster(name, cluster));

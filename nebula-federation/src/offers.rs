@@ -6,11 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord, NodeStatus, ServiceRecord, View};
+use macula::directory::{
+    MAX_METADATA_VALUE_BYTES, MAX_VERSION_BYTES, NodeRecord, NodeStatus, ServiceRecord, View,
+};
 use nebula::NodeId;
-use nebula::bridging::{any_cluster, in_cluster, method_id};
+use nebula::bridging::{any_cluster, in_cluster, method_id, versions_of};
 
-use crate::names::{AllowList, cluster_of};
+use crate::names::{AllowList, cluster_of, is_cluster_name};
 
 /// Maximum number of signatures offered per method.
 const MAX_KEYS: usize = 16;
@@ -76,8 +78,10 @@ pub(crate) fn service_name<'v>(offered: &'v str, cluster: &str) -> Option<&'v st
 /// A service as a bridge offers it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Offer {
-    /// Empty unless all instances have the same version, since a call may go to any of them.
-    pub(crate) version: String,
+    /// The versions of the instances, with an empty one for those that announce none.
+    pub(crate) versions: BTreeSet<String>,
+    /// For an offer of any cluster, the number of [known clusters](KnownClusters).
+    pub(crate) known_clusters: Option<usize>,
     /// The service name on the target nodes, by cluster.
     pub(crate) targets: BTreeMap<String, String>,
     /// The signature keys of each method.
@@ -86,11 +90,7 @@ pub(crate) struct Offer {
 
 impl Offer {
     fn add(&mut self, Source { cluster, service, .. }: &Source<'_>) {
-        if self.targets.is_empty() {
-            self.version.clone_from(&service.version);
-        } else if self.version != service.version {
-            self.version.clear();
-        }
+        self.versions.extend(versions_of(service).map(str::to_owned));
         self.targets.insert((*cluster).to_owned(), service.name.clone());
         for method in &service.methods {
             let keys = self.methods.entry(method.name.clone()).or_default();
@@ -102,16 +102,73 @@ impl Offer {
 
     /// The comma-separated cluster names, truncated to fit into service metadata.
     pub(crate) fn clusters(&self) -> String {
-        const MORE: &str = ",…";
-        let mut text = String::new();
-        for cluster in self.targets.keys() {
-            if text.len() + 1 + cluster.len() + MORE.len() > MAX_METADATA_VALUE_BYTES {
-                return text + MORE;
-            }
-            text.extend((!text.is_empty()).then_some(','));
-            text.push_str(cluster);
+        metadata_list(self.targets.keys())
+    }
+
+    /// The version if all instances have the same one. Callers of 0.1.0 know no other.
+    pub(crate) fn common_version(&self) -> &str {
+        self.versions
+            .first()
+            .filter(|it| self.versions.len() == 1 && it.len() <= MAX_VERSION_BYTES)
+            .map_or("", String::as_str)
+    }
+
+    /// The comma-separated versions, if the instances differ.
+    pub(crate) fn mixed_versions(&self) -> Option<String> {
+        (self.versions.len() > 1)
+            .then(|| metadata_list(self.versions.iter().rev().filter(|it| !it.is_empty())))
+    }
+}
+
+/// Joins names with commas, truncated to fit into service metadata.
+fn metadata_list<'n>(names: impl Iterator<Item = &'n String>) -> String {
+    const MORE: &str = ",…";
+    let mut text = String::new();
+    for name in names {
+        if text.len() + 1 + name.len() + MORE.len() > MAX_METADATA_VALUE_BYTES {
+            return text + MORE;
         }
-        text
+        text.extend((!text.is_empty()).then_some(','));
+        text.push_str(name);
+    }
+    text
+}
+
+/// The clusters that a majority is computed over, by the name of the offer for any cluster: those
+/// that an import names, and those that have exported the service since the bridge started.
+#[derive(Debug, Default)]
+pub(crate) struct KnownClusters(BTreeMap<String, BTreeSet<String>>);
+
+impl KnownClusters {
+    /// The maximum number of clusters per service.
+    const MAX: usize = 4096;
+
+    pub(crate) fn new(list: &AllowList) -> Self {
+        let mut known = Self::default();
+        for (name, cluster) in list.imports.iter().filter_map(|import| import.split_once('@')) {
+            if is_cluster_name(cluster) {
+                known.insert(name, cluster);
+            }
+        }
+        known
+    }
+
+    pub(crate) fn add(&mut self, sources: &[Source<'_>]) {
+        sources.iter().for_each(|source| self.insert(source.name, source.cluster));
+    }
+
+    fn insert(&mut self, name: &str, cluster: &str) {
+        let clusters = self.0.entry(any_cluster(name)).or_default();
+        if clusters.len() < Self::MAX && !clusters.contains(cluster) {
+            clusters.insert(cluster.to_owned());
+        }
+    }
+
+    /// Sets [`Offer::known_clusters`].
+    pub(crate) fn count(&self, offers: &mut BTreeMap<String, Offer>) {
+        for (name, offer) in offers {
+            offer.known_clusters = self.0.get(name).map(BTreeSet::len);
+        }
     }
 }
 
@@ -182,12 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn offer_has_all_signatures_and_no_version_when_instances_differ() {
+    fn offer_has_all_signatures_and_versions_when_instances_differ() {
         let (old, new) = (stock("1.0.0", 1), stock("2.0.0", 2));
         let all = offers(&[source("eu", &old), source("us", &new), source("eu", &old)], true);
-        assert_eq!((&*all["Stock@eu"].version, &*all["Stock@us"].version), ("1.0.0", "2.0.0"));
+        assert_eq!(
+            (all["Stock@eu"].common_version(), all["Stock@us"].common_version()),
+            ("1.0.0", "2.0.0")
+        );
         let any = &all[&any_cluster("Stock")];
-        assert_eq!((&*any.version, &*any.clusters()), ("", "eu,us"));
+        assert_eq!((any.common_version(), &*any.clusters()), ("", "eu,us"));
+        assert_eq!(any.mixed_versions().unwrap(), "2.0.0,1.0.0");
         assert_eq!(any.methods["left"], [[1; 8], [2; 8]]);
     }
 

@@ -69,9 +69,19 @@ impl Usage {
         if !wait.is_zero() {
             return Err(wait);
         }
-        let permit = Arc::clone(&self.calls).try_acquire_owned().map_err(|_| RETRY_AFTER)?;
+        let permit = self.begin().ok_or(RETRY_AFTER)?;
         *until = (*until).max(now) + self.time_for(bytes);
         Ok(permit)
+    }
+
+    /// Admits a call that [paces](Self::pace) itself, if the concurrency limit allows it.
+    pub(crate) fn begin(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.calls).try_acquire_owned().ok()
+    }
+
+    /// The number of bytes that may be sent in one burst.
+    pub(crate) fn burst_bytes(&self) -> usize {
+        (self.bytes_per_second * BURST.as_secs_f64()) as usize
     }
 
     /// Charges `bytes` to the quota, and returns the delay before more may be sent.

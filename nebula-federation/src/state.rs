@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use macula::IncidentKind;
+use macula::rpc::admission::Gate;
 use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
 use nebula::{Node, NodeId};
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +28,9 @@ pub(crate) struct BridgeState {
     pub(crate) inner: Node,
     pub(crate) outer: Node,
     pub(crate) usages: Usages,
+    /// Cancelled to begin the shutdown.
+    pub(crate) closing: CancellationToken,
+    /// Cancelled once the events are handed over and new calls are rejected.
     pub(crate) stopping: CancellationToken,
 }
 
@@ -59,6 +64,13 @@ impl BridgeState {
     pub(crate) fn note_missing(&self, name: &str, why: &str) {
         self.inner.mesh().note_incident(IncidentKind::MissingImport, name, why);
     }
+}
+
+/// The marker that identifies a node as a bridge of `cluster`.
+pub(crate) fn bridge_marker(cluster: &str) -> Service {
+    let (service, method) = BRIDGE_METHOD;
+    let method = Method::new(method, method_id(service, method), [0; 8], Gate::new(1, 0));
+    marker_service(service.to_owned(), [method]).metadata(CLUSTERS_METADATA, cluster)
 }
 
 /// A marker service that exists only to appear in the directory.

@@ -13,7 +13,9 @@
 //! ```
 
 pub use crate::contract::bridges::{
-    BRIDGE_METHOD, CLUSTERS_METADATA, CallHints, HINTS_HEADER, VIA_HEADER, any_cluster, in_cluster,
-    method_id,
+    BRIDGE_METHOD, CLUSTERS_METADATA, CallHints, HINTS_HEADER, IMPORTS_PREFIX,
+    KNOWN_CLUSTERS_METADATA, READABLE_TYPES_HEADER, VERSION_HEADER, VERSIONS_METADATA, VIA_HEADER,
+    any_cluster, in_cluster, method_id, versions_of,
 };
 pub use crate::node::drain_guard::DrainGuard;
+pub use crate::pubsub::bridging::{Delivery, EventCursor, ObserverGuard, OpaqueBatch};

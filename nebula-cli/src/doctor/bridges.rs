@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use macula::directory::ServiceRecord;
 use nebula::Node;
-use nebula::bridging::CLUSTERS_METADATA;
+use nebula::bridging::{CLUSTERS_METADATA, IMPORTS_PREFIX, in_cluster};
 use nebula::diagnostics::is_internal_service;
 
 use super::finding::{Finding, notice, passed};
@@ -13,10 +14,9 @@ pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
     let view = node.mesh().view();
     let mut clusters = BTreeMap::<_, (BTreeSet<_>, BTreeMap<_, _>)>::new();
     for record in view.nodes().iter().filter_map(|node| node.record.as_deref()) {
-        for service in record.services.iter().filter(|it| !is_internal_service(&it.name)) {
-            let Some(cluster) = service.metadata.get(CLUSTERS_METADATA) else { continue };
+        for (cluster, import) in record.services.iter().flat_map(imports) {
             let (services, bridges) = clusters.entry(cluster).or_default();
-            services.insert(&service.name);
+            services.insert(import);
             bridges.insert(record.node, &record.name);
         }
     }
@@ -31,4 +31,16 @@ pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
         }
     });
     findings.collect()
+}
+
+/// The imports that a bridge announces with this service, each with its cluster.
+fn imports(service: &ServiceRecord) -> Vec<(&str, String)> {
+    let entry = service.name.strip_prefix(IMPORTS_PREFIX);
+    if let Some((event, _)) = entry.and_then(|entry| entry.split_once('@')) {
+        let clusters = service.methods.iter().map(|method| method.name.as_str());
+        return clusters.map(|it| (it, format!("event {}", in_cluster(event, it)))).collect();
+    }
+    let cluster =
+        service.metadata.get(CLUSTERS_METADATA).filter(|_| !is_internal_service(&service.name));
+    Vec::from_iter(cluster.map(|cluster| (cluster, service.name.clone())))
 }

@@ -61,6 +61,7 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("held_thread", (60, 0), Some("! handlers")),
         ("stalled", (60, 60), Some("! handlers: a was declared dead because `X`…`Io::Thread`")),
         ("loopback_address", (60, 0), Some("! addresses: a listens on all…`advertise`")),
+        ("unpublished_export", (60, 0), Some("! bridges: a exports the event `X`…`nebula events`")),
         ("storage", (1, 1), Some("✗ storage")),
         ("service_failed", (1, 1), Some("✗ failures")),
         ("of_a_later_release", (1, 1), Some("! nodes")),

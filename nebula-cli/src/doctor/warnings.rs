@@ -105,6 +105,14 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
              of the remote cluster is running and exports it, and that both bridges have \
              the same outer realm and secret",
         ),
+        // A rare event may simply not have occurred yet.
+        IncidentKind::UnpublishedExport => (
+            "bridges",
+            None,
+            ONGOING_SECONDS,
+            "unless the event is rare, compare its name and version with the output of \
+             `nebula events`",
+        ),
         IncidentKind::LoopbackAddress => (
             "addresses",
             None,

@@ -115,7 +115,7 @@ fn is_part_of_start(incident: &Incident) -> bool {
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
         LoopbackAddress, MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed,
-        Storage, VoterStopped, VoterWaits,
+        Storage, UnpublishedExport, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
@@ -127,6 +127,7 @@ fn is_ongoing(kind: IncidentKind) -> bool {
             | ServiceFailed
             | SilentSeed
             | Storage
+            | UnpublishedExport
             | VoterStopped
             | VoterWaits
     )
@@ -219,6 +220,9 @@ impl IncidentRow {
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),
             IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),
+            IncidentKind::UnpublishedExport => {
+                format!("{nodes} exports the event `{subject}`, which no node has published")
+            }
             _ => format!("{nodes}: {subject} {detail}"),
         }
     }

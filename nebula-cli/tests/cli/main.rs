@@ -2,6 +2,8 @@
 
 #[cfg(target_os = "linux")]
 mod bridge;
+#[cfg(target_os = "linux")]
+mod bridge_guide;
 mod common;
 mod dashboard;
 mod discovery;

@@ -117,9 +117,10 @@ async fn bridge_is_no_replica_for_a_fan_out_a_quorum_or_an_older_caller() {
     assert_eq!(shop.stock.left(0).all().await.unwrap().len(), 1);
     assert!(shop.stock.left(0).quorum(at_least(2)).await.is_err());
     assert!(shop.stock.left(0).quorum(majority()).await.is_ok());
-    let named = StockClient::named(&shop.till, "Stock@hq").unwrap();
-    assert!(named.left(0).all().await.is_err());
     assert_eq!(shop.far.runs(), 0);
+    let named = StockClient::named(&shop.till, "Stock@hq").unwrap();
+    assert_eq!(named.left(0).all().await.unwrap().len(), 1);
+    assert_eq!(shop.far.runs(), 1, "two bridges should not run it twice");
     // Older releases call only the nodes in this list.
     let view = shop.till.mesh().view();
     assert_eq!(view.providers(nebula::bridging::method_id("Stock", "left")).len(), 1);

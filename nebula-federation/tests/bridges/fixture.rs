@@ -94,6 +94,10 @@ impl Stock for Shelf {
     }
 }
 
+fn address(number: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, u8::try_from(number).unwrap()], 7000))
+}
+
 pub(crate) struct World {
     pub(crate) network: MemoryNetwork,
     /// The addresses of the nodes of each realm.
@@ -109,13 +113,18 @@ impl World {
 
     pub(crate) fn node(&mut self, realm: &str, name: &str) -> NodeBuilder {
         let count = self.realms.values().flatten().count();
-        let addr = SocketAddr::from(([10, 0, 0, 1 + u8::try_from(count).unwrap()], 7000));
+        let addr = address(count + 1);
         let builder = Node::builder(name).realm(realm).cookie(format!("the secret of {realm}"));
         let builder = builder.memory(self.network.clone(), addr).random_seed(count as u64);
         let others = self.realms.entry(realm.to_owned()).or_default();
         let builder = others.iter().fold(builder, |builder, seed| builder.seed(seed.to_string()));
         others.push(addr);
         builder
+    }
+
+    /// The address of the node that was built last.
+    pub(crate) fn last_addr(&self) -> SocketAddr {
+        address(self.realms.values().flatten().count())
     }
 
     pub(crate) async fn start(&mut self, cluster: &str, name: &str) -> Node {
@@ -128,7 +137,18 @@ impl World {
     }
 
     pub(crate) fn bridge(&mut self, cluster: &str, name: &str) -> BridgeBuilder {
-        Bridge::builder(cluster, self.node(cluster, name), self.node(OUTER, name))
+        self.bridge_in(OUTER, cluster, name)
+    }
+
+    pub(crate) fn bridge_in(&mut self, outer: &str, cluster: &str, name: &str) -> BridgeBuilder {
+        Bridge::builder(cluster, self.node(cluster, name), self.node(outer, name))
+    }
+
+    /// Cuts the wide-area link between two groups of bridges.
+    pub(crate) fn cut_link(&self, one: &[Bridge], other: &[Bridge]) {
+        for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (a, b))) {
+            self.network.partition(a.outer().local_addr(), b.outer().local_addr());
+        }
     }
 
     /// Kills a node as a power loss would, without notifying its peers.

@@ -1,10 +1,13 @@
 //! Clusters and their bridges on an in-memory network, in virtual time.
 
 mod calls;
+mod diagnosis;
+mod event_faults;
 mod events;
 mod failures;
 mod fixture;
 mod keyed;
+mod multicast;
 mod streams;
 mod trust;
 mod types;

@@ -1,13 +1,14 @@
 //! Callers and callees whose types differ. The bridges know none of the types.
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use macula::rpc::{DeadlineBudget, Headers, Request};
 use nebula::bridging::method_id;
 use nebula::prelude::*;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::fixture::{SECOND, Shop, World, offered};
+use crate::fixture::{SECOND, Shelf, Shop, StockClient, World, offered};
 
 /// A release of the contract whose `Price` has these fields.
 macro_rules! release {
@@ -22,6 +23,9 @@ macro_rules! release {
             pub(crate) trait Prices {
                 #[api]
                 async fn find(&self, item: String) -> Price;
+                /// Takes half a second.
+                #[api(max_concurrent = 4, queue = 0)]
+                async fn quote(&self) -> Price;
             }
 
             #[allow(dead_code, reason = "some releases only call")]
@@ -29,6 +33,11 @@ macro_rules! release {
 
             impl Prices for List {
                 async fn find(&self, _: String) -> Price {
+                    Price { $($field: $value),* }
+                }
+
+                async fn quote(&self) -> Price {
+                    tokio::time::sleep(crate::fixture::SECOND / 2).await;
                     Price { $($field: $value),* }
                 }
             }
@@ -95,4 +104,63 @@ async fn request_as_of_the_first_release_crosses_when_it_names_the_cluster() {
     };
     let response = shop.till.mesh().call_to(bridge.node, request).await;
     assert_eq!(response.result.unwrap(), &b"\x03far"[..]);
+}
+
+/// Connects a till to the `Prices` and `Stock` that the nodes of hq already serve.
+async fn connect_till(world: &mut World) -> Node {
+    let till = world.start("shop", "till").await;
+    world.bridge("hq", "hq-1").export(["Prices", "Stock"]).start().await.unwrap();
+    world.bridge("shop", "shop-1").import(["Prices@hq", "Stock@hq"]).start().await.unwrap();
+    tokio::time::sleep(3 * SECOND).await;
+    till
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_use_all_compatible_nodes_and_no_others_during_an_upgrade() {
+    let mut world = World::new();
+    world.node("hq", "old").serve(old::List).start().await.unwrap();
+    for _ in 0..3 {
+        world.node("hq", "new").serve(new::List).start().await.unwrap();
+    }
+    let prices = old::PricesClient::new(&connect_till(&mut world).await);
+    for round in 0..4 {
+        let quotes = join_all((0..12).map(|_| prices.quote().into_future())).await;
+        assert!(quotes.iter().all(Result::is_ok), "round {round}: {quotes:?}");
+        // The caller cannot read the replies of these nodes.
+        world.node("hq", "other").serve(other::List).start().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_finds_the_only_node_with_its_types_among_many() {
+    let mut world = World::new();
+    for _ in 0..9 {
+        world.node("hq", "other").serve(other::List).start().await.unwrap();
+    }
+    world.node("hq", "old").serve(old::List).start().await.unwrap();
+    let prices = old::PricesClient::new(&connect_till(&mut world).await);
+    for round in 0..5 {
+        let quotes = join_all((0..4).map(|_| prices.quote().into_future())).await;
+        assert!(quotes.iter().all(Result::is_ok), "round {round}: {quotes:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn version_requirement_selects_among_the_remote_instances() {
+    let mut world = World::new();
+    for version in ["1.2.0", "1.2.1", "2.0.0"] {
+        let service = nebula::Service::new(Shelf::new(version)).version(version);
+        world.node("hq", version).serve(service).start().await.unwrap();
+    }
+    let till = connect_till(&mut world).await;
+    for (wanted, expected) in
+        [("^1.2", &["1.2.0", "1.2.1"][..]), (">=1.2.1, <2", &["1.2.1"]), ("2", &["2.0.0"])]
+    {
+        let stock = StockClient::new(&till).version(wanted).unwrap();
+        let served = join_all((0..12).map(|_| stock.left(10).into_future())).await;
+        let served = std::collections::BTreeSet::from_iter(served.into_iter().map(Result::unwrap));
+        assert_eq!(Vec::from_iter(served), expected, "{wanted}");
+    }
+    let error = StockClient::new(&till).version("3").unwrap().left(0).await.unwrap_err();
+    assert!(error.to_string().contains("but `^3` is required"), "{error}");
 }

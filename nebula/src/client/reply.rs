@@ -15,7 +15,30 @@ pub use crate::cluster::logic::snapshot::NodeRef;
 /// The placeholder node name in logs and replies for a service that is called without a node.
 pub(crate) const IN_PROCESS: &str = "local";
 
+/// Separates a bridge from the clusters behind it in the name of a [`NodeRef`].
+const BRIDGE_ARROW: &str = " → ";
+
 impl NodeRef {
+    /// The remote cluster, if this is the bridge through which a call has left the local cluster.
+    ///
+    /// For an entry of a multicast call, this is one cluster. For a unicast call that names no
+    /// cluster, it is the comma-separated list of the clusters among which the bridge chooses.
+    ///
+    /// ```
+    /// # fn example(replies: &nebula::Replies<u32>) {
+    /// for entry in replies.iter() {
+    ///     println!("{}: {:?}", entry.node.cluster().unwrap_or("local"), entry.result);
+    /// }
+    /// # }
+    /// ```
+    pub fn cluster(&self) -> Option<&str> {
+        self.name.rsplit_once(BRIDGE_ARROW).map(|(_, cluster)| cluster)
+    }
+
+    pub(crate) fn bridged_name(bridge: &str, clusters: &str) -> String {
+        format!("{bridge}{BRIDGE_ARROW}{clusters}")
+    }
+
     /// The placeholder `NodeRef` for a service that is called without a node.
     pub(crate) fn in_process() -> Self {
         Self { id: NodeId::from_bytes([0; 32]), name: IN_PROCESS.into() }

@@ -1,14 +1,31 @@
 //! Names and headers of the protocol between callers and bridges: see
 //! [`bridging`](crate::bridging).
 
+use macula::directory::ServiceRecord;
 use nebula_util::fnv;
 
-/// The marker service and method that each node of a bridge advertises. It is never called.
+/// The marker service and method that each node of a bridge advertises. It is never called. Its
+/// metadata has an entry for each missing import, such as `Stock@hq`, with the reason.
 pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");
 
 /// Metadata key of a bridged service. The value is a comma-separated list of the clusters that
 /// serve it. For [`BRIDGE_METHOD`], it is the bridge's local cluster.
 pub const CLUSTERS_METADATA: &str = "nebula.clusters";
+
+/// Metadata key of a bridged service whose instances have different versions. The value is a
+/// comma-separated list of these versions.
+pub const VERSIONS_METADATA: &str = "nebula.versions";
+
+/// Metadata key of a service offered for [any cluster](any_cluster). The value is the number of
+/// clusters that the bridge knows to export it, including those that are unreachable now.
+pub const KNOWN_CLUSTERS_METADATA: &str = "nebula.known";
+
+/// The header with the caller's version requirement, by which bridges choose a node.
+pub const VERSION_HEADER: &str = "nebula-version";
+
+/// The header with the comma-separated hexadecimal types keys of the nodes that may get a call that
+/// is encoded with field names.
+pub const READABLE_TYPES_HEADER: &str = "nebula-reads";
 
 /// Header that lists the clusters that a call has been forwarded from, in order and
 /// comma-separated. Nested calls made by a handler inherit it.
@@ -16,6 +33,10 @@ pub const VIA_HEADER: &str = "nebula-via";
 
 /// The header with the [`CallHints`] of a call to a bridge.
 pub const HINTS_HEADER: &str = "nebula-bridge";
+
+/// Name prefix of the marker service by which a bridge announces that it can import an event. The
+/// import, such as `Order@*`, follows, and each method is named after a reachable cluster.
+pub const IMPORTS_PREFIX: &str = "nebula.imports.";
 
 const ANY_CLUSTER: &str = "nebula.bridged.";
 
@@ -34,8 +55,19 @@ pub const fn method_id(service: &str, method: &str) -> u64 {
     fnv::method_id(service, method)
 }
 
+/// The versions of the instances that a service stands for. There are several only on a bridge.
+pub fn versions_of(service: &ServiceRecord) -> impl Iterator<Item = &str> {
+    service.metadata.get(VERSIONS_METADATA).unwrap_or(&service.version).split(',')
+}
+
+/// Strips the wildcard: `Stock@*` becomes `Stock`.
+pub(crate) fn without_wildcard(service: &str) -> &str {
+    service.strip_suffix("@*").unwrap_or(service)
+}
+
 /// The wire id of a method in requests to a bridge. A name with `@` already includes its cluster.
 pub(crate) fn bridged_method_id(service: &str, method: &str) -> u64 {
+    let service = without_wildcard(service);
     let prefix = if service.contains('@') { "" } else { ANY_CLUSTER };
     let parts = [prefix, service, "/", method];
     parts.iter().fold(fnv::FNV_OFFSET, |hash, part| fnv::fnv1a(hash, part.as_bytes()))
@@ -43,6 +75,7 @@ pub(crate) fn bridged_method_id(service: &str, method: &str) -> u64 {
 
 /// Whether bridges offer `service` under the name `offered`.
 pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
+    let service = without_wildcard(service);
     match service.contains('@') {
         true => offered == service,
         false => offered.strip_prefix(ANY_CLUSTER) == Some(service),
@@ -59,6 +92,9 @@ pub struct CallHints {
     pub leaves_if_silent: bool,
     /// The method takes or returns a stream, or may do so.
     pub has_streams: bool,
+    /// The request is positional, and the caller would resend it with field names to use a node
+    /// with other types.
+    pub can_use_names: bool,
 }
 
 impl CallHints {
@@ -68,19 +104,19 @@ impl CallHints {
         let letters = header.unwrap_or("s");
         let is_idempotent = letters.contains('i');
         let leaves_if_silent = is_idempotent && letters.contains('l');
-        Self { is_idempotent, leaves_if_silent, has_streams: letters.contains('s') }
+        let (has_streams, can_use_names) = (letters.contains('s'), letters.contains('n'));
+        Self { is_idempotent, leaves_if_silent, has_streams, can_use_names }
     }
 
     /// The value of the header.
-    pub(crate) fn text(self) -> &'static str {
-        match (self.is_idempotent, self.leaves_if_silent, self.has_streams) {
-            (false, _, false) => "",
-            (false, _, true) => "s",
-            (true, false, false) => "i",
-            (true, false, true) => "is",
-            (true, true, false) => "il",
-            (true, true, true) => "ils",
-        }
+    pub(crate) fn text(self) -> String {
+        let letters = [
+            ('i', self.is_idempotent),
+            ('l', self.is_idempotent && self.leaves_if_silent),
+            ('s', self.has_streams),
+            ('n', self.can_use_names),
+        ];
+        letters.into_iter().filter(|(_, is_set)| *is_set).map(|(letter, _)| letter).collect()
     }
 }
 
@@ -96,7 +132,7 @@ mod tests {
 
     #[test]
     fn hints_are_read_as_they_were_written() {
-        for text in ["", "s", "i", "is", "il", "ils"] {
+        for text in ["", "s", "i", "is", "il", "ils", "n", "ilsn"] {
             assert_eq!(CallHints::read(Some(text)).text(), text);
         }
         assert_eq!(CallHints::read(None).text(), "s");

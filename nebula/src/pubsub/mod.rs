@@ -76,6 +76,11 @@ pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
+pub(crate) mod bridging {
+    pub use super::logic::cursor::EventCursor;
+    pub use super::logic::outbox::Delivery;
+    pub use super::opaque::{ObserverGuard, OpaqueBatch};
+}
 pub use opaque::{OpaqueEvent, OpaqueEvents};
 pub use publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]

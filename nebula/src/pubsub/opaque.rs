@@ -2,25 +2,30 @@
 
 use std::any::TypeId;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use nebula_codec::Format;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 
 use super::error::{PublishError, SubscribeError};
 use super::event::{Event, EventInfo, NoKey};
 use super::hub::{EventHub, SameName};
-use super::logic::frames::{EncodedEvent, EventFrame};
+use super::logic::frames::{self, EncodedEvent, EventFrame, Origin};
+use super::logic::interest::KeySelection;
 use super::logic::key_bytes::MAX_KEY;
-use super::logic::outbox::OutgoingEvent;
+use super::logic::outbox::{Delivery, OutgoingEvent};
+use super::logic::sequence::OrderedBatch;
 use super::logic::subscribing_nodes::EventTypeKeys;
-use super::publish::{MAX_EVENT_BYTES, publish_encoded};
-use super::subscribe::Subscribe;
-use super::subscribers::SharedEvent;
+use super::publish::{DEFAULT_TIMEOUT, MAX_EVENT_BYTES, ensure_publishing, publish_encoded};
+use super::subscribe::{Subscribe, SubscriptionGuard, register};
+use super::subscribers::{LocalSubscription, SharedEvent};
 use super::subscription::Subscription;
 use super::telemetry::TopicMetrics;
 use super::topic::Topic;
 use crate::builtin::in_runtime;
+use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 use crate::node::Node;
 
@@ -31,6 +36,10 @@ pub struct OpaqueEvent {
     pub run: u64,
     /// The sequence number, consecutive within one event type and run.
     pub number: u64,
+    /// The publish time in nanoseconds since the Unix epoch if the event type has `keep_last`,
+    /// otherwise zero. It is not serialized, and only [`OpaqueEvents::republish`] uses it.
+    #[serde(skip)]
+    pub time: u64,
     key: Bytes,
     body: Bytes,
     trace: Option<String>,
@@ -42,14 +51,23 @@ impl OpaqueEvent {
         self.key.len() + self.body.len()
     }
 
-    pub(super) fn read(frame: &EventFrame<'_>, run: u64) -> Option<SharedEvent> {
-        let (key, body) = (Bytes::copy_from_slice(frame.key), Bytes::copy_from_slice(frame.body));
-        let trace = frame.trace.map(|trace| trace.to_string());
-        let event = Self { run, number: frame.number, key, body, trace };
-        (frame.format == Format::Cbor).then(|| Arc::new(event) as _)
+    /// The encoded key. Equal keys of one event type have equal bytes.
+    pub fn key_bytes(&self) -> &Bytes {
+        &self.key
     }
 
-    fn encode(&self) -> Result<OutgoingEvent, PublishError> {
+    pub(super) fn read(frame: &EventFrame<'_>, run: u64) -> Option<SharedEvent> {
+        Self::from_frame(frame, run).map(|event| Arc::new(event) as _)
+    }
+
+    fn from_frame(frame: &EventFrame<'_>, run: u64) -> Option<Self> {
+        let (key, body) = (Bytes::copy_from_slice(frame.key), Bytes::copy_from_slice(frame.body));
+        let trace = frame.trace.map(|trace| trace.to_string());
+        let event = Self { run, number: frame.number, time: frame.time, key, body, trace };
+        (frame.format == Format::Cbor).then_some(event)
+    }
+
+    fn encode(&self, time: u64) -> Result<OutgoingEvent, PublishError> {
         if self.key.len() > MAX_KEY {
             return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY });
         }
@@ -64,7 +82,7 @@ impl OpaqueEvent {
         let named = EncodedEvent::encode(
             Format::Cbor,
             trace,
-            0,
+            time,
             |out| write(out, &self.key),
             |out| write(out, &self.body),
         )?;
@@ -78,6 +96,35 @@ impl Event for OpaqueEvent {
 
     fn key(&self) -> &NoKey {
         &NoKey
+    }
+}
+
+/// Events of one publisher, in order: see [`OpaqueEvents::observe`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct OpaqueBatch {
+    /// The node that published the events.
+    pub publisher: NodeRef,
+    /// The publisher's [run](OpaqueEvent::run).
+    pub run: u64,
+    /// Set in the first batch of a connection to the publisher: the sequence number of the first
+    /// live event. Events with lower numbers are retained events.
+    pub opened: Option<u64>,
+    /// The events. A gap in their sequence numbers is a loss.
+    pub events: Vec<OpaqueEvent>,
+    /// The sequence number that follows the batch.
+    pub end: u64,
+}
+
+pub(super) type Observer = Arc<dyn Fn(&OpaqueBatch) + Send + Sync>;
+
+/// Keeps the callback of [`OpaqueEvents::observe`] subscribed until it is dropped.
+#[must_use = "dropping it unsubscribes"]
+pub struct ObserverGuard(SubscriptionGuard);
+
+impl std::fmt::Debug for ObserverGuard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ObserverGuard").field(&self.0.topic.info.name).finish()
     }
 }
 
@@ -150,14 +197,96 @@ impl OpaqueEvents {
     pub async fn publish(&self, event: OpaqueEvent) -> Result<(), PublishError> {
         let topic = Arc::clone(&self.topic);
         let published = publish_encoded(&self.node, topic, Arc::new(event), |event, _, _, _| {
-            event.downcast_ref().map_or(Err(PublishError::NodeStopped), OpaqueEvent::encode)
+            event
+                .downcast_ref()
+                .map_or(Err(PublishError::NodeStopped), |it: &OpaqueEvent| it.encode(0))
         });
         in_runtime(&self.node, published).await
     }
 
-    /// Makes subscriptions on other nodes report `count` missed events before the next event.
+    /// Passes each batch of events from another node to `observer`, which must not block. Unlike a
+    /// subscription, it sees retained events and the position of publishers that are idle. It does
+    /// not see [republished](Self::republish) events.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::subscribe`].
+    pub async fn observe(
+        &self,
+        observer: impl Fn(&OpaqueBatch) + Send + Sync + 'static,
+    ) -> Result<ObserverGuard, SubscribeError> {
+        let mut subscriber = LocalSubscription::new(KeySelection::Everything, false, None, 1);
+        subscriber.observer = Some(Arc::new(observer));
+        let registered = register(&self.node, Arc::clone(&self.topic), subscriber, false, true);
+        in_runtime(&self.node, registered).await.map(ObserverGuard)
+    }
+
+    /// Discovers the subscribing nodes, as the first published event does. Before that,
+    /// [`report_missed`](Self::report_missed) reaches no node.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::publish`].
+    pub async fn start_publishing(&self) -> Result<(), PublishError> {
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        in_runtime(&self.node, ensure_publishing(&self.node, &self.topic, deadline)).await
+    }
+
+    /// Publishes an event to the other nodes under its original run and number, by which
+    /// subscribers deduplicate it. The events of a run must be republished in order. An event with
+    /// a [time](OpaqueEvent::time) is retained as the last one of its key.
+    ///
+    /// If a queue is full, this waits up to `wait` for capacity, and then drops that queue's oldest
+    /// events. Returns the number of dropped events. This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::publish`]. The event was not published.
+    pub async fn republish(
+        &self,
+        event: &OpaqueEvent,
+        delivery: Delivery,
+        wait: Duration,
+    ) -> Result<u64, PublishError> {
+        // A publishing loop must yield to the tasks that send events.
+        tokio::task::coop::consume_budget().await;
+        self.start_publishing().await?;
+        let (now, wait) = (Instant::now(), wait.min(DEFAULT_TIMEOUT));
+        let republish = async {
+            for (waits, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
+                loop {
+                    let changed = self.topic.changed.notified();
+                    if let Some(dropped) = self.topic.republish(event, delivery, waits)? {
+                        return Ok(dropped);
+                    }
+                    if Instant::now() >= deadline || timeout_at(deadline, changed).await.is_err() {
+                        break;
+                    }
+                }
+            }
+            Err(PublishError::NoRoom { waited: DEFAULT_TIMEOUT })
+        };
+        in_runtime(&self.node, republish).await
+    }
+
+    /// Resolves when all subscribing nodes have acknowledged what was published or reported before
+    /// this call, or have left. Never resolves once this node has stopped.
+    pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (topic, end) = (Arc::clone(&self.topic), self.topic.outbox.lock().next());
+        async move {
+            loop {
+                let changed = topic.changed.notified();
+                if topic.outbox.lock().has_delivered(end) {
+                    return;
+                }
+                changed.await;
+            }
+        }
+    }
+
+    /// Makes subscriptions on other nodes report `count` missed events.
     pub fn report_missed(&self, count: u64) {
-        self.topic.outbox.lock().peers.values_mut().for_each(|peer| peer.queue.add_lost(count));
+        self.topic.outbox.lock().report_missed(count);
     }
 }
 
@@ -171,5 +300,59 @@ impl Topic {
     /// Whether this topic's events are left undecoded.
     pub(super) fn is_opaque(&self) -> bool {
         self.type_id == TypeId::of::<OpaqueEvent>()
+    }
+
+    /// Passes a batch to the observers. Returns whether there are other subscriptions.
+    pub(super) fn notify_observers(&self, publisher: &NodeRef, in_order: &OrderedBatch) -> bool {
+        let subscribers = self.subscribers.read();
+        let (observers, all) = (subscribers.observers(), subscribers.len());
+        drop(subscribers);
+        let (head, frames) = (in_order.batch.head, frames::read(&in_order.batch.events));
+        let frames = frames.unwrap_or_default();
+        if !observers.is_empty() && frames.iter().all(|frame| frame.origin.is_none()) {
+            let frames = frames.iter().filter(|frame| frame.number >= in_order.from);
+            let events = frames.filter_map(|frame| OpaqueEvent::from_frame(frame, head.run));
+            let (publisher, events) = (publisher.clone(), Vec::from_iter(events));
+            self.metrics.received(events.len() as u64);
+            let batch = OpaqueBatch {
+                publisher,
+                run: head.run,
+                opened: head.opened,
+                events,
+                end: head.end,
+            };
+            observers.iter().for_each(|observer| observer(&batch));
+        }
+        observers.len() < all
+    }
+
+    /// Returns the number of dropped events, or `None` if a queue has no capacity.
+    fn republish(
+        &self,
+        event: &OpaqueEvent,
+        delivery: Delivery,
+        waits: bool,
+    ) -> Result<Option<u64>, PublishError> {
+        let is_retained = delivery == Delivery::Retained;
+        // A live event supersedes this cluster's earlier events, whatever the other cluster's clock.
+        let time = match event.time {
+            1.. if !is_retained => self.time_of_next(&event.key),
+            time => time,
+        };
+        let outgoing = event.encode(time)?;
+        let mut outbox = self.outbox.lock();
+        if outbox.is_closed() {
+            return Err(PublishError::NodeStopped);
+        }
+        let Some(named) = outgoing.named.as_ref().filter(|_| outbox.has_room(&outgoing, waits))
+        else {
+            return Ok(None);
+        };
+        let retains = time > 0 && self.newest.lock().add(&event.key, time);
+        let origin = Origin { run: event.run, number: event.number, is_retained };
+        let dropped = outbox.republish(named, (origin, delivery), retains).dropped;
+        drop(outbox);
+        self.metrics.published(false, dropped);
+        Ok(Some(dropped))
     }
 }

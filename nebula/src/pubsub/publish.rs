@@ -31,7 +31,7 @@ use crate::node::Node;
 /// The maximum length of an encoded event, in bytes.
 pub(super) const MAX_EVENT_BYTES: usize = 1 << 20;
 /// How long `wait`, `at_least` and `acknowledged` wait by default.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -227,6 +227,20 @@ pub(super) async fn publish_encoded(
     PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
 }
 
+/// Opens the queues of a topic before its first event.
+pub(super) async fn ensure_publishing(
+    node: &Node,
+    topic: &Arc<Topic>,
+    deadline: Instant,
+) -> Result<(), PublishError> {
+    if !topic.is_published() {
+        let begin = start_publishing(EventHub::for_node(node), Arc::clone(topic), node.clone());
+        let begun = timeout_at(deadline, run_in_task(node, begin)).await;
+        begun.map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
+    }
+    Ok(())
+}
+
 /// An event that cannot be published immediately.
 struct PendingPublish {
     topic: Arc<Topic>,
@@ -249,13 +263,7 @@ impl PendingPublish {
         trace: Option<TraceContext>,
     ) -> Result<Published, PublishError> {
         let deadline = Instant::now() + self.options.timeout;
-        if !self.topic.is_published() {
-            let begin =
-                start_publishing(EventHub::for_node(node), Arc::clone(&self.topic), node.clone());
-            let begun = timeout_at(deadline, run_in_task(node, begin)).await;
-            begun
-                .map_err(|_| PublishError::Service("timed out starting the publisher".into()))??;
-        }
+        ensure_publishing(node, &self.topic, deadline).await?;
         let needed = self.topic.outbox.lock().needed();
         let outgoing = match (self.encode)(&self.event, &self.topic, needed, trace) {
             Ok(outgoing) => outgoing,

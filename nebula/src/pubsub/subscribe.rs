@@ -204,7 +204,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
 /// Adds a subscriber to its topic, and announces it to the publishers.
 // Boxed so that it is compiled once, and not for each type of event.
-fn register(
+pub(super) fn register(
     node: &Node,
     topic: Arc<Topic>,
     subscriber: LocalSubscription,

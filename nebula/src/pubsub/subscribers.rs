@@ -15,6 +15,7 @@ use macula::sync::Mutex;
 use super::logic::buffer::{BufferedEvent, Missed, SubscriptionBuffer};
 use super::logic::interest::{Interest, KeySelection, NodeInterests, decode_string_key};
 use super::logic::keys::Pattern;
+use super::opaque::Observer;
 use crate::client::reply::NodeRef;
 use crate::context::trace::TraceContext;
 
@@ -65,6 +66,8 @@ pub(super) struct LocalSubscription {
     pub(super) is_lossless: bool,
     /// The node whose events are excluded.
     skipped: Option<NodeId>,
+    /// If set, it gets whole batches, and nothing is buffered.
+    pub(super) observer: Option<Observer>,
     state: Mutex<SubscriptionState>,
 }
 
@@ -88,7 +91,7 @@ impl LocalSubscription {
         let buffer = SubscriptionBuffer::new(max_events, BUFFER_BYTES, is_lossless);
         let (waker, begins, is_closed) = (None, BTreeMap::new(), false);
         let state = Mutex::new(SubscriptionState { buffer, waker, begins, is_closed });
-        Self { wanted, is_lossless, skipped, state }
+        Self { wanted, is_lossless, skipped, observer: None, state }
     }
 
     /// Buffers the events that are not excluded. Returns whether any event was buffered.
@@ -97,6 +100,9 @@ impl LocalSubscription {
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
         deferred: &mut AfterUnlock,
     ) -> bool {
+        if self.observer.is_some() {
+            return false;
+        }
         let mut state = self.state.lock();
         let mut took = false;
         for &DeliveredEvent { publisher, run, number, event, trace, bytes, .. } in events {
@@ -249,6 +255,10 @@ impl LocalSubscriptions {
 
     pub(super) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    pub(super) fn observers(&self) -> Vec<Observer> {
+        self.everything.values().filter_map(|it| it.observer.clone()).collect()
     }
 
     /// The number of subscriptions with patterns.

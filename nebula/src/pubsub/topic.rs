@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::event::{Event, EventInfo};
 use super::logic::buffer::MissedReason;
+use super::logic::cursor::EventCursor;
 use super::logic::event_times::NewestEventTimes;
 use super::logic::key_bytes::key_bytes;
 use super::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
@@ -54,6 +55,8 @@ pub(super) struct Topic {
     pub(super) subscribers: RwLock<LocalSubscriptions>,
     /// The newest event times, if the type has `keep_last`.
     pub(super) newest: Mutex<NewestEventTimes>,
+    /// How far this node has received the events that bridges republish.
+    pub(super) origins: Mutex<EventCursor>,
     /// Whether a warning about a subscribing node's mismatched key type was already logged.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
@@ -113,6 +116,7 @@ impl Topic {
             is_published: AtomicBool::new(false),
             subscribers: RwLock::default(),
             newest: Mutex::default(),
+            origins: Mutex::default(),
             has_warned_of_keys: AtomicBool::new(false),
             publishers: Mutex::default(),
             changed: Notify::new(),

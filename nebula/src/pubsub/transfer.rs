@@ -19,7 +19,9 @@ use super::logic::frames::{self, EventFrame};
 use super::logic::interest::InterestPosition;
 use super::logic::peer_queue::{BatchHeader, EventBatch, PeerQueue};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
-use super::logic::subscribing_nodes::{EventTypeKeys, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
+use super::logic::subscribing_nodes::{
+    EventTypeKeys, KEY_TYPE_METADATA, ORIGINS_METADATA, TYPE_KEY_METADATA,
+};
 use super::opaque::OpaqueEvent;
 use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
 use super::topic::Topic;
@@ -132,6 +134,9 @@ impl Topic {
     /// Delivers the events of a batch to the subscriptions.
     fn deliver(&self, publisher: &Arc<NodeRef>, in_order: &OrderedBatch) {
         let OrderedBatch { missed, batch, from } = in_order;
+        if self.is_opaque() && !self.notify_observers(publisher, in_order) {
+            return;
+        }
         let head = &batch.head;
         let mut deferred = AfterUnlock::default();
         for (count, reason) in
@@ -187,8 +192,14 @@ impl Topic {
         let wants = |frame: &EventFrame<'b>| {
             frame.number >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
         };
-        let wanted: Vec<_> = frames.filter(wants).collect();
+        let mut wanted: Vec<_> = frames.filter(wants).collect();
         drop(subscribers);
+        // A bridge that takes over from another one replays the events that were in flight.
+        wanted.retain(|frame| {
+            frame
+                .origin
+                .is_none_or(|it| self.origins.lock().advance(it.run, it.number.saturating_add(1)))
+        });
         let decode = |frame: EventFrame<'b>| {
             let event = match (!self.is_opaque()).then(|| (self.decode)(frame.body, frame.format)) {
                 None => OpaqueEvent::read(&frame, batch.head.run),
@@ -217,7 +228,11 @@ impl Topic {
     /// the same key. A session starts with retained events, whose numbers are less than `opened`.
     fn is_last(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
         let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
-        let is_newest = self.newest.lock().add(key, time);
+        let mut newest = self.newest.lock();
+        if event.frame.origin.is_some_and(|origin| origin.is_retained) && newest.covers(key, time) {
+            return false;
+        }
+        let is_newest = newest.add(key, time);
         is_newest || opened.is_none_or(|start| event.frame.number >= start)
     }
 }
@@ -245,7 +260,7 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         }
         // Always set, because its presence signals that this release advertises its key type.
         let key = topic.types.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
-        service = service.metadata(KEY_TYPE_METADATA, key);
+        service = service.metadata(KEY_TYPE_METADATA, key).metadata(ORIGINS_METADATA, "1");
         let service = node.serve(service).await?;
         topic.receiving_since.store(started(&service), Ordering::SeqCst);
         *receiver = Some(service);

@@ -58,7 +58,7 @@ pub(crate) struct RemoteAttempt {
 }
 
 /// The maximum number of resends. A node that follows the protocol needs fewer.
-const MAX_RESENDS: u8 = 4;
+const MAX_RESENDS: u8 = 6;
 
 /// The options of an attempt.
 pub(crate) struct AttemptOptions<'t, 'w> {
@@ -105,6 +105,7 @@ impl RemoteAttempt {
             key: plan.key_on(own_node, &target.id),
             encoding: known.unwrap_or(NegotiatedEncoding::first(plan.types)),
             leaves_if_silent: can_fail_over && plan.idempotent,
+            needs_same_types: false,
             asks_for_run_time: asks_for_load
                 || (can_fail_over
                     && history.is_some_and(|known| known.batcher.asks_for_run_time())),
@@ -210,18 +211,34 @@ impl RemoteAttempt {
         plan: &CallPlan,
         payload: &mut dyn CallPayload,
     ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
+        let is_bridged = plan.bridged_id.is_some();
         match (&response.result, self.request.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
                 match check_replies(samples, payload) {
                     Ok(()) => Ok(Some(NegotiatedEncoding::Names(theirs))),
+                    // Another node behind the bridge may have the caller's types.
+                    Err(_) if is_bridged && !self.request.needs_same_types => {
+                        self.request.needs_same_types = true;
+                        Ok(Some(NegotiatedEncoding::first(plan.types)))
+                    }
                     Err(why) => {
-                        // The next call requests samples first.
-                        self.keep_encoding(plan);
+                        if !is_bridged {
+                            // The next call requests samples first.
+                            self.keep_encoding(plan);
+                        }
                         self.report_outcome(AttemptOutcome::Other(AttemptVerdict::Neither));
                         let theirs = theirs.unwrap_or(NO_KEY);
                         Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
                     }
                 }
+            }
+            // The nodes behind the bridge have changed their types since they sent samples.
+            (
+                Err(RpcError::Incompatible { theirs }),
+                NegotiatedEncoding::Names(Some(sampled))
+                | NegotiatedEncoding::Samples(Some(sampled)),
+            ) if is_bridged && *theirs != sampled && self.repeats < MAX_RESENDS => {
+                Ok(Some(NegotiatedEncoding::Samples(Some(*theirs))))
             }
             (Err(failure), encoding) if self.repeats < MAX_RESENDS => {
                 Ok(encoding.after(failure, self.request.key, plan.types))

@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use futures_util::future::BoxFuture;
 use macula::rpc::{
-    DeadlineBudget, DeadlineExtension, Phase, Request, ResponseFuture, RpcError, SentFlag,
+    DeadlineBudget, DeadlineExtension, Headers, Phase, Request, ResponseFuture, RpcError, SentFlag,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -17,9 +17,10 @@ use crate::client::reply::NodeRef;
 use crate::client::service_history::AttemptOutcome;
 use crate::client::streams::upload;
 use crate::cluster::outlier_detector::AttemptVerdict;
-use crate::contract::bridges::{CallHints, HINTS_HEADER};
+use crate::contract::bridges::{CallHints, HINTS_HEADER, READABLE_TYPES_HEADER, VERSION_HEADER};
 use crate::payload::codec::RUN_TIME_HEADER;
 use crate::payload::load_report::WITH_LOAD;
+use crate::payload::types::{TypesKey, key_text};
 use crate::payload::values::CallPayload;
 
 /// The parts of a request other than the call's arguments and options.
@@ -31,6 +32,8 @@ pub(super) struct RemoteRequest {
     pub(super) key: [u8; 8],
     pub(super) encoding: NegotiatedEncoding,
     pub(super) leaves_if_silent: bool,
+    /// Set once the replies of a node behind the target bridge have proved unreadable.
+    pub(super) needs_same_types: bool,
     /// Asks the node to report the method's run time in the reply, if the method did not wait.
     pub(super) asks_for_run_time: bool,
     /// Asks for the load of the service as well.
@@ -70,12 +73,7 @@ impl RemoteRequest {
             sent: self.sent.clone(),
         };
         if plan.bridged_id.is_some() {
-            let hints = CallHints {
-                is_idempotent: plan.idempotent,
-                leaves_if_silent: self.leaves_if_silent,
-                has_streams: plan.streams.is_some(),
-            };
-            request.headers.insert_optional(HINTS_HEADER, hints.text());
+            self.add_bridge_headers(plan, &mut request.headers)?;
         }
         // The run time is not requested if the call's headers are full.
         let value = if self.asks_for_load { WITH_LOAD } else { "" };
@@ -94,6 +92,32 @@ impl RemoteRequest {
                 mesh.open_to(node, request, input.map(start))
             }
         })
+    }
+
+    /// Tells a bridge what it needs to choose a node as this node would.
+    fn add_bridge_headers(&self, plan: &CallPlan, headers: &mut Headers) -> Result<(), String> {
+        if let Some(version) = &plan.version {
+            headers
+                .insert(VERSION_HEADER, &version.to_string())
+                .map_err(|full| full.to_string())?;
+        }
+        let is_positional = matches!(self.encoding, NegotiatedEncoding::SameTypes(_));
+        let hints = CallHints {
+            is_idempotent: plan.idempotent,
+            leaves_if_silent: self.leaves_if_silent,
+            has_streams: plan.streams.is_some(),
+            can_use_names: is_positional && !self.needs_same_types,
+        };
+        headers.insert_optional(HINTS_HEADER, &hints.text());
+        let readable = match (self.encoding, plan.types) {
+            (NegotiatedEncoding::Samples(Some(theirs)), _) => key_text(theirs),
+            (NegotiatedEncoding::Names(Some(theirs)), TypesKey::Known(own)) => {
+                format!("{},{}", key_text(theirs), key_text(own))
+            }
+            _ => return Ok(()),
+        };
+        headers.insert_optional(READABLE_TYPES_HEADER, &readable);
+        Ok(())
     }
 
     /// Resolves when the target has received this node's earlier requests, or at the deadline.

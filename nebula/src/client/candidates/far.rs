@@ -6,6 +6,7 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
@@ -16,7 +17,8 @@ use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::contract::bridges::{
-    BRIDGE_METHOD, CLUSTERS_METADATA, bridged_method_id, is_bridged_name, method_id,
+    BRIDGE_METHOD, CLUSTERS_METADATA, KNOWN_CLUSTERS_METADATA, bridged_method_id, is_bridged_name,
+    method_id, versions_of, without_wildcard,
 };
 
 const BRIDGE_METHOD_ID: u64 = method_id(BRIDGE_METHOD.0, BRIDGE_METHOD.1);
@@ -38,6 +40,32 @@ fn bridged_service(record: &NodeRecord, method: u64) -> Option<(&ServiceRecord, 
 pub(super) fn is_bridged(view: &View, provider: &Provider, method: u64) -> bool {
     let record = || view.node(&provider.node)?.record.as_deref();
     has_bridges(view) && record().is_some_and(|record| bridged_service(record, method).is_some())
+}
+
+/// The targets of a multicast call to other clusters, sorted by cluster.
+pub(crate) struct ClusterTargets {
+    pub(crate) nodes: Vec<NodeRef>,
+    /// The wire id of the method for each of `nodes`.
+    pub(crate) method_ids: Vec<u64>,
+    /// The number of clusters that export the service, including those that are unreachable.
+    pub(crate) known: usize,
+}
+
+/// Why a bridge does not offer `service`, if `record` belongs to a bridge with missing imports.
+pub(super) fn missing_import(record: &NodeRecord, service: &str) -> Option<String> {
+    let marker = record.services.iter().find(|it| it.name == BRIDGE_METHOD.0)?;
+    let missing = || marker.metadata.iter().filter(|(import, _)| import.contains('@'));
+    let name = service.split('@').next();
+    let own = missing().find(|(import, _)| *import == service);
+    let own = own.or_else(|| missing().find(|(import, _)| import.split('@').next() == name));
+    // Another import may be a misspelling of this service.
+    let (import, why) = own.or_else(|| missing().next())?;
+    Some(match own {
+        Some(_) => format!("cannot import `{import}`: {why}"),
+        None => {
+            format!("does not offer `{}`, and cannot import `{import}`", without_wildcard(service))
+        }
+    })
 }
 
 impl Candidates {
@@ -74,6 +102,43 @@ impl Candidates {
         Self::far(own_node, plan, view)
             .filter(|far| !far.are_unresponsive(own_node))
             .unwrap_or(self)
+    }
+
+    /// Chooses one of these bridges for each cluster that a multicast call is sent to.
+    pub(crate) fn per_cluster(
+        &self,
+        own_node: &CallingNode,
+        plan: &CallPlan,
+        view: &View,
+    ) -> ClusterTargets {
+        let (query, (name, method)) = (ProviderQuery { own_node, plan }, plan.method.names());
+        let prefix = name.strip_suffix('*');
+        let is_called =
+            |offered: &str| prefix.map_or(offered == name, |it| offered.starts_with(it));
+        let mut bridges = self.nodes.to_vec();
+        bridges.sort_by_cached_key(|bridge| {
+            let peer = own_node.mesh.peer(&bridge.id);
+            (peer.suspect, peer.in_flight)
+        });
+        let (mut targets, mut known) = (BTreeMap::new(), 0);
+        for record in bridges.iter().filter_map(|it| view.node(&it.id)?.record.as_deref()) {
+            for service in &record.services {
+                let id = method_id(&service.name, method);
+                if prefix.is_some() && is_bridged_name(&service.name, name) {
+                    let count = service.metadata.get(KNOWN_CLUSTERS_METADATA);
+                    known = known.max(count.and_then(|count| count.parse().ok()).unwrap_or(0));
+                } else if is_called(&service.name)
+                    && service.methods.iter().any(|it| it.id == id)
+                    && query.offer_rejects(service, id).is_none()
+                    && let Some(cluster) = service.metadata.get(CLUSTERS_METADATA)
+                {
+                    let name = NodeRef::bridged_name(&record.name, cluster).into();
+                    targets.entry(cluster).or_insert((NodeRef { id: record.node, name }, id));
+                }
+            }
+        }
+        let (nodes, method_ids): (Vec<_>, _) = targets.into_values().unzip();
+        ClusterTargets { known: known.max(nodes.len()), nodes, method_ids }
     }
 
     fn are_unresponsive(&self, own_node: &CallingNode) -> bool {
@@ -133,11 +198,18 @@ impl ProviderQuery<'_> {
         } else if record.status != NodeStatus::Serving {
             Some("is shutting down".to_owned())
         } else {
-            let shapes = service.methods.iter().filter(|it| it.id == id).map(|it| it.key);
-            let shape = || signature_mismatch(|key| plan.accepts_signature(key), shapes);
-            let version = || plan.version.as_ref()?.rejection_reason(&service.version);
-            plan.targets.rejects(record).or_else(shape).or_else(version)
+            plan.targets.rejects(record).or_else(|| self.offer_rejects(service, id))
         };
-        Some((format!("{} → {clusters}", record.name), obstacle))
+        Some((NodeRef::bridged_name(&record.name, clusters), obstacle))
+    }
+
+    /// Why no instance behind a bridged service accepts the call, if none does.
+    fn offer_rejects(&self, service: &ServiceRecord, method: u64) -> Option<String> {
+        let shapes = service.methods.iter().filter(|it| it.id == method).map(|it| it.key);
+        signature_mismatch(|key| self.plan.accepts_signature(key), shapes).or_else(|| {
+            let wanted = self.plan.version.as_ref()?;
+            let reasons = versions_of(service).map(|version| wanted.rejection_reason(version));
+            reasons.collect::<Option<Vec<_>>>()?.pop()
+        })
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
 
-use super::far::is_bridged;
+use super::far::{is_bridged, missing_import};
 use crate::client::calling_node::CallingNode;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
@@ -174,7 +174,8 @@ impl ProviderQuery<'_> {
             if info.is_some_and(|info| info.runtime().is_some_and(|sample| sample.is_drained)) {
                 return Some("is drained".into());
             }
-            return Some(others.on_node(record, plan.method.wire_id()));
+            let import = missing_import(record, service).filter(|_| !plan.is_near_only);
+            return import.or_else(|| Some(others.on_node(record, plan.method.wire_id())));
         }
         signature_mismatch(|key| plan.accepts_signature(key), shapes)
             .or_else(|| self.other_version(record))

@@ -60,6 +60,8 @@ type FanoutAttemptResult = (usize, AttemptReply);
 pub(crate) struct FanoutCall {
     /// The target nodes, each listed once. Results carry an index into this list.
     targets: Vec<NodeRef>,
+    /// The wire id of the method for each target, if the targets are other clusters.
+    bridged_ids: Vec<u64>,
     /// The number of targets if every configured node were live.
     configured: usize,
     /// Whether `configured` is exact, rather than a count of the nodes seen so far.

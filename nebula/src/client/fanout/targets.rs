@@ -122,6 +122,9 @@ impl PreparedCall {
             Err(error) => return failed(error.clone()),
         };
         let (began, mut plan) = (Instant::now(), Arc::clone(plan));
+        if let Some(id) = self.call.bridged_ids.get(index) {
+            Arc::make_mut(&mut plan).bridged_id = Some(*id);
+        }
         if restarts_clock {
             let CallPlan { term, started, .. } = Arc::make_mut(&mut plan);
             let deadline = began + term.deadline().saturating_duration_since(*started);
@@ -167,8 +170,8 @@ impl FanoutCall {
     ) -> (Self, Result<CallPlan, CallError>) {
         let (start, mut may_begin) = CallStart::now(&spec);
         let mut plan = CallPlan::new(&spec, start, types);
-        // A bridge is not a replica, and two bridges may lead to the same node.
-        plan.is_near_only = true;
+        // A bridge is not a replica, so only a call that names clusters leaves this cluster.
+        plan.is_near_only |= !plan.method.names().0.contains('@');
         let times = (plan.started, plan.term.deadline() + plan.term.room());
         let mut call = Self::new(plan.why(), times, spec.stragglers(vote));
         match &spec.shared.place {
@@ -188,7 +191,12 @@ impl FanoutCall {
                 };
                 let found = Candidates::pick_targets(found, own_node, &mut plan, spec.take_pick());
                 call.own_node = Some(Arc::clone(own_node));
-                call.set_targets(own_node, &plan, found, vote);
+                match found {
+                    Ok(bridges) if bridges.bridged_id.is_some() => {
+                        call.set_clusters(own_node, &mut plan, &bridges);
+                    }
+                    found => call.set_targets(own_node, &plan, found, vote),
+                }
             }
         }
         if may_begin.is_ok() && Instant::now() >= plan.term.deadline() {
@@ -205,6 +213,7 @@ impl FanoutCall {
     ) -> Self {
         Self {
             targets: Vec::new(),
+            bridged_ids: Vec::new(),
             configured: 0,
             is_certain: true,
             disagreement: None,
@@ -216,6 +225,20 @@ impl FanoutCall {
             own_node: None,
             results: stream::empty().boxed(),
         }
+    }
+
+    /// Sets one target per remote cluster. A majority is one of all clusters that the bridges know.
+    fn set_clusters(&mut self, own_node: &CallingNode, plan: &mut CallPlan, bridges: &Candidates) {
+        plan.bridged_id = bridges.bridged_id;
+        if let TargetFilter::Node(_) = plan.targets {
+            (self.targets, self.configured) = (bridges.nodes.to_vec(), 1);
+            return;
+        }
+        // The history is kept per node, and would mix up the clusters behind one bridge.
+        plan.history = None;
+        let clusters = bridges.per_cluster(own_node, plan, &own_node.mesh.view());
+        (self.targets, self.bridged_ids) = (clusters.nodes, clusters.method_ids);
+        self.configured = clusters.known;
     }
 
     /// Sets the targets of the call. A quorum counts only nodes that the topology declares,

@@ -58,10 +58,14 @@ pub(crate) struct FanoutMachine<T, E> {
 }
 
 impl<T, E> FanoutMachine<T, E> {
-    /// Deduplicates the targets by id, keeping the first occurrence and the order.
+    /// Deduplicates the targets, keeping the first occurrence and the order. A bridge counts once
+    /// for each cluster.
     fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
         let mut known = std::collections::BTreeSet::new();
-        targets.retain(|node| known.insert(node.id) || cfg!(mutant = "node_counts_twice"));
+        targets.retain(|node| {
+            known.insert((node.id, node.cluster().map(str::to_owned)))
+                || cfg!(mutant = "node_counts_twice")
+        });
         Self {
             answered: vec![false; targets.len()],
             open: targets.len(),

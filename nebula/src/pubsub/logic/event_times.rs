@@ -47,6 +47,11 @@ impl NewestEventTimes {
         true
     }
 
+    /// Whether an event with this key and time, or a newer one, is known.
+    pub(crate) fn covers(&self, key: &[u8], time: u64) -> bool {
+        self.times.get(key).is_some_and(|known| *known >= time)
+    }
+
     /// The timestamp for an event published `now`: later than any timestamp seen for its key.
     pub(crate) fn next(&mut self, key: &[u8], now: u64) -> u64 {
         let time = self.times.get(key).map_or(now, |known| now.max(known.saturating_add(1)));

@@ -1,14 +1,17 @@
 //! The encoding of the events in a batch.
 //!
 //! ```text
-//! events = { number: u64, flags: u8, key length: u16, body length: u32, [ trace ], [ time: u64 ], key, body }
+//! events = { number: u64, flags: u8, key length: u16, body length: u32, [ origin ], [ trace ], [ time: u64 ], key, body }
+//! origin = run: u64, number: u64
 //! trace  = trace id: 16 bytes, span id: 8 bytes
 //! ```
 //!
 //! Integers are big endian. `number` is the event's sequence number for its type and publisher. Bit
 //! 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
 //! bit 2 if the trace is sampled. Bit 3 is set if there is a publish time, in nanoseconds since the
-//! Unix epoch. Nodes of 0.1.0-beta reject this bit. The key is always in postcard.
+//! Unix epoch. Nodes of 0.1.0-beta reject this bit. Bit 4 is set if there is an [origin](Origin),
+//! and bit 5 if that event is a retained one; they are sent only to nodes that advertise support.
+//! The key is always in postcard.
 
 use std::cell::Cell;
 
@@ -30,6 +33,8 @@ const CBOR: u8 = 1;
 const HAS_TRACE: u8 = 2;
 const IS_SAMPLED: u8 = 4;
 const HAS_TIME: u8 = 8;
+const HAS_ORIGIN: u8 = 16;
+const IS_RETAINED: u8 = 32;
 
 /// The maximum frame size, in bytes, for which the thread-local buffer is kept for reuse.
 const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
@@ -38,6 +43,15 @@ const MIN_ZERO_COPY_BYTES: usize = 4 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// The identity of a republished event at its original publisher, by which subscribers deduplicate.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Origin {
+    pub(crate) run: u64,
+    pub(crate) number: u64,
+    /// Whether the event is replayed as the last one of its key, so that a newer one supersedes it.
+    pub(crate) is_retained: bool,
 }
 
 /// An encoded event: its frame without the sequence number. Cloning increments a reference count.
@@ -89,6 +103,19 @@ impl EncodedEvent {
             let _ = BUFFER.try_with(|kept| kept.set(out));
         }
         Ok(Self(frame))
+    }
+
+    /// A copy of this event, which must have no origin, with an origin.
+    pub(crate) fn with_origin(&self, Origin { run, number, is_retained }: Origin) -> Self {
+        let Some(([flags, lengths @ ..], rest)) = self.0.split_first_chunk::<HEADER>() else {
+            return self.clone();
+        };
+        let flags = flags | HAS_ORIGIN | if is_retained { IS_RETAINED } else { 0 };
+        Self(
+            [&[flags][..], lengths, &run.to_be_bytes(), &number.to_be_bytes(), rest]
+                .concat()
+                .into(),
+        )
     }
 
     /// The length of the event's frame.
@@ -153,6 +180,7 @@ pub(crate) fn write_all(events: &[(u64, EncodedEvent)], knows_times: bool) -> Ve
 pub(crate) struct EventFrame<'b> {
     pub(crate) number: u64,
     pub(crate) format: Format,
+    pub(crate) origin: Option<Origin>,
     pub(crate) trace: Option<TraceContext>,
     /// The publish time in nanoseconds since the Unix epoch; zero if unknown.
     pub(crate) time: u64,
@@ -173,12 +201,20 @@ pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
 /// Parses the part of a frame that follows its sequence number.
 fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let flags = bytes.try_get_u8().ok()?;
-    if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME) != 0 {
+    if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME | HAS_ORIGIN | IS_RETAINED) != 0 {
         return None;
     }
     let format = if flags & CBOR == 0 { Format::Postcard } else { Format::Cbor };
     let key = usize::from(bytes.try_get_u16().ok()?);
     let body = usize::try_from(bytes.try_get_u32().ok()?).ok()?;
+    let origin = match flags & HAS_ORIGIN {
+        0 => None,
+        _ => Some(Origin {
+            run: bytes.try_get_u64().ok()?,
+            number: bytes.try_get_u64().ok()?,
+            is_retained: flags & IS_RETAINED != 0,
+        }),
+    };
     let trace = match flags & HAS_TRACE {
         0 => None,
         _ => Some(read_trace(bytes, flags & IS_SAMPLED != 0)?),
@@ -187,7 +223,7 @@ fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let (key, rest) = bytes.split_at_checked(key)?;
     let (body, rest) = rest.split_at_checked(body)?;
     *bytes = rest;
-    Some(EventFrame { number, format, trace, time, key, body })
+    Some(EventFrame { number, format, origin, trace, time, key, body })
 }
 
 fn read_trace(bytes: &mut &[u8], is_sampled: bool) -> Option<TraceContext> {
@@ -213,6 +249,17 @@ pub(crate) mod tests {
         body: &[u8],
     ) -> EncodedEvent {
         encoded_at(0, format, trace, key, body)
+    }
+
+    #[test]
+    fn frame_with_an_origin_keeps_its_format() {
+        let origin = Origin { run: 2, number: 3, is_retained: true };
+        let event = encoded_at(4, Format::Cbor, None, b"k", b"v").with_origin(origin);
+        let sample = b"\0\0\0\0\0\0\0\x01\x39\0\x01\0\0\0\x01\
+            \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04kv";
+        assert_eq!(write_all(&[(1, event)], true), sample);
+        let [frame] = read(sample).unwrap()[..] else { panic!("expected one frame") };
+        assert_eq!((frame.origin, frame.time, frame.body), (Some(origin), 4, &b"v"[..]));
     }
 
     fn encoded_at(

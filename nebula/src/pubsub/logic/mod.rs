@@ -6,6 +6,7 @@
 
 pub(super) mod balancer;
 pub(super) mod buffer;
+pub(super) mod cursor;
 pub(super) mod event_times;
 pub(super) mod frames;
 pub(super) mod group_queue;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use macula::identity::NodeId;
 use tokio::sync::Notify;
 
-use super::frames::EncodedEvent;
+use super::frames::{EncodedEvent, Origin};
 use super::group_queue::{GroupJob, JobQueue};
 use super::kept::LastEvents;
 use super::peer_queue::{PeerQueue, SendSession};
@@ -104,6 +104,21 @@ pub(crate) struct PublishSummary {
 pub(crate) enum EventDestination {
     Node(NodeRef),
     Group(String),
+}
+
+/// How an event of another cluster is [republished](crate::pubsub::OpaqueEvents::republish).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Delivery {
+    /// No node of this cluster has published the event. All receivers get it.
+    First,
+    /// Another node may have published the event. Subscribers get it unless they have it already.
+    /// Receivers that cannot deduplicate do not get it: queue groups skip it, and nodes that run
+    /// 0.1.0 or earlier count it as missed.
+    Replay,
+    /// The event is the last one of its key. Subscribers get it unless they have it or a newer one,
+    /// and it is retained for later subscriptions. Queue groups skip it.
+    Retained,
 }
 
 impl Outbox {
@@ -201,6 +216,58 @@ impl Outbox {
             self.taps.iter().for_each(|tap| tap.send(named));
         }
         queued
+    }
+
+    /// Like [`publish`](Self::publish), for an event with an origin. With `retains`, it replaces
+    /// the retained event of its key.
+    pub(crate) fn republish(
+        &mut self,
+        event: &EncodedEvent,
+        (origin, delivery): (Origin, Delivery),
+        retains: bool,
+    ) -> PublishSummary {
+        let number = self.next;
+        self.next += 1;
+        let mut queued = PublishSummary { number, ..PublishSummary::default() };
+        let (key, with_origin) = (event.key(), event.with_origin(origin));
+        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(&key)) {
+            match (peer.subscribing_node.knows_origins, delivery) {
+                (true, _) => queued.dropped += peer.queue.push(number, with_origin.clone(), None),
+                (_, Delivery::First) => {
+                    queued.dropped += peer.queue.push(number, event.clone(), None)
+                }
+                (_, Delivery::Replay) => peer.queue.add_lost(number, 1),
+                (_, Delivery::Retained) => {}
+            }
+            if peer.queue.has_batch() {
+                peer.wake.notify_one();
+            }
+        }
+        if delivery == Delivery::First {
+            for group in self.groups.values_mut() {
+                queued.dropped += group.queue.push(GroupJob::new(number, event.clone(), None));
+                group.wake.notify_one();
+            }
+            self.taps.iter().for_each(|tap| tap.send(event));
+        }
+        if retains {
+            self.last.get_or_insert_default().insert(number, event.clone());
+        }
+        queued
+    }
+
+    /// Makes all subscribing nodes report `count` missed events.
+    pub(crate) fn report_missed(&mut self, count: u64) {
+        for peer in self.peers.values_mut() {
+            peer.queue.add_lost(self.next, count);
+            peer.wake.notify_one();
+        }
+        self.next += 1;
+    }
+
+    /// Whether all subscribing nodes have acknowledged the events before the number `end`.
+    pub(crate) fn has_delivered(&self, end: u64) -> bool {
+        !self.is_closed && self.peers.values().all(|peer| peer.queue.has_delivered(end))
     }
 
     /// Adds a tap that gets a copy of each event. The tap never delays a receiver.

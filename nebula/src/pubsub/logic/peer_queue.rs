@@ -120,6 +120,10 @@ pub(crate) struct PeerQueue {
     /// The end of the last batch.
     covered: u64,
     lost: u64,
+    /// The end of the sequence numbers that stand for [upstream losses](Self::add_lost).
+    lost_until: u64,
+    /// The sequence number that the peer expects next, according to its acknowledgements.
+    confirmed: u64,
     in_flight: usize,
     /// The minimum recent round-trip time.
     round_trip: Duration,
@@ -151,6 +155,8 @@ impl PeerQueue {
             bytes,
             covered,
             lost: 0,
+            lost_until: 0,
+            confirmed: 0,
             in_flight: 0,
             round_trip: Duration::ZERO,
             max_batch: BATCH_BYTES,
@@ -173,7 +179,16 @@ impl PeerQueue {
 
     /// Whether everything was sent and acknowledged.
     pub(crate) fn is_idle(&self) -> bool {
-        self.events.is_empty() && self.in_flight == 0 && self.to_resend.is_empty()
+        !self.has_unsent() && self.in_flight == 0 && self.to_resend.is_empty()
+    }
+
+    /// Whether the peer has acknowledged everything before the sequence number `end`.
+    pub(crate) fn has_delivered(&self, end: u64) -> bool {
+        self.confirmed >= end || self.is_idle()
+    }
+
+    fn has_unsent(&self) -> bool {
+        !self.events.is_empty() || self.lost_until > self.covered
     }
 
     /// Appends an event. Returns how many older ones were dropped to make room.
@@ -195,8 +210,10 @@ impl PeerQueue {
         self.lost - before
     }
 
-    /// Counts events that were lost upstream of this node.
-    pub(crate) fn add_lost(&mut self, count: u64) {
+    /// Counts events that were lost upstream of this node. The loss takes the unused sequence
+    /// `number`, so that a batch can report it even if no event follows.
+    pub(crate) fn add_lost(&mut self, number: u64, count: u64) {
+        self.lost_until = number + 1;
         // Capped, because the count comes from a peer and later additions must not overflow.
         self.lost = self.lost.saturating_add(count).min(u64::MAX / 4);
     }
@@ -207,7 +224,7 @@ impl PeerQueue {
     pub(crate) fn has_batch(&self) -> bool {
         match self.in_flight {
             0 if !self.is_open => true,
-            0 => !self.to_resend.is_empty() || (!self.events.is_empty() && self.has_window()),
+            0 => !self.to_resend.is_empty() || (self.has_unsent() && self.has_window()),
             _ if !self.is_open => false,
             _ => !self.to_resend.is_empty() || (self.bytes >= BATCH_BYTES && self.has_window()),
         }
@@ -256,6 +273,7 @@ impl PeerQueue {
         if batch.head.end > next {
             self.early.insert(batch.head.first, batch);
         }
+        self.confirmed = self.confirmed.max(next);
         self.early = self.early.split_off(&next);
         let waiting = self.receipts.split_off(&next);
         for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
@@ -319,6 +337,9 @@ impl PeerQueue {
                 self.receipts.insert(sent.number, receipt);
             }
             events.push((sent.number, sent.event));
+        }
+        if self.events.is_empty() {
+            end = end.max(self.lost_until);
         }
         let first = std::mem::replace(&mut self.covered, end);
         let lost = std::mem::take(&mut self.lost);

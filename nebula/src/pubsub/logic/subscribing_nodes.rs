@@ -13,6 +13,9 @@ const PREFIX: &str = "event:";
 pub(crate) const TYPE_KEY_METADATA: &str = "types";
 /// The metadata key for the type of the event keys. Nodes of 0.1.0-beta do not set it.
 pub(crate) const KEY_TYPE_METADATA: &str = "key";
+/// The metadata key by which a node advertises that it deduplicates events by their
+/// [origin](super::frames::Origin).
+pub(crate) const ORIGINS_METADATA: &str = "origins";
 
 /// The [type keys](nebula::codec::type_key) of an event on a node; `None` if values need field
 /// names.
@@ -32,6 +35,8 @@ pub(crate) struct SubscribingNode {
     /// Whether the node runs an older release, which neither advertises its key type nor supports
     /// event timestamps.
     pub(crate) is_older: bool,
+    /// Whether the node deduplicates republished events.
+    pub(crate) knows_origins: bool,
     /// The start time of the node's receiving service, in milliseconds since the Unix epoch. A
     /// restarted service is a new subscriber.
     pub(crate) since: u64,
@@ -106,7 +111,8 @@ pub(crate) fn read_subscribing_nodes(
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
                 let (is_older, since) =
                     (service.metadata.get(KEY_TYPE_METADATA).is_none(), service.started);
-                known.nodes.push(SubscribingNode { node, types, is_older, since });
+                let knows_origins = service.metadata.get(ORIGINS_METADATA).is_some();
+                known.nodes.push(SubscribingNode { node, types, is_older, knows_origins, since });
             }
         }
     }

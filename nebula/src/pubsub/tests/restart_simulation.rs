@@ -128,6 +128,7 @@ impl Process {
             node: NodeRef { id: node_id(other.node), name: "node".into() },
             types: TYPES,
             is_older: false,
+            knows_origins: true,
             since: other.start,
         };
         let groups = known.values().map(|_| GROUP.to_owned()).collect();

@@ -1,0 +1,146 @@
+//! How far a cluster has imported an event from another cluster, and where a new reader resumes.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use nebula::NodeId;
+use nebula::bridging::EventCursor;
+use serde::{Deserialize, Serialize};
+
+use super::contract::FeedState;
+
+/// The progress of an import. Copies on different bridges [merge](Self::merge) in any order.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Checkpoint {
+    /// All subscribing nodes have acknowledged the events before it, or their loss.
+    pub(super) delivered: EventCursor,
+    /// The events before it may have been republished.
+    pub(super) published: EventCursor,
+    /// Whether the cursors have each run that predates the import, so that any other run is wanted
+    /// from its first event. False until a bridge with a log was read.
+    pub(super) has_baseline: bool,
+    pub(super) reader: ReaderState,
+}
+
+/// The latest reader of an import.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) struct ReaderState {
+    /// Increases whenever a reader connects or stops.
+    pub(super) epoch: u64,
+    /// A random id of the reading bridge's process.
+    pub(super) id: u64,
+    /// The exporting bridge that it reads. `None` if it has stopped, so that `published` is final.
+    pub(super) source: Option<NodeId>,
+}
+
+/// A checkpoint, or only the runs in which it has advanced.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct CheckpointUpdate {
+    pub(super) checkpoint: Checkpoint,
+    pub(super) is_full: bool,
+}
+
+impl CheckpointUpdate {
+    /// Merges the update into a stored copy. Returns `false` if it lacks its base.
+    pub(super) fn apply(&self, stored: &mut Option<Checkpoint>) -> bool {
+        let has_base = self.is_full || stored.is_some();
+        if has_base {
+            stored.get_or_insert_default().merge(&self.checkpoint);
+        }
+        has_base
+    }
+}
+
+impl Checkpoint {
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.delivered.merge(&other.delivered);
+        self.published.merge(&other.published);
+        self.has_baseline |= other.has_baseline;
+        self.reader = self.reader.max(other.reader);
+    }
+
+    /// The update for a bridge that has stored `base`.
+    pub(super) fn update_of(&self, base: Option<&Self>) -> CheckpointUpdate {
+        let checkpoint = match base {
+            None => self.clone(),
+            Some(base) => Self {
+                delivered: self.delivered.ahead_of(&base.delivered),
+                published: self.published.ahead_of(&base.published),
+                ..*self
+            },
+        };
+        CheckpointUpdate { checkpoint, is_full: base.is_none() }
+    }
+
+    /// Records that the bridge `id` reads from `source` now, or has stopped.
+    pub(super) fn next_epoch(&mut self, id: u64, source: Option<NodeId>) {
+        self.reader = ReaderState { epoch: self.reader.epoch.saturating_add(1), id, source };
+    }
+
+    /// Merges the exporters' copies. Unless the previous reader is among `released`, whose own
+    /// copies were merged, it may have republished everything that it was sent.
+    pub(super) fn take_over(&mut self, released: &[u64], feeds: &[(NodeId, FeedState)]) {
+        feeds.iter().filter_map(|(_, it)| it.checkpoint.as_ref()).for_each(|it| self.merge(it));
+        let ReaderState { epoch, id, source } = self.reader;
+        if source.is_none() || released.contains(&id) {
+            return;
+        }
+        let feed = feeds.iter().find(|(node, _)| Some(*node) == source);
+        match feed.and_then(|(_, feed)| feed.sent.as_ref()).filter(|(of, _)| *of == epoch) {
+            Some((_, sent)) => self.published.merge(sent),
+            None => feeds.iter().for_each(|(_, feed)| self.published.merge(&feed.end)),
+        }
+    }
+
+    /// The number of events that a reader at `position` loses by skipping to `next`.
+    pub(super) fn gap(&self, position: &EventCursor, (run, next): (u64, u64)) -> u64 {
+        // Sequence numbers start at 1.
+        let expected = position.get(run).unwrap_or(if self.has_baseline { 1 } else { next });
+        next.saturating_sub(expected)
+    }
+
+    /// The number of events that a reader at `position` loses by continuing in this log.
+    pub(super) fn loss_in(&self, position: &EventCursor, feed: &FeedState) -> u64 {
+        let gaps = feed.first.positions().into_iter().map(|first| self.gap(position, first));
+        gaps.fold(0, u64::saturating_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(next: u64) -> EventCursor {
+        EventCursor::from_iter([(7, next)])
+    }
+
+    #[test]
+    fn successor_replays_only_what_the_lost_reader_may_have_published() {
+        let [source, standby] = [1, 2].map(|id| NodeId::from_bytes([id; 32]));
+        let reader = ReaderState { epoch: 3, id: 9, source: Some(source) };
+        let stored = Checkpoint { delivered: at(5), published: at(6), has_baseline: true, reader };
+        let published = |released: &[u64], node, sent| {
+            let checkpoint = Some(stored.clone());
+            let feed = FeedState { checkpoint, sent, end: at(50), ..FeedState::default() };
+            let mut own = Checkpoint::default();
+            own.take_over(released, &[(node, feed)]);
+            assert_eq!(own.delivered.get(7), Some(5));
+            own.published.get(7).unwrap()
+        };
+        assert_eq!(published(&[9], source, Some((3, at(8)))), 6);
+        assert_eq!(published(&[], source, Some((3, at(8)))), 8);
+        assert_eq!(published(&[], source, Some((2, at(8)))), 50);
+        assert_eq!(published(&[], standby, None), 50);
+    }
+
+    #[test]
+    fn partial_update_is_rejected_without_its_base() {
+        let old = Checkpoint { delivered: at(5), ..Checkpoint::default() };
+        let new = Checkpoint { published: at(6), ..old.clone() };
+        let mut stored = None;
+        assert!(!new.update_of(Some(&old)).apply(&mut stored) && stored.is_none());
+        assert!(old.update_of(None).apply(&mut stored));
+        assert!(new.update_of(Some(&old)).apply(&mut stored));
+        let stored = stored.unwrap();
+        assert_eq!((stored.delivered.get(7), stored.published.get(7)), (Some(5), Some(6)));
+    }
+}

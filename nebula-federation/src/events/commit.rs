@@ -1,0 +1,127 @@
+//! Replicates a reader's checkpoint to the other bridges of both clusters.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::NodeId;
+use nebula::bridging::method_id;
+use tokio::time::{Instant, sleep};
+
+use super::checkpoint::Checkpoint;
+use super::reader::Reader;
+
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout for storing a checkpoint on one bridge.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often an unchanged checkpoint is stored again, so that it does not expire.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+/// A run of a bridge that stores a copy of the checkpoint.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Replica {
+    node: NodeId,
+    incarnation: u64,
+    is_exporter: bool,
+}
+
+/// What a replica has stored.
+pub(super) struct Stored {
+    version: u64,
+    at: Instant,
+    checkpoint: Checkpoint,
+}
+
+pub(super) type StoredCopies = BTreeMap<Replica, Stored>;
+
+impl Reader {
+    /// The other bridges of this cluster that import events.
+    pub(super) fn siblings(&self) -> Vec<NodeId> {
+        let (view, own) = (self.bridge.inner.mesh().view(), self.bridge.inner.id());
+        let providers = view.providers(method_id("nebula.importer", "store")).iter();
+        providers.map(|provider| provider.node).filter(|node| *node != own).collect()
+    }
+
+    /// Advances the checkpoint as subscribers acknowledge events, and replicates it.
+    pub(super) async fn commit_periodically(&self) {
+        let confirm = async {
+            loop {
+                self.confirm_delivery().await;
+                sleep(COMMIT_INTERVAL / 4).await;
+            }
+        };
+        let commit = async {
+            loop {
+                sleep(COMMIT_INTERVAL).await;
+                self.commit().await;
+            }
+        };
+        tokio::join!(confirm, commit);
+    }
+
+    /// Waits until the subscribing nodes have everything before the current position.
+    pub(super) async fn confirm_delivery(&self) {
+        let unconfirmed = {
+            let state = self.import.state.lock();
+            state.checkpoint.as_ref().map(|it| state.position.ahead_of(&it.delivered))
+        };
+        if let Some(position) = unconfirmed.filter(|position| !position.is_empty()) {
+            self.events.delivered().await;
+            self.change(|checkpoint, _| checkpoint.delivered.merge(&position));
+        }
+    }
+
+    /// Stores the checkpoint on each responsive replica that lacks it.
+    pub(super) async fn commit(&self) {
+        let exporters = self.import.exporters.borrow().clone();
+        let exporters = exporters.iter().filter(|it| it.has_log).map(|it| (it.node, true));
+        let all = exporters.chain(self.siblings().into_iter().map(|node| (node, false)));
+        let replicas = Vec::from_iter(all.filter_map(|(node, is_exporter)| {
+            let mesh = if is_exporter { &self.bridge.outer } else { &self.bridge.inner }.mesh();
+            let incarnation = mesh.record(&node).filter(|_| !mesh.peer(&node).suspect)?.incarnation;
+            Some(Replica { node, incarnation, is_exporter })
+        }));
+        self.stored
+            .lock()
+            .retain(|it, copy| replicas.contains(it) && copy.at.elapsed() < REFRESH_INTERVAL);
+        join_all(replicas.iter().map(|replica| self.store_on(*replica))).await;
+    }
+
+    async fn store_on(&self, replica: Replica) {
+        let (copy, update) = {
+            let (state, stored) = (self.import.state.lock(), self.stored.lock());
+            let base = stored.get(&replica);
+            let is_stale = base.is_none_or(|base| base.version != state.version);
+            let Some(checkpoint) = state.checkpoint.as_ref().filter(|_| is_stale) else { return };
+            let update = checkpoint.update_of(base.map(|base| &base.checkpoint));
+            (
+                Stored {
+                    version: state.version,
+                    at: Instant::now(),
+                    checkpoint: checkpoint.clone(),
+                },
+                update,
+            )
+        };
+        let (event, cluster) = (self.import.event.clone(), self.import.cluster.clone());
+        let result = if replica.is_exporter {
+            let call = self.feed.store(update).to(replica.node).timeout(STORE_TIMEOUT);
+            call.no_wait().await.map_err(|error| error.to_string())
+        } else {
+            let call = self.importer.store(event, cluster, update).to(replica.node);
+            call.timeout(STORE_TIMEOUT).no_wait().await.map_err(|error| error.to_string())
+        };
+        match result {
+            Ok(true) => drop(self.stored.lock().insert(replica, copy)),
+            Ok(false) => drop(self.stored.lock().remove(&replica)),
+            // An unreachable bridge is reported by the checks of the cluster that it belongs to.
+            Err(error) => tracing::debug!(
+                target: "nebula_federation::events",
+                event = self.import.event,
+                cluster = self.import.cluster,
+                error,
+                "cannot store checkpoint; retrying"
+            ),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Elects the bridge that reads an event from a cluster.
+//!
+//! A bridge announces a marker service for each allowlist entry that it can read, with one method
+//! per reachable cluster. The oldest marker wins. Two winners, as during a partition, are safe,
+//! because subscribers deduplicate.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use macula::directory::{MAX_METHODS, View};
+use macula::rpc::Method;
+use macula::rpc::admission::Gate;
+use nebula::NodeId;
+use nebula::bridging::{IMPORTS_PREFIX, method_id};
+
+use crate::offers::serving;
+use crate::state::{BridgeState, marker_service};
+
+/// The markers of this bridge, by service name.
+#[derive(Default)]
+pub(super) struct Markers(BTreeMap<String, Marker>);
+
+struct Marker {
+    clusters: Vec<String>,
+    /// In milliseconds since the Unix epoch. It outlasts changes of the clusters.
+    started: u64,
+}
+
+impl Markers {
+    /// Announces the reachable clusters of each allowlist entry. A marker that does not fit into
+    /// the node record is retried at the next call.
+    pub(super) fn set(&mut self, bridge: &BridgeState, readable: &BTreeMap<&str, BTreeSet<&str>>) {
+        let mut wanted = BTreeMap::new();
+        for (entry, clusters) in readable {
+            let clusters = Vec::from_iter(clusters.iter().map(|it| (*it).to_owned()));
+            for (at, part) in clusters.chunks(MAX_METHODS).enumerate() {
+                let suffix = if at == 0 { String::new() } else { format!("/{at}") };
+                wanted.insert(format!("{IMPORTS_PREFIX}{entry}{suffix}"), (*entry, part.to_vec()));
+            }
+        }
+        let is_same = |(name, (_, clusters)): (&String, &(&str, Vec<String>))| {
+            self.0.get(name).is_some_and(|it| it.clusters == *clusters)
+        };
+        if wanted.len() == self.0.len() && wanted.iter().all(is_same) {
+            return;
+        }
+        let mesh = bridge.inner.mesh();
+        let _held = mesh.hold_services();
+        let before = std::mem::take(&mut self.0);
+        for name in before.keys() {
+            mesh.remove_service(name);
+        }
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        for (name, (entry, clusters)) in wanted {
+            let started = before.get(&name).map_or(now.as_millis() as u64, |it| it.started);
+            let method =
+                |it: &String| Method::new(it, method_id(&name, it), [0; 8], Gate::new(1, 0));
+            match mesh
+                .serve(marker_service(name.clone(), clusters.iter().map(method)).started(started))
+            {
+                Ok(()) => drop(self.0.insert(name, Marker { clusters, started })),
+                Err(error) => bridge.note_missing(entry, &error.to_string()),
+            }
+        }
+    }
+}
+
+/// A bridge that can read an import. The winner sorts first.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Candidate {
+    started: u64,
+    pub(super) node: NodeId,
+    /// Whether the bridge runs 0.1.0, whose markers name no clusters and which stores no checkpoint.
+    pub(super) is_old_release: bool,
+}
+
+/// The best candidate by event and cluster. The cluster is `*` for an old release's wildcard.
+pub(super) struct Winners<'v>(BTreeMap<(&'v str, &'v str), Candidate>);
+
+impl<'v> Winners<'v> {
+    pub(super) fn new(inner: &'v View) -> Self {
+        let mut winners = BTreeMap::<_, Candidate>::new();
+        for record in serving(inner) {
+            for service in &record.services {
+                let entry = service.name.strip_prefix(IMPORTS_PREFIX);
+                let Some((event, named)) = entry.and_then(|it| it.split_once('@')) else {
+                    continue;
+                };
+                let is_old_release = service.methods.is_empty();
+                let candidate =
+                    Candidate { started: service.started, node: record.node, is_old_release };
+                let clusters = service.methods.iter().map(|method| method.name.as_str());
+                for cluster in clusters.chain(is_old_release.then_some(named)) {
+                    let best = winners.entry((event, cluster)).or_insert(candidate);
+                    *best = candidate.min(*best);
+                }
+            }
+        }
+        Self(winners)
+    }
+
+    pub(super) fn get(&self, event: &str, cluster: &str) -> Option<Candidate> {
+        [cluster, "*"].into_iter().filter_map(|it| self.0.get(&(event, it)).copied()).min()
+    }
+}

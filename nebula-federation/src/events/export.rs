@@ -1,0 +1,263 @@
+//! The exporting side: fills the log of each exported event, and serves it to other clusters.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use macula::sync::Mutex;
+use nebula::bridging::{EventCursor, ObserverGuard, OpaqueBatch};
+use nebula::pubsub::{OpaqueEvent, OpaqueEvents};
+use nebula::{Context, Service};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::checkpoint::{Checkpoint, CheckpointUpdate};
+use super::contract::{EventFeed, FEED_PREFIX, FeedState};
+use super::log::{Item, Log, LogOffset, Page};
+use crate::error::BridgeError;
+use crate::names::{AllowList, cluster_of};
+use crate::quota::Usage;
+use crate::state::BridgeState;
+
+/// How long `fetch` waits for an entry.
+const POLL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The size at which a page is full, in bytes.
+const PAGE_BYTES: usize = 256 << 10;
+/// The maximum number of clusters whose checkpoints are stored per event.
+const MAX_CONSUMERS: usize = 4096;
+/// How long the checkpoint of a silent cluster is stored.
+pub(super) const CHECKPOINT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often a stopping bridge checks whether its readers have caught up.
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The exported events of a bridge. Dropping it unsubscribes from them.
+#[derive(Debug, Default)]
+pub(crate) struct EventExports(Vec<(String, Arc<Feed>, ObserverGuard)>);
+
+impl EventExports {
+    /// Subscribes to the exported events, and serves their logs.
+    pub(crate) async fn start(
+        bridge: &Arc<BridgeState>,
+        list: &AllowList,
+    ) -> Result<Self, BridgeError> {
+        let mut exports = Self::default();
+        for name in &list.exports {
+            let log = Mutex::new(Log::new(super::random_id()));
+            let feed = Arc::new(Feed { log, consumers: Mutex::default(), appended: Notify::new() });
+            let (mesh, observed) = (bridge.inner.mesh().clone(), Arc::clone(&feed));
+            let append = move |batch: &OpaqueBatch| {
+                // Events that a bridge published are imports, and are not exported again.
+                if mesh.record(&batch.publisher.id).is_none_or(|it| cluster_of(&it).is_none()) {
+                    observed.log.lock().append(batch, Instant::now());
+                    observed.appended.notify_waiters();
+                }
+            };
+            let events = OpaqueEvents::new(&bridge.inner, name).map_err(BridgeError::node)?;
+            let guard = events.observe(append).await.map_err(BridgeError::node)?;
+            let service = FeedService { bridge: Arc::clone(bridge), feed: Arc::clone(&feed) };
+            let service = Service::new(service).name(format!("{FEED_PREFIX}{name}"));
+            bridge.outer.serve(service).await.map_err(BridgeError::node)?;
+            exports.0.push((name.clone(), feed, guard));
+        }
+        Ok(exports)
+    }
+
+    /// The exported events that no node has published since the bridge started.
+    pub(crate) fn unpublished(&self) -> impl Iterator<Item = &str> {
+        let exports = self.0.iter().filter(|(_, feed, _)| !feed.log.lock().has_publishers());
+        exports.map(|(name, ..)| name.as_str())
+    }
+
+    pub(crate) fn evict_idle(&self, now: Instant) {
+        for (_, feed, _) in &self.0 {
+            feed.consumers
+                .lock()
+                .retain(|_, it| now.duration_since(it.seen) < CHECKPOINT_RETENTION);
+        }
+    }
+
+    /// Resolves when the connected readers have read what the logs hold now.
+    pub(crate) async fn flush(&self) {
+        let ends = self.0.iter().map(|(_, feed, _)| (feed, feed.log.lock().end_offset().index));
+        for (feed, end) in Vec::from_iter(ends) {
+            let is_behind = |it: &Consumer| {
+                it.fetched.is_some_and(|(at, index)| at.elapsed() <= POLL_TIMEOUT && index < end)
+            };
+            while feed.consumers.lock().values().any(is_behind) {
+                sleep(FLUSH_POLL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Feed {
+    log: Mutex<Log>,
+    /// By cluster.
+    consumers: Mutex<BTreeMap<String, Consumer>>,
+    appended: Notify,
+}
+
+/// A cluster that imports the event.
+#[derive(Debug)]
+struct Consumer {
+    checkpoint: Option<Checkpoint>,
+    /// See [`FeedState::sent`].
+    sent: Option<(u64, EventCursor)>,
+    /// The time and the offset of the last `fetch`.
+    fetched: Option<(Instant, u64)>,
+    seen: Instant,
+}
+
+impl Feed {
+    fn with_consumer<T>(
+        &self,
+        cluster: &str,
+        work: impl FnOnce(&mut Consumer) -> T,
+    ) -> Result<T, String> {
+        let (mut consumers, seen) = (self.consumers.lock(), Instant::now());
+        if consumers.len() >= MAX_CONSUMERS && !consumers.contains_key(cluster) {
+            return Err(format!("more than {MAX_CONSUMERS} clusters import this event"));
+        }
+        let new = Consumer { checkpoint: None, sent: None, fetched: None, seen };
+        let consumer = consumers.entry(cluster.to_owned()).or_insert(new);
+        consumer.seen = seen;
+        Ok(work(consumer))
+    }
+
+    /// Waits until the log has entries from this offset. Returns `None` if they were evicted.
+    async fn next_page(&self, from: LogOffset, max_bytes: usize) -> Option<Page> {
+        loop {
+            let appended = self.appended.notified();
+            let page = self.log.lock().read(from, max_bytes)?;
+            if page.next != from {
+                return Some(page);
+            }
+            appended.await;
+        }
+    }
+}
+
+struct FeedService {
+    bridge: Arc<BridgeState>,
+    feed: Arc<Feed>,
+}
+
+impl FeedService {
+    /// The caller's cluster and its quota usage.
+    fn caller(&self, cx: &Context) -> Result<(String, Arc<Usage>), String> {
+        if self.bridge.stopping.is_cancelled() {
+            return Err("the bridge is shutting down".to_owned());
+        }
+        let cluster = cx.caller().and_then(|it| self.bridge.with_cluster_of(it.id, str::to_owned));
+        let cluster = cluster.ok_or("the caller is not a known bridge")?;
+        let usage = self.bridge.usages.for_cluster(&cluster, Instant::now());
+        Ok((cluster, usage))
+    }
+}
+
+const QUOTA_EXCEEDED: &str = "cluster quota exceeded";
+
+impl EventFeed for FeedService {
+    async fn follow(&self, cx: &Context) -> Result<impl Stream<Item = OpaqueEvent>, String> {
+        let (feed, (cluster, usage)) = (&self.feed, self.caller(cx)?);
+        let permit = usage.admit(0, Instant::now()).map_err(|_| QUOTA_EXCEEDED)?;
+        let (from, end) = {
+            let log = feed.log.lock();
+            (log.end_offset(), log.end())
+        };
+        // This reader stores no checkpoint, but its upgraded successor resumes from one.
+        feed.with_consumer(&cluster, |consumer| {
+            let checkpoint = consumer.checkpoint.get_or_insert_default();
+            checkpoint.delivered.merge(&end);
+            checkpoint.has_baseline = true;
+            checkpoint.next_epoch(0, None);
+        })?;
+        let state = (from, VecDeque::new(), cluster, usage, permit);
+        let events = stream::unfold(state, move |mut state| async move {
+            let (from, items, cluster, usage, _) = &mut state;
+            loop {
+                match items.pop_front() {
+                    Some(Item::Event(event, _)) => {
+                        usage.pace(event.size()).await;
+                        let advance = |it: &mut Consumer| {
+                            let checkpoint = it.checkpoint.get_or_insert_default();
+                            checkpoint.delivered.advance(event.run, event.number.saturating_add(1))
+                        };
+                        feed.with_consumer(cluster, advance).ok()?;
+                        return Some((event, state));
+                    }
+                    Some(Item::Retained(..) | Item::Position { .. }) => {}
+                    None => match feed.next_page(*from, PAGE_BYTES).await {
+                        Some(page) => (*from, *items) = (page.next, page.items.into()),
+                        // The reader detects the loss from the sequence numbers.
+                        None => *from = feed.log.lock().start_offset(),
+                    },
+                }
+            }
+        });
+        Ok(events.take_until(self.bridge.stopping.cancelled()))
+    }
+
+    async fn load(&self, cx: &Context, ago: Option<Duration>) -> Result<FeedState, String> {
+        let (cluster, _) = self.caller(cx)?;
+        let stored = |it: &mut Consumer| (it.checkpoint.clone(), it.sent.clone());
+        let (checkpoint, sent) = self.feed.with_consumer(&cluster, stored)?;
+        let (log, now) = (self.feed.log.lock(), Instant::now());
+        let baseline = ago.map(|ago| log.position_at(now.checked_sub(ago))).unwrap_or_default();
+        Ok(FeedState { checkpoint, sent, first: log.first(), end: log.end(), baseline })
+    }
+
+    async fn store(&self, cx: &Context, update: CheckpointUpdate) -> Result<bool, String> {
+        let (cluster, _) = self.caller(cx)?;
+        self.feed.with_consumer(&cluster, |consumer| update.apply(&mut consumer.checkpoint))
+    }
+
+    async fn seek(
+        &self,
+        cx: &Context,
+        checkpoint: Checkpoint,
+        position: EventCursor,
+        all_retained: bool,
+    ) -> Result<Page, String> {
+        let (cluster, usage) = self.caller(cx)?;
+        let _permit = usage.begin().ok_or(QUOTA_EXCEEDED)?;
+        let page = self.feed.log.lock().seek(&position, all_retained);
+        usage.count(page.items.iter().map(Item::size).sum(), Instant::now());
+        self.feed.with_consumer(&cluster, |consumer| {
+            consumer.checkpoint.get_or_insert_default().merge(&checkpoint);
+            consumer.sent = Some((checkpoint.reader.epoch, position));
+        })?;
+        Ok(page)
+    }
+
+    async fn fetch(
+        &self,
+        cx: &Context,
+        epoch: u64,
+        from: LogOffset,
+    ) -> Result<Option<Page>, String> {
+        let (cluster, usage) = self.caller(cx)?;
+        let _permit = usage.begin().ok_or(QUOTA_EXCEEDED)?;
+        self.feed.with_consumer(&cluster, |it| it.fetched = Some((Instant::now(), from.index)))?;
+        let next = async {
+            usage.pace(0).await;
+            self.feed.next_page(from, PAGE_BYTES.min(usage.burst_bytes())).await
+        };
+        let polled = self.bridge.stopping.run_until_cancelled(timeout(POLL_TIMEOUT, next)).await;
+        let Some(Ok(page)) = polled else {
+            return Ok(Some(Page { items: Vec::new(), next: from }));
+        };
+        let Some(page) = page else { return Ok(None) };
+        usage.count(page.items.iter().map(Item::size).sum(), Instant::now());
+        self.feed.with_consumer(&cluster, |consumer| {
+            if let Some((_, sent)) = consumer.sent.as_mut().filter(|(of, _)| *of == epoch) {
+                for (run, end) in page.items.iter().map(Item::end) {
+                    sent.advance(run, end);
+                }
+            }
+        })?;
+        Ok(Some(page))
+    }
+}

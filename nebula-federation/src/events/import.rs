@@ -1,0 +1,235 @@
+//! The importing side: tracks each imported event and cluster, and starts and stops its reader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::sync::Mutex;
+use nebula::bridging::EventCursor;
+use nebula::{NodeId, Service};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::checkpoint::{Checkpoint, CheckpointUpdate};
+use super::contract::Importer;
+use super::election::{Markers, Winners};
+use super::export::CHECKPOINT_RETENTION;
+use super::reader;
+use crate::error::BridgeError;
+use crate::names::AllowList;
+use crate::offers::Source;
+use crate::state::BridgeState;
+
+/// How long a bridge stays a candidate for a cluster that does not respond, so that a short outage
+/// does not move the import.
+const UNREACHABLE_GRACE: Duration = Duration::from_secs(5);
+/// The maximum number of pairs of an event and a cluster.
+const MAX_IMPORTS: usize = 16_384;
+
+/// A bridge that exports an event.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Exporter {
+    pub(super) node: NodeId,
+    /// False for a bridge of 0.1.0, which only streams live events.
+    pub(super) has_log: bool,
+    pub(super) is_responsive: bool,
+}
+
+/// One event of one cluster.
+pub(super) struct Import {
+    pub(super) event: String,
+    pub(super) cluster: String,
+    pub(super) exporters: watch::Sender<Vec<Exporter>>,
+    pub(super) state: Mutex<ImportState>,
+    /// Locked while this bridge's reader republishes.
+    pub(super) reading: tokio::sync::Mutex<()>,
+}
+
+pub(super) struct ImportState {
+    pub(super) checkpoint: Option<Checkpoint>,
+    /// The position of this bridge's reader.
+    pub(super) position: EventCursor,
+    /// Increases with each change that the reader makes.
+    pub(super) version: u64,
+    /// Without a checkpoint, the events since this time are read.
+    pub(super) wanted_since: Instant,
+    /// When an exporter last responded, or a checkpoint last arrived.
+    seen: Instant,
+    reachable: Option<Instant>,
+    /// Set while this bridge is the reader. It is cancelled once the reader stops.
+    stop: Option<CancellationToken>,
+}
+
+impl ImportState {
+    fn stop_reading(&mut self) {
+        self.stop.take().inspect(|stop| stop.cancel());
+    }
+}
+
+/// The imports of a bridge, shared with its [`Importer`] service.
+struct Imports {
+    /// See [`ReaderState::id`](super::checkpoint::ReaderState::id).
+    id: u64,
+    started: Instant,
+    list: AllowList,
+    all: Mutex<BTreeMap<(String, String), Arc<Import>>>,
+}
+
+impl Imports {
+    /// Returns `None` if the bridge does not import it, or has reached its limit.
+    fn get(&self, event: &str, cluster: &str) -> Option<Arc<Import>> {
+        self.list.import_of(event, cluster)?;
+        let (mut all, key) = (self.all.lock(), (event.to_owned(), cluster.to_owned()));
+        if all.len() >= MAX_IMPORTS && !all.contains_key(&key) {
+            return None;
+        }
+        let new = |(event, cluster): &(String, String)| {
+            let state = Mutex::new(ImportState {
+                checkpoint: None,
+                position: EventCursor::default(),
+                version: 0,
+                // Earlier events may have been read before an evicted checkpoint.
+                wanted_since: Instant::now() - self.started.elapsed().min(CHECKPOINT_RETENTION),
+                seen: Instant::now(),
+                reachable: None,
+                stop: None,
+            });
+            let (exporters, reading) = Default::default();
+            Arc::new(Import {
+                event: event.clone(),
+                cluster: cluster.clone(),
+                exporters,
+                state,
+                reading,
+            })
+        };
+        Some(Arc::clone(all.entry(key).or_insert_with_key(new)))
+    }
+}
+
+struct ImporterService(Arc<Imports>);
+
+impl Importer for ImporterService {
+    async fn release(&self, event: String, cluster: String) -> (u64, Option<Checkpoint>) {
+        let Some(import) = self.0.get(&event, &cluster) else { return (self.0.id, None) };
+        import.state.lock().stop_reading();
+        let _stopped = import.reading.lock().await;
+        (self.0.id, import.state.lock().checkpoint.clone())
+    }
+
+    async fn store(&self, event: String, cluster: String, update: CheckpointUpdate) -> bool {
+        let Some(import) = self.0.get(&event, &cluster) else { return true };
+        let mut state = import.state.lock();
+        state.seen = Instant::now();
+        update.apply(&mut state.checkpoint)
+    }
+}
+
+/// The imported events of a bridge.
+pub(crate) struct EventImports {
+    imports: Arc<Imports>,
+    markers: Markers,
+    readers: JoinSet<()>,
+}
+
+impl EventImports {
+    pub(crate) async fn start(bridge: &BridgeState, list: &AllowList) -> Result<Self, BridgeError> {
+        let (id, started) = (super::random_id(), Instant::now());
+        let imports = Arc::new(Imports { id, started, list: list.clone(), all: Mutex::default() });
+        if !list.imports.is_empty() {
+            let service = Service::new(ImporterService(Arc::clone(&imports)));
+            bridge.inner.serve(service).await.map_err(BridgeError::node)?;
+        }
+        Ok(Self { imports, markers: Markers::default(), readers: JoinSet::new() })
+    }
+
+    /// Reads the feeds in `sources` for which this bridge is elected.
+    pub(crate) fn update(&mut self, bridge: &Arc<BridgeState>, sources: &[Source<'_>]) {
+        while let Some(ended) = self.readers.try_join_next() {
+            if let Err(error) = ended {
+                tracing::error!(target: "nebula_federation::events", %error, "event reader failed");
+            }
+        }
+        let now = Instant::now();
+        let all = self.set_exporters(bridge, sources, now);
+        let mut readable = BTreeMap::<_, BTreeSet<_>>::new();
+        for import in &all {
+            let reachable = import.state.lock().reachable;
+            if reachable.is_some_and(|at| now.duration_since(at) < UNREACHABLE_GRACE)
+                && let Some(entry) = self.imports.list.import_of(&import.event, &import.cluster)
+            {
+                readable.entry(entry).or_default().insert(import.cluster.as_str());
+            }
+        }
+        self.markers.set(bridge, &readable);
+
+        let view = bridge.inner.mesh().view();
+        let winners = Winners::new(&view);
+        for import in &all {
+            // Without a candidate, the reader stays to keep the checkpoint replicated.
+            let Some(winner) = winners.get(&import.event, &import.cluster) else { continue };
+            let mut state = import.state.lock();
+            if winner.is_old_release {
+                state.wanted_since = now;
+            }
+            if winner.node != bridge.inner.id() {
+                state.stop_reading();
+            } else if state.stop.as_ref().is_none_or(CancellationToken::is_cancelled) {
+                let stop = state.stop.insert(CancellationToken::new()).clone();
+                let (bridge, import) = (Arc::clone(bridge), Arc::clone(import));
+                self.readers.spawn(reader::run(bridge, import, self.imports.id, stop).boxed());
+            }
+        }
+    }
+
+    /// Updates the exporters of each import, evicts the imports of long-gone clusters, and returns
+    /// the others.
+    fn set_exporters(
+        &self,
+        bridge: &BridgeState,
+        sources: &[Source<'_>],
+        now: Instant,
+    ) -> Vec<Arc<Import>> {
+        let mut found = BTreeMap::<_, Vec<_>>::new();
+        for source in sources {
+            found.entry((source.name, source.cluster)).or_default().push(Exporter {
+                node: source.node,
+                has_log: source.service.methods.iter().any(|method| method.name == "fetch"),
+                is_responsive: !bridge.outer.mesh().peer(&source.node).suspect,
+            });
+        }
+        for (event, _) in
+            found.keys().filter(|(event, from)| self.imports.get(event, from).is_none())
+        {
+            bridge.note_missing(event, &format!("a bridge imports at most {MAX_IMPORTS} events"));
+        }
+        let mut all = self.imports.all.lock();
+        all.retain(|_, import| {
+            let exporters =
+                found.get(&(&*import.event, &*import.cluster)).map_or(&[][..], Vec::as_slice);
+            if *import.exporters.borrow() != exporters {
+                import.exporters.send_replace(exporters.to_vec());
+            }
+            let mut state = import.state.lock();
+            if exporters.iter().any(|exporter| exporter.is_responsive) {
+                (state.reachable, state.seen) = (Some(now), now);
+            }
+            let is_expired = now.duration_since(state.seen) >= CHECKPOINT_RETENTION;
+            if is_expired {
+                state.stop_reading();
+            }
+            !is_expired
+        });
+        all.values().cloned().collect()
+    }
+
+    /// Stops the readers, lets them store their final checkpoints, and withdraws from the election.
+    pub(crate) async fn stop(&mut self, bridge: &BridgeState) {
+        self.imports.all.lock().values().for_each(|import| import.state.lock().stop_reading());
+        while self.readers.join_next().await.is_some() {}
+        self.markers.set(bridge, &BTreeMap::new());
+    }
+}

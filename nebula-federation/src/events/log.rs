@@ -1,0 +1,268 @@
+//! The bounded log of one exported event.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use nebula::bridging::{EventCursor, OpaqueBatch};
+use nebula::pubsub::OpaqueEvent;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// The capacity of the log, in entries and in bytes.
+const MAX_ENTRIES: usize = 65_536;
+const MAX_BYTES: usize = 16 << 20;
+/// The maximum number of publisher runs. A reader's cursor must outlast them, or it would read
+/// their events again.
+const MAX_RUNS: usize = EventCursor::MAX_RUNS / 2;
+/// The capacity for retained events, which is that of a publisher.
+const MAX_RETAINED: usize = 1024;
+const MAX_RETAINED_BYTES: usize = 1 << 20;
+/// The approximate encoded size of an item without its key and value.
+const ITEM_OVERHEAD_BYTES: usize = 24;
+
+/// An item of the log. The `u64` beside an event is its [time](OpaqueEvent::time).
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Item {
+    Event(OpaqueEvent, u64),
+    /// The last event of its key, from before the current position.
+    Retained(OpaqueEvent, u64),
+    /// No event of this run with a number below `next` follows.
+    Position {
+        run: u64,
+        next: u64,
+    },
+}
+
+impl Item {
+    /// The size of the key and the value.
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Event(event, _) | Self::Retained(event, _) => event.size(),
+            Self::Position { .. } => 0,
+        }
+    }
+
+    /// The run, and its next sequence number after this item.
+    pub(super) fn end(&self) -> (u64, u64) {
+        match self {
+            Self::Event(event, _) | Self::Retained(event, _) => {
+                (event.run, event.number.saturating_add(1))
+            }
+            Self::Position { run, next } => (*run, *next),
+        }
+    }
+}
+
+/// An offset in one particular log.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct LogOffset {
+    log: u64,
+    pub(super) index: u64,
+}
+
+/// Consecutive items, and the offset that follows them.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Page {
+    pub(super) items: Vec<Item>,
+    pub(super) next: LogOffset,
+}
+
+/// The range of sequence numbers that the log covers for one run.
+#[derive(Clone, Copy, Debug)]
+struct RunRange {
+    first: u64,
+    end: u64,
+    /// The index of the run's last entry.
+    touched: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Log {
+    /// The offset of the first entry.
+    start: LogOffset,
+    entries: VecDeque<(Instant, Item)>,
+    bytes: usize,
+    runs: BTreeMap<u64, RunRange>,
+    retained: RetainedEvents,
+}
+
+impl Log {
+    pub(super) fn new(id: u64) -> Self {
+        let (entries, runs, retained) = Default::default();
+        Self { start: LogOffset { log: id, index: 0 }, entries, bytes: 0, runs, retained }
+    }
+
+    pub(super) fn has_publishers(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    pub(super) fn start_offset(&self) -> LogOffset {
+        self.start
+    }
+
+    pub(super) fn end_offset(&self) -> LogOffset {
+        self.offset_of(self.entries.len())
+    }
+
+    fn offset_of(&self, at: usize) -> LogOffset {
+        LogOffset { index: self.start.index + at as u64, ..self.start }
+    }
+
+    pub(super) fn append(&mut self, batch: &OpaqueBatch, now: Instant) {
+        let OpaqueBatch { run, opened, ref events, end, .. } = *batch;
+        let live = opened.or(events.first().map(|event| event.number)).unwrap_or(end);
+        self.skip_to(run, live, now);
+        for event in events {
+            self.retained.insert(event);
+            let item = if event.number < live { Item::Retained } else { Item::Event };
+            self.push(item(event.clone(), event.time), now);
+        }
+        self.skip_to(run, end, now);
+    }
+
+    fn skip_to(&mut self, run: u64, next: u64, now: Instant) {
+        if self.runs.get(&run).is_none_or(|range| range.end < next) {
+            self.push(Item::Position { run, next }, now);
+        }
+    }
+
+    fn push(&mut self, item: Item, now: Instant) {
+        let ((run, end), touched) = (item.end(), self.end_offset().index);
+        let range = self.runs.entry(run).or_insert(RunRange { first: end, end, touched });
+        (range.end, range.touched) = (range.end.max(end), touched);
+        if self.runs.len() > MAX_RUNS
+            && let Some((&idlest, _)) = self.runs.iter().min_by_key(|(_, range)| range.touched)
+        {
+            self.runs.remove(&idlest);
+        }
+        self.bytes += item.size();
+        self.entries.push_back((now, item));
+        while self.entries.len() > MAX_ENTRIES || self.bytes > MAX_BYTES {
+            let Some((_, oldest)) = self.entries.pop_front() else { break };
+            self.start.index += 1;
+            self.bytes -= oldest.size();
+            let (run, end) = oldest.end();
+            self.runs.entry(run).and_modify(|range| range.first = range.first.max(end));
+        }
+    }
+
+    /// Whether an item belongs to a run that was not evicted since.
+    fn is_current(&self, item: &Item) -> bool {
+        let (run, end) = item.end();
+        let is_covered = |range: &RunRange| match item {
+            Item::Event(..) => end > range.first,
+            Item::Retained(..) | Item::Position { .. } => true,
+        };
+        self.runs.get(&run).is_some_and(is_covered)
+    }
+
+    fn cursor(&self, position: impl Fn(u64, &RunRange) -> u64) -> EventCursor {
+        let mut runs = Vec::from_iter(&self.runs);
+        runs.sort_by_key(|(_, range)| range.touched);
+        runs.into_iter().map(|(run, range)| (*run, position(*run, range))).collect()
+    }
+
+    pub(super) fn first(&self) -> EventCursor {
+        self.cursor(|_, range| range.first)
+    }
+
+    pub(super) fn end(&self) -> EventCursor {
+        self.cursor(|_, range| range.end)
+    }
+
+    /// The position before the first entry that was appended at `time` or later. `None` is earlier
+    /// than any entry.
+    pub(super) fn position_at(&self, time: Option<Instant>) -> EventCursor {
+        let mut starts = BTreeMap::new();
+        for (_, item) in self.entries.iter().rev().take_while(|(at, _)| Some(*at) >= time) {
+            match item {
+                Item::Event(event, _) => starts.insert(event.run, event.number),
+                Item::Position { run, next } => starts.insert(*run, *next),
+                Item::Retained(..) => None,
+            };
+        }
+        self.cursor(|run, range| starts.get(&run).map_or(range.end, |at| range.first.max(*at)))
+    }
+
+    /// Returns the positions that a reader at `cursor` must skip to, the retained events before
+    /// them, and the offset of its first unread entry.
+    pub(super) fn seek(&self, cursor: &EventCursor, all_retained: bool) -> Page {
+        let skipped = self.first().ahead_of(cursor);
+        let is_before = |cursor: &EventCursor, it: &OpaqueEvent| cursor.is_past(it.run, it.number);
+        let retained =
+            self.retained.events.values().filter(|event| match is_before(cursor, event) {
+                true => all_retained,
+                false => is_before(&skipped, event),
+            });
+        let positions =
+            skipped.positions().into_iter().map(|(run, next)| Item::Position { run, next });
+        let items =
+            positions.chain(retained.map(|event| Item::Retained(event.clone(), event.time)));
+        let is_unread = |(_, item): &(Instant, Item)| {
+            let (run, end) = item.end();
+            cursor.get(run).is_none_or(|next| next < end)
+        };
+        let at = self.entries.iter().position(is_unread).unwrap_or(self.entries.len());
+        Page { items: items.collect(), next: self.offset_of(at) }
+    }
+
+    /// Reads from an offset until `max_bytes` are reached. Returns `None` if the offset was evicted
+    /// or belongs to another log.
+    pub(super) fn read(&self, from: LogOffset, max_bytes: usize) -> Option<Page> {
+        let first = usize::try_from(from.index.checked_sub(self.start.index)?).ok()?;
+        if from.log != self.start.log || first > self.entries.len() {
+            return None;
+        }
+        let (mut items, mut bytes, mut end) = (Vec::new(), 0, first);
+        for (_, item) in self.entries.range(first..) {
+            end += 1;
+            if self.is_current(item) {
+                items.push(item.clone());
+                bytes += ITEM_OVERHEAD_BYTES + item.size();
+                if bytes >= max_bytes {
+                    break;
+                }
+            }
+        }
+        Some(Page { items, next: self.offset_of(end) })
+    }
+}
+
+/// The newest event of each key, if the event type has `keep_last`.
+#[derive(Debug, Default)]
+struct RetainedEvents {
+    /// In insertion order.
+    events: BTreeMap<u64, OpaqueEvent>,
+    by_key: BTreeMap<Bytes, u64>,
+    bytes: usize,
+}
+
+impl RetainedEvents {
+    fn insert(&mut self, event: &OpaqueEvent) {
+        let known = self.by_key.get(event.key_bytes()).copied();
+        let previous = known.and_then(|at| self.events.get(&at));
+        if event.time == 0 || previous.is_some_and(|it| it.time > event.time && it.run != event.run)
+        {
+            return;
+        }
+        let at = self.events.last_key_value().map_or(0, |(at, _)| at + 1);
+        known.into_iter().for_each(|known| self.remove(known));
+        self.by_key.insert(event.key_bytes().clone(), at);
+        self.events.insert(at, event.clone());
+        self.bytes += event.size();
+        while (self.events.len() > MAX_RETAINED || self.bytes > MAX_RETAINED_BYTES)
+            && let Some((&oldest, _)) = self.events.first_key_value()
+        {
+            self.remove(oldest);
+        }
+    }
+
+    fn remove(&mut self, at: u64) {
+        if let Some(event) = self.events.remove(&at) {
+            self.by_key.remove(event.key_bytes());
+            self.bytes -= event.size();
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Forwards events between clusters.
+//!
+//! Each exporting bridge appends the events of its cluster to a bounded [`log`]. In an importing
+//! cluster, one bridge is [elected](election) for each event and remote cluster. Its [`reader`]
+//! long-polls one log and republishes the events. Positions are the publishers' own sequence
+//! numbers, so the reader can continue in any log of that cluster, and counts what none still has.
+//!
+//! The reader replicates its [`checkpoint`] to the other bridges of both clusters ([`commit`]). A
+//! successor replays from there, and subscribers drop the duplicates.
+
+mod checkpoint;
+mod commit;
+mod contract;
+mod election;
+mod export;
+mod import;
+mod log;
+mod reader;
+
+pub(crate) use contract::event_name;
+pub(crate) use export::EventExports;
+pub(crate) use import::EventImports;
+
+/// A random id, which tells the state of one process from that of its restarted successor.
+fn random_id() -> u64 {
+    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ())
+}
