@@ -123,6 +123,8 @@ incident_kinds! {
     Stalled = "stalled",
     /// The loader of this keyed service has failed or timed out.
     ActivationFailed = "activation_failed",
+    /// This HTTP proxy cannot be used, or a relay was reachable only without it.
+    ProxyFailed = "proxy_failed",
 }
 
 impl IncidentKind {

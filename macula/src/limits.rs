@@ -69,6 +69,8 @@ pub(crate) const SHORT_TUNNEL_QUEUE: usize = 16 << 10;
 pub(crate) const TUNNEL_READS: usize = 64;
 /// Maximum size of a datagram on a TCP connection: 8 KiB.
 pub(crate) const TUNNEL_DATAGRAM: u16 = 8 << 10;
+/// Maximum size of a WebSocket message on a TCP connection: 64 KiB.
+pub(crate) const TUNNEL_MESSAGE: usize = 64 << 10;
 /// Maximum size of the HTTP request or response that opens a TCP connection: 8 KiB.
 pub(crate) const TUNNEL_HEAD: usize = 8 << 10;
 

@@ -14,6 +14,7 @@ mod nat_traversal;
 mod over_tcp;
 mod own_record;
 mod own_relays;
+mod partial;
 mod peer_log;
 mod publish;
 mod reach;
@@ -45,6 +46,7 @@ pub use self::builder::MeshBuilder;
 pub use self::calls::MethodCalls;
 use self::connections::pool::ConnectionPool;
 pub use self::own_record::HeldServices;
+use self::partial::Neighbours;
 use self::reach::Reachability;
 pub use self::reach::{PeerPath, Reach, RelayLimits};
 use self::refresh::RefreshRounds;
@@ -79,6 +81,8 @@ pub(crate) struct MeshInner {
     pub(crate) key: SecretKey,
     /// The node is not a cluster member: see [`MeshBuilder::hidden`].
     pub(crate) is_hidden: bool,
+    /// `None` in a full mesh: see [`MeshBuilder::partial_mesh`].
+    neighbours: Option<Mutex<Neighbours>>,
     /// Permits for hidden nodes that connect to this node.
     hidden_peers: Arc<Semaphore>,
     /// The key file lock, held while the node runs.
@@ -325,6 +329,8 @@ pub(crate) struct ClusterState {
     pub(crate) events: Vec<MemberEvent>,
     /// The time of the last change of a record.
     pub(crate) changed: Instant,
+    /// The last digest of a peer differed, but had no record that this node accepts.
+    pub(crate) is_diverged: bool,
 }
 
 impl ClusterState {
@@ -339,6 +345,7 @@ impl ClusterState {
         let broadcasts = LoadReportTable::new(me, own.record().incarnation)
             .with_max_bytes(fact_broadcast::MAX_BROADCAST_BYTES);
         let (alive, stale) = (BTreeMap::new(), BTreeSet::from([me]));
-        Self { own, replica, facts, broadcasts, alive, stale, events: Vec::new(), changed: now }
+        let (events, is_diverged) = (Vec::new(), false);
+        Self { own, replica, facts, broadcasts, alive, stale, events, changed: now, is_diverged }
     }
 }

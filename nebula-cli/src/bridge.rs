@@ -47,6 +47,9 @@ pub(crate) struct BridgeCommand {
     /// Address at which other bridges reach this bridge, if it differs from `--outer-listen`
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
     outer_advertise: Option<SocketAddr>,
+    /// Connect to all bridges of the outer realm, not only to those that this one needs
+    #[arg(long)]
+    full_mesh: bool,
     /// Fixed UDP address to listen on in this cluster
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
     listen: Option<SocketAddr>,
@@ -91,6 +94,7 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     let mut quota = Quota::default();
     (quota.calls, quota.bytes_per_second) = (command.max_calls, command.max_bytes_per_second);
     let bridge = Bridge::builder(&command.cluster, inner, outer).quota(quota);
+    let bridge = bridge.full_mesh(command.full_mesh);
     let bridge = bridge.export(&command.export).import(&command.import);
     let bridge = bridge.export_events(&command.export_events).import_events(&command.import_events);
     let bridge = bridge.start().await.map_err(|error| match error {

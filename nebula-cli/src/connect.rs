@@ -3,6 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use nebula::diagnostics::IncidentKind;
 use nebula::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,10 +31,19 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
     }
     let tried = node.mesh().joining().borrow().tried.clone();
     let tried = Vec::from_iter(tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
+    let proxy = node.mesh().incidents().into_iter().find(|it| it.kind == IncidentKind::ProxyFailed);
     let _ = node.shutdown().await;
     let mut text = format!("cannot find a node of realm `{}`", target.realm);
     if !tried.is_empty() {
         text += &format!(" ({})", join_limited(&tried, 3));
+    } else if target.has_seeds() {
+        text += " (a DNS lookup or a dial was still in flight; a longer `--connect-timeout` shows its error)";
+    }
+    if let Some(proxy) = proxy {
+        return Err(CommandError::NoNodeFound(format!(
+            "{text}; cannot use the proxy {}: {}; check `https_proxy` and `all_proxy`",
+            proxy.subject, proxy.detail
+        )));
     }
     Err(no_node(target, &text))
 }
@@ -93,18 +103,21 @@ pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptio
     own.identity.iter().fold(builder, NodeBuilder::identity)
 }
 
-/// Returns a wildcard listen address if the cluster extends beyond the loopback interface, so that
-/// a new node can reach all others. By default, a node chooses its address from its seeds alone.
+/// Returns a wildcard listen address, so that a new node can reach all others, unless the cluster
+/// is known to be confined to the loopback interface. A cluster that has not started yet may span
+/// machines. By default, a node chooses its address from its seeds alone.
 pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
     let target = TargetCluster { wait: target.wait.min(PROBE_TIMEOUT), ..target.clone() };
+    let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
-        return None;
+        return Some(wildcard);
     }
-    let node = connect(&target, "nebula-cli").await.ok()?;
+    let Ok(node) = connect(&target, "nebula-cli").await else { return Some(wildcard) };
     let is_remote = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
-    let has_remote_nodes = others(&node).iter().any(|other| is_remote(other.addr()));
+    let others = others(&node);
+    let is_local = !others.is_empty() && !others.iter().any(|other| is_remote(other.addr()));
     let _ = node.shutdown().await;
-    has_remote_nodes.then_some((Ipv6Addr::UNSPECIFIED, 0).into())
+    (!is_local).then_some(wildcard)
 }
 
 fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {

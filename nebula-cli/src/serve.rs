@@ -73,7 +73,10 @@ pub(crate) async fn gateway(
     // Bind first, so that a port in use is detected before the node joins.
     let listener = bind(gateway.listen).await?;
     let target = TargetCluster::find(options)?;
-    let listen = address_for_cluster(&target).await;
+    let listen = match gateway.node_listen {
+        None => address_for_cluster(&target).await,
+        listen => listen,
+    };
     let listen_there = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
     let node = join("gateway", &target, &gateway.node, listen_there).await?;
     let exposed = gateway

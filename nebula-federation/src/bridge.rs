@@ -17,6 +17,7 @@ use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
 use crate::events;
 use crate::names::{AllowList, is_cluster_name};
+use crate::peering::{Exports, IMPORTS_METADATA, announced_imports};
 use crate::quota::{Quota, Usages};
 use crate::state::{BridgeState, marker_service};
 
@@ -37,6 +38,7 @@ pub struct BridgeBuilder {
     events: AllowList,
     quota: Quota,
     grace: Duration,
+    full_mesh: bool,
 }
 
 impl BridgeBuilder {
@@ -81,6 +83,14 @@ impl BridgeBuilder {
         self
     }
 
+    /// Sets whether the outer node connects to all other bridges, as in 0.1.0. Defaults to `false`:
+    /// it connects only to its seeds, to relays, and to the bridges that it exchanges calls or
+    /// events with.
+    pub fn full_mesh(mut self, on: bool) -> Self {
+        self.full_mesh = on;
+        self
+    }
+
     /// Starts both nodes, without waiting for other clusters or for the listed services.
     ///
     /// # Errors
@@ -93,15 +103,17 @@ impl BridgeBuilder {
 
     fn start_boxed(self) -> BoxFuture<'static, Result<Bridge, BridgeError>> {
         Box::pin(async move {
-            let Self { cluster, inner, outer, services, events, quota, grace } = self;
+            let Self { cluster, inner, outer, services, events, quota, grace, full_mesh } = self;
             if !is_cluster_name(&cluster) {
                 return Err(BridgeError::Cluster(cluster));
             }
             services.check(&cluster)?;
             events.check(&cluster)?;
-            let inner = start_node("inner", inner, &cluster).await?;
+            let inner = start_node("inner", inner, &cluster, None).await?;
             // The seeds in the environment belong to the inner cluster.
-            let outer = match start_node("outer", outer.seeds_from_env(false), &cluster).await {
+            let outer = outer.seeds_from_env(false).partial_mesh(!full_mesh);
+            let imports = (!full_mesh).then(|| announced_imports([&services, &events]));
+            let outer = match start_node("outer", outer, &cluster, imports).await {
                 Ok(outer) => outer,
                 Err(error) => {
                     let _ = inner.shutdown().await;
@@ -114,6 +126,9 @@ impl BridgeBuilder {
             }
             let (usages, stopping) = (Usages::new(quota), CancellationToken::new());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, stopping });
+            let exports = Exports::new(&state.cluster, [&services, &events]);
+            let peering = exports.connect_to_importers(state.outer.mesh().clone());
+            tokio::spawn(state.stopping.clone().run_until_cancelled_owned(peering).boxed());
             let exported = events::export(&state, &events).await;
             let mut follower = DirectoryWatcher::new(Arc::clone(&state), services, events);
             follower.update(false);
@@ -127,8 +142,13 @@ impl BridgeBuilder {
     }
 }
 
-/// Starts a node that announces which cluster it bridges.
-async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node, BridgeError> {
+/// Starts a node that announces which cluster it bridges, and its imports if they are given.
+async fn start_node(
+    side: &str,
+    node: NodeBuilder,
+    cluster: &str,
+    imports: Option<String>,
+) -> Result<Node, BridgeError> {
     let failed = |error: &dyn fmt::Display| {
         BridgeError::Node(format!("cannot start the {side} node of the bridge: {error}"))
     };
@@ -136,6 +156,7 @@ async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node
     let (service, method) = BRIDGE_METHOD;
     let method = Method::new(method, method_id(service, method), [0; 8], Gate::new(1, 0));
     let service = marker_service(service.to_owned(), [method]).metadata(CLUSTERS_METADATA, cluster);
+    let service = imports.into_iter().fold(service, |it, text| it.metadata(IMPORTS_METADATA, text));
     if let Err(error) = node.mesh().serve(service) {
         let _ = node.shutdown().await;
         return Err(failed(&error));
@@ -179,6 +200,7 @@ impl Bridge {
             events,
             quota,
             grace: DEFAULT_GRACE_PERIOD,
+            full_mesh: false,
         }
     }
 

@@ -37,6 +37,7 @@ mod forward;
 mod keyed;
 mod names;
 mod offers;
+mod peering;
 mod quota;
 mod state;
 mod streams;

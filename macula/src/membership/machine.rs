@@ -52,6 +52,8 @@ pub(crate) struct MembershipMachine {
     contact_attempts: usize,
     /// The number of probes.
     probes: usize,
+    /// Whether this node probes other members. It answers their probes regardless.
+    sends_probes: bool,
     /// Rate-limits log lines about peers.
     log: LogThrottle,
     /// Events that are emitted after all others.
@@ -80,11 +82,16 @@ impl MembershipMachine {
             renewed: false,
             contact_attempts: 0,
             probes: 0,
+            sends_probes: true,
             log: LogThrottle::default(),
             deferred: Vec::new(),
             #[cfg(test)]
             accused: Vec::new(),
         }
+    }
+
+    pub(crate) fn with_probes(self, sends_probes: bool) -> Self {
+        Self { sends_probes, ..self }
     }
 
     /// Returns the local identity, and the members that this node considers alive.
@@ -110,6 +117,7 @@ impl MembershipMachine {
             let timer = entry.remove();
             match timer {
                 Timer::ChangeSuspectToDown { .. } => self.ping_suspect(timer),
+                Timer::ProbeRandomMember(_) if !self.sends_probes => {}
                 Timer::ProbeRandomMember(_) => self.probe(&timer, is_preferred),
                 Timer::PeriodicAnnounceDown(_) => {
                     let sought = self.seek();
@@ -252,6 +260,11 @@ impl MembershipMachine {
                 let down = [foca::Member::down(member)].into_iter();
                 self.foca.apply_many(down, false, &mut self.outputs)
             }
+            MembershipInput::Lost(member) => {
+                let down = [foca::Member::down(member)].into_iter();
+                self.foca.apply_many(down, true, &mut self.outputs)
+            }
+            MembershipInput::Listed(member) => self.admit_listed(member),
             MembershipInput::Table(sender, table) => {
                 let Some(table) = self.read_table(sender, &table, now) else { return };
                 self.foca.apply_many(table.into_iter(), false, &mut self.outputs)

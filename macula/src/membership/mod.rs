@@ -39,6 +39,10 @@ pub(crate) enum MembershipInput {
     Left(Member),
     /// This member is unreachable, and is missing from another member's directory.
     Dead(Member),
+    /// This member has stopped responding to heartbeats. Unlike `Dead`, this is gossiped.
+    Lost(Member),
+    /// This member has signed a new record, which counts as a sign of life in a partial mesh.
+    Listed(Member),
     /// The member table of this peer, through which this node joined.
     Table(NodeId, Bytes),
     /// The result of [`Verify`](MembershipOutput::Verify) for this generation of a node: whether the

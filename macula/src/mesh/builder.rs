@@ -40,6 +40,7 @@ pub struct MeshBuilder {
     pub(crate) relay: Option<RelayLimits>,
     pub(crate) relay_tcp: Option<SocketAddr>,
     pub(crate) hidden: bool,
+    pub(crate) partial_mesh: bool,
     #[cfg(feature = "lan")]
     pub(crate) lan: bool,
 }
@@ -82,6 +83,7 @@ impl MeshBuilder {
             relay: None,
             relay_tcp: None,
             hidden: false,
+            partial_mesh: false,
             #[cfg(feature = "lan")]
             lan: false,
         }
@@ -263,7 +265,7 @@ impl MeshBuilder {
     }
 
     /// Makes this node a [relay](Self::relay) that also listens on TCP, for nodes in networks that
-    /// block UDP.
+    /// block UDP. The port accepts TLS, and plain HTTP from an ingress that terminates TLS.
     ///
     /// Those nodes need no configuration: when a seed or relay does not respond over UDP, they try
     /// port 443 of its host, the seed's port, and the port that the relay announces. A relay
@@ -284,6 +286,27 @@ impl MeshBuilder {
     /// are.
     pub fn hidden(mut self, on: bool) -> Self {
         self.hidden = on;
+        self
+    }
+
+    /// Sets whether the node connects only to the members that it needs. The default is false: a
+    /// full mesh, in which any two members must be able to reach each other.
+    ///
+    /// The node dials its seeds, its relays, the members that it calls, and those given to
+    /// [`Mesh::keep_connected`]. Its idle traffic depends only on the number of these neighbours,
+    /// which suits a hub with many spokes. The node still lists all members and their records, but
+    /// learns of the failure of a member that is no neighbour up to a minute late, and may lack its
+    /// [fact](Mesh::fact). A hidden node ignores this setting.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), macula::StartError> {
+    /// let spoke = macula::Mesh::builder("spoke").seed("10.0.0.1:9443").partial_mesh(true);
+    /// let spoke = spoke.start().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn partial_mesh(mut self, on: bool) -> Self {
+        self.partial_mesh = on;
         self
     }
 

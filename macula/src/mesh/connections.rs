@@ -266,7 +266,7 @@ impl MeshInner {
                 // A node that has detected that it is behind a NAT changes its address and
                 // generation, but keeps its connections, which may be the only path to it. If it
                 // was restarted instead, it reconnects.
-                let stays = needs_relay(&member)
+                let stays = (needs_relay(&member) || self.is_partial())
                     && self.channel(&member.id).is_some_and(|channel| !channel.is_silent());
                 let former = if stays { None } else { self.pool().renew(&member) };
                 if let Some(former) = former {
@@ -290,6 +290,8 @@ impl MeshInner {
                 channels.into_iter().for_each(|channel| self.close_after_replies(channel));
                 self.log_down(member.id);
             }
+            // A node in a partial mesh redials only its neighbours.
+            MembershipOutput::Seek(_) if self.is_partial() => {}
             MembershipOutput::Seek(member) => {
                 let inner = self.clone();
                 self.spawn(async move {

@@ -9,6 +9,7 @@ use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use super::{ClusterState, MeshInner};
+use crate::directory::NodeStatus;
 use crate::directory::facts::{decode_batch, encode_batch};
 use crate::directory::record::SignedRecord;
 use crate::directory::replica::{
@@ -33,7 +34,7 @@ const FANOUT: usize = 2;
 const SMALL_DIRECTORY: usize = 32;
 /// A larger directory is compared in each round once no record has changed for this long, by which
 /// time all nodes have received the last change.
-const SETTLE_TIME: Duration = Duration::from_secs(5);
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Until then, the directory is compared once per this many rounds.
 const UNSETTLED_ROUNDS: u32 = 8;
 /// The per-message overhead on the lane: the length, the kind and the fields other than the body.
@@ -53,7 +54,7 @@ impl MeshInner {
     pub(crate) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
         let (own, summary) = {
             let state = self.state();
-            let joined = !joining && *self.introduced.borrow();
+            let joined = !joining && *self.introduced.borrow() && !self.is_partial();
             let knows = state.replica.get(&link.peer.id).is_some();
             if joined && knows && state.replica.len() > SMALL_DIRECTORY && state.has_settled() {
                 return;
@@ -102,7 +103,7 @@ impl MeshInner {
         if sealed.record().node == self.me().id {
             return self.raise_incarnation(sealed.record());
         }
-        let node = sealed.record().node;
+        let (node, record) = (sealed.record().node, Arc::clone(sealed.record()));
         self.reach.note_record(sealed.record());
         let mut state = self.state();
         match state.replica.insert(sealed, Instant::now().into_std()) {
@@ -113,6 +114,9 @@ impl MeshInner {
                 drop(state);
                 if came {
                     self.log_up(node);
+                }
+                if self.is_partial() {
+                    self.admit_by_record(&record);
                 }
             }
             RecordInsertResult::Stale => {}
@@ -163,17 +167,17 @@ impl MeshInner {
             return;
         };
         let (wanted, newer, has_settled) = {
-            let state = self.state();
+            let mut state = self.state();
             let compared = state.replica.compare(&theirs);
-            let newer: Vec<_> = compared
-                .newer_here
-                .iter()
-                .filter_map(|node| Some(state.replica.get(node)?.bytes().clone()))
-                .collect();
+            let newer = compared.newer_here.iter();
+            let newer: Vec<_> = newer.filter_map(|it| self.record_to_send(&state, it)).collect();
+            state.is_diverged = compared.wanted.is_empty() && state.has_settled();
             (compared.wanted, newer, state.has_settled())
         };
         // A hidden node gets the member list from its contact node.
-        if has_settled && !self.is_hidden {
+        if has_settled && self.is_partial() {
+            self.remove_members_missing_in(link, &theirs);
+        } else if has_settled && !self.is_hidden {
             self.check_members_missing_in(&theirs);
         }
         self.send_records(link, newer);
@@ -184,9 +188,20 @@ impl MeshInner {
         let records: Vec<_> = {
             let state = self.state();
             let wanted = nodes.iter().take(MAX_PULL);
-            wanted.filter_map(|node| Some(state.replica.get(node)?.bytes().clone())).collect()
+            wanted.filter_map(|node| self.record_to_send(&state, node)).collect()
         };
         self.send_records(link, records);
+    }
+
+    /// In a partial mesh, the record of a dead node is withheld, because the receiver would take
+    /// it for a sign of life.
+    fn record_to_send(&self, state: &ClusterState, node: &NodeId) -> Option<Bytes> {
+        let sealed = state.replica.get(node)?;
+        let is_withheld = self.is_partial()
+            && sealed.record().status == NodeStatus::Serving
+            && !state.alive.contains_key(node)
+            && *node != state.own.record().node;
+        (!is_withheld).then(|| sealed.bytes().clone())
     }
 
     /// Sends records subject to the lane's backpressure, so that calls are not delayed. The first
@@ -277,18 +292,30 @@ impl MeshInner {
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         // Peers are selected round-robin, starting at a different peer on each node.
         let mut last = self.me().id;
+        let mut skipped_rounds = 0;
         loop {
             rounds.tick().await;
             self.run_maintenance();
             let now = Instant::now().into_std();
             let channels = self.pool().next_channels(&last, FANOUT);
             let (summary, batch, missed) = {
-                let state = self.state();
-                let batch = state.facts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
-                let compares = state.replica.len() <= SMALL_DIRECTORY
-                    || state.has_settled()
-                    || rand::rng().random_ratio(1, UNSETTLED_ROUNDS);
+                let mut state = self.state();
+                let mut batch = state.facts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+                if self.is_partial() {
+                    batch.retain(|entry| entry.node == state.own.record().node);
+                    // Neighbours may disagree about a third node for long, and each comparison
+                    // would then cost a whole digest.
+                    if std::mem::take(&mut state.is_diverged) {
+                        skipped_rounds = UNSETTLED_ROUNDS;
+                    }
+                    skipped_rounds = skipped_rounds.saturating_sub(1);
+                }
+                let compares = skipped_rounds == 0
+                    && (state.replica.len() <= SMALL_DIRECTORY
+                        || state.has_settled()
+                        || rand::rng().random_ratio(1, UNSETTLED_ROUNDS));
                 let missed = state.replica.missed(MISSED_NODE_DIAL_DELAY, now);
+                let missed = missed.filter(|_| !self.is_partial());
                 let missed = missed.filter_map(|it| Some((it.node, *it.addrs.first()?)));
                 let missed = missed.sample(&mut rand::rng(), MAX_MISSED);
                 (compares.then(|| state.replica.summary()), batch, missed)

@@ -41,7 +41,7 @@ impl Mesh {
             let batch = state.broadcasts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
             (Vec::from_iter(state.alive.values().copied()), batch)
         };
-        let reaches_all = members.len() <= inner.limits.kept_connections;
+        let reaches_all = members.len() <= inner.limits.kept_connections && !inner.is_partial();
         if reaches_all {
             batch.truncate(1);
         }

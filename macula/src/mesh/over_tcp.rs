@@ -21,10 +21,12 @@ use super::connections::outcome_of;
 use super::reach::source_towards;
 use super::shutdown::LAST_PACKETS_TIMEOUT;
 use crate::identity::NodeId;
+use crate::incidents::IncidentKind;
 use crate::rpc::channel::Channel;
+use crate::text::Safe;
 use crate::transport::DialError;
 use crate::transport::tunnel::socket::TunnelSocket;
-use crate::transport::tunnel::{HTTPS_PORT, TunnelListener, TunnelTarget};
+use crate::transport::tunnel::{HTTPS_PORT, ProxyFailure, TunnelListener, TunnelTarget};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// Head start for UDP before TCP is also tried.
@@ -134,13 +136,37 @@ impl MeshInner {
                     self.spawn(udp.map(drop));
                     return Ok(channel);
                 }
-                Err(tcp) => match udp.await {
-                    Err(udp) if !udp.has_reached_a_node() => (udp, tcp),
-                    dialled => return dialled,
+                Err(tcp) => tokio::select! {
+                    biased;
+                    dialled = &mut udp => match dialled {
+                        Err(udp) if !udp.has_reached_a_node() => (udp, tcp),
+                        dialled => return dialled,
+                    },
+                    channel = self.keep_dialling_tcp(targets, expected).boxed() => {
+                        self.spawn(udp.map(drop));
+                        return Ok(channel);
+                    }
                 },
             },
         };
         Err(DialError::NeitherUdpNorTcp { udp: udp.into(), tcp })
+    }
+
+    /// Retries TCP while the UDP dial is pending, as QUIC retransmits its handshake, so that a relay
+    /// that is restarting is found without delay. Never resolves if the cluster has no such relay.
+    async fn keep_dialling_tcp(
+        self: &Arc<Self>,
+        targets: &[TunnelTarget],
+        expected: Option<NodeId>,
+    ) -> Arc<Channel> {
+        while self.reach.has_tcp_relays.load(Relaxed) {
+            sleep(TCP_DELAY).await;
+            // The caller reports the error of the first attempt.
+            if let Ok(channel) = self.dial_tcp(targets, expected).await {
+                return channel;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Gives a handshake over UDP its head start.
@@ -239,6 +265,30 @@ impl MeshInner {
                         );
                     }
                 }
+            }
+        }
+    }
+
+    /// Logs and records the failures of proxies while the node runs.
+    pub(super) async fn report_proxy_failures(self: Arc<Self>) {
+        let Some(socket) = self.dialling_socket() else { return };
+        let mut failures = socket.proxy_failure.subscribe();
+        loop {
+            let failure = failures.borrow_and_update().clone();
+            if let Some(ProxyFailure { proxy, reason }) = failure {
+                self.note_incident(IncidentKind::ProxyFailed, &proxy, &reason);
+                if let Some(left_out) = self.may_log(LogTopic::Proxy, LogSubject::ThisNode) {
+                    tracing::warn!(
+                        target: "macula::mesh::over_tcp",
+                        %proxy,
+                        reason = %Safe(&reason),
+                        left_out,
+                        "cannot connect through the HTTP proxy"
+                    );
+                }
+            }
+            if failures.changed().await.is_err() {
+                return;
             }
         }
     }

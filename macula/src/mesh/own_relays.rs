@@ -237,8 +237,12 @@ impl MeshInner {
     }
 
     /// The nodes whose connections must stay open even without calls: the relays and, if this node
-    /// is a relay, its clients, because a relay cannot dial them.
+    /// is a relay, its clients, because a relay cannot dial them. A partial mesh has no other
+    /// connections than needed ones.
     pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
+        if self.is_partial() {
+            return self.pool().channels().map(|channel| channel.link.peer.id).collect();
+        }
         let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: Vec<_> = self.known_relays().into_keys().collect();
         if self.reach.is_relay {

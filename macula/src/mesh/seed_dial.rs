@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::rngs::StdRng;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::identity::{Member, NodeId};
 use crate::join::Seed;
 use crate::join::attempt::{JoinAttemptResult, KnownAddrs, KnownMembers};
 use crate::join::resolve::{NameResolver, ResolvedSeed, look_up};
 use crate::limits::MAX_SEED_ADDRS;
+use crate::membership::MembershipInput;
 use crate::mesh::MeshInner;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
@@ -24,13 +25,15 @@ use crate::transport::DialError;
 /// This is the Happy Eyeballs delay (RFC 8305, section 5), because a QUIC handshake takes no longer
 /// than a TCP one.
 const STAGGER: Duration = Duration::from_millis(250);
+/// Head start for the lookup of a name, before the seed is also dialled without it.
+const LOOKUP_HEAD_START: Duration = Duration::from_millis(500);
 /// Delay before redialling an address on which nothing listens.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of addresses whose errors are reported.
 const MAX_REASONS: usize = 4;
 
-/// Resolves the seed, and dials its addresses in turn until a node that was not already a member
-/// answers. If the name cannot be resolved, the previous addresses are used.
+/// Resolves the seed, and dials its addresses. If the lookup fails or is slow, races it against
+/// the previous addresses, or against a proxy, which resolves the name itself.
 pub(crate) async fn dial_seed_addrs(
     inner: &Arc<MeshInner>,
     seed: &Seed,
@@ -38,28 +41,70 @@ pub(crate) async fn dial_seed_addrs(
     rng: StdRng,
     known: KnownAddrs,
 ) -> JoinAttemptResult {
-    let mut result = JoinAttemptResult::default();
-    let mut reasons = Vec::new();
-    let addrs = match look_up(seed, resolver, rng).await {
+    let mut lookup = look_up(seed, resolver, rng).boxed();
+    let mut fallback = dial_unresolved(inner, seed, &known).boxed();
+    let found = match timeout(LOOKUP_HEAD_START, &mut lookup).await {
+        Ok(found) => found,
+        Err(_) => tokio::select! {
+            found = &mut lookup => found,
+            result = &mut fallback => {
+                if !result.answered.is_empty() {
+                    return result;
+                }
+                fallback = std::future::ready(result).boxed();
+                lookup.await
+            }
+        },
+    };
+    match found {
         Ok(ResolvedSeed { mut addrs, is_complete }) => {
+            drop(fallback);
             // If only some hosts were resolved, also dial the previously known addresses.
             let before = known.keys().filter(|addr| !is_complete && !addrs.contains(addr));
             addrs.extend(before.copied().collect::<Vec<_>>());
             addrs.truncate(MAX_SEED_ADDRS);
-            result.addrs.insert(addrs).clone()
+            let result = dial_addrs(inner, seed, addrs.clone(), &known).await;
+            JoinAttemptResult { addrs: Some(addrs), ..result }
         }
         Err(error) => {
-            reasons.push(error.to_string());
-            known.keys().copied().collect()
-        }
-    };
-    if addrs.is_empty() {
-        match dial_seed_by_name(inner, seed).await {
-            Some(Ok(relay)) => result.answered.push((relay.addr, relay.id)),
-            Some(Err(error)) => reasons.push(format!("over TCP, {error}")),
-            None => {}
+            let mut result = fallback.await;
+            result.reason =
+                join_reasons([error.to_string()].into_iter().chain(result.reason).collect());
+            result
         }
     }
+}
+
+/// Dials a seed without a lookup: at its previous addresses, or else by name through a proxy,
+/// because some networks resolve names only there.
+async fn dial_unresolved(
+    inner: &Arc<MeshInner>,
+    seed: &Seed,
+    known: &KnownAddrs,
+) -> JoinAttemptResult {
+    if !known.is_empty() {
+        return dial_addrs(inner, seed, known.keys().copied().collect(), known).await;
+    }
+    let mut result = JoinAttemptResult::default();
+    let targets = inner.seed_targets(seed.name(), None, seed.port());
+    if !targets.is_empty() {
+        match inner.dial_tcp(&targets, None).await {
+            Ok(channel) => result.answered.push((channel.link.peer.addr, channel.link.peer.id)),
+            Err(error) => result.reason = Some(format!("over TCP, {error}")),
+        }
+    }
+    result
+}
+
+/// Dials the addresses in turn until a node that was not already a member answers.
+async fn dial_addrs(
+    inner: &Arc<MeshInner>,
+    seed: &Seed,
+    addrs: Vec<SocketAddr>,
+    known: &KnownAddrs,
+) -> JoinAttemptResult {
+    let mut result = JoinAttemptResult::default();
+    let mut reasons = Vec::new();
     let answered = |addr: &SocketAddr| known.get(addr).copied().flatten();
     let known_addrs: KnownAddrs = addrs.iter().map(|addr| (*addr, answered(addr))).collect();
     let live_nodes = inner.live_nodes(&known_addrs);
@@ -92,6 +137,7 @@ pub(crate) async fn dial_seed_addrs(
                 let peer = channel.link.peer.id;
                 has_met.fetch_or(!members.contains(&peer), Ordering::Relaxed);
                 result.answered.push((addr, peer));
+                inner.remove_predecessors(channel.link.peer).await;
             }
             Err(DialError::OwnAddress) => result.answered.push((addr, inner.me().id)),
             Err(error) => {
@@ -103,16 +149,6 @@ pub(crate) async fn dial_seed_addrs(
     }
     result.reason = join_reasons(reasons);
     result
-}
-
-/// Dials an unresolvable seed by name through a proxy, because some networks resolve names only
-/// there. Returns `None` without a proxy.
-async fn dial_seed_by_name(inner: &Arc<MeshInner>, seed: &Seed) -> Option<Result<Member, String>> {
-    let targets = inner.seed_targets(seed.name(), None, seed.port());
-    if targets.is_empty() {
-        return None;
-    }
-    Some(inner.dial_tcp(&targets, None).await.map(|channel| channel.link.peer))
 }
 
 /// Dials an address of a seed, retrying until the dial timeout if nothing listens there. The seed
@@ -162,7 +198,8 @@ fn join_reasons(reasons: Vec<String>) -> Option<String> {
 }
 
 impl MeshInner {
-    /// Returns the subset of the known addresses and node ids that belongs to current members.
+    /// Returns the subset of the known addresses and node ids that belongs to current members,
+    /// except for members that [need a redial](Self::needs_redial).
     pub(crate) fn live_nodes<'a>(
         &self,
         known_addrs: impl IntoIterator<Item = (&'a SocketAddr, &'a Option<NodeId>)>,
@@ -173,13 +210,42 @@ impl MeshInner {
             nodes.extend(*node);
         }
         let me = self.me().id;
-        let state = self.state();
-        nodes.retain(|node| state.alive.contains_key(node));
-        let members = state.alive.values().map(|member| member.addr);
-        let addrs = match addrs.is_empty() {
-            true => addrs,
-            false => members.filter(|addr| addrs.contains(addr)).collect(),
-        };
-        KnownMembers { me, nodes, addrs }
+        let is_known =
+            |member: &&Member| addrs.contains(&member.addr) || nodes.contains(&member.id);
+        let mut members = Vec::from_iter(self.state().alive.values().filter(is_known).copied());
+        members.retain(|member| !self.needs_redial(&member.id));
+        let nodes = members.iter().map(|member| member.id).collect();
+        KnownMembers { me, nodes, addrs: members.iter().map(|member| member.addr).collect() }
+    }
+
+    /// Whether a seed is dialled although this member is known there. A relay or a hub may be the
+    /// only path into the cluster, and may have restarted with a new key, so waiting until the
+    /// member is declared dead would stall all calls.
+    fn needs_redial(&self, member: &NodeId) -> bool {
+        let is_relay = || self.state().replica.get(member).is_some_and(|it| it.record().is_relay());
+        if self.is_partial() {
+            self.channel(member).is_none_or(|channel| channel.is_silent())
+        } else {
+            self.is_suspect(member) && is_relay()
+        }
+    }
+
+    fn is_suspect(&self, member: &NodeId) -> bool {
+        let pool = self.pool();
+        pool.channel(member).map_or_else(|| pool.is_failing(member), |channel| channel.is_silent())
+    }
+
+    /// Removes the unresponsive members at the address at which `successor` has just answered.
+    async fn remove_predecessors(self: &Arc<Self>, successor: Member) {
+        let is_replaced = |it: &&Member| it.addr == successor.addr && it.id != successor.id;
+        let replaced = Vec::from_iter(self.state().alive.values().filter(is_replaced).copied());
+        // Relays behind one load balancer may advertise the same address, and both respond.
+        for member in replaced.into_iter().filter(|member| self.is_suspect(&member.id)) {
+            if self.is_hidden {
+                self.note_down(member);
+            } else {
+                self.membership.send(MembershipInput::Lost(member)).await;
+            }
+        }
     }
 }

@@ -156,6 +156,7 @@ pub(crate) fn start(
             name: builder.name,
             key,
             is_hidden: builder.hidden,
+            neighbours: (builder.partial_mesh && !builder.hidden).then(Mutex::default),
             hidden_peers: Arc::new(Semaphore::new(HIDDEN_PEERS)),
             key_lock: Mutex::new(key_lock),
             realm,
@@ -251,7 +252,8 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     }
     inner.publish();
     let machine =
-        MembershipMachine::new(inner.me(), rand::rng().next_u64(), inner.limits.max_members);
+        MembershipMachine::new(inner.me(), rand::rng().next_u64(), inner.limits.max_members)
+            .with_probes(!inner.is_partial());
     let node = Arc::clone(inner);
     inner.spawn(async move {
         machine.run(inputs, |peer| node.is_preferred(peer), |news| node.on_membership(news)).await;
@@ -267,6 +269,12 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     }
     inner.spawn(inner.clone().keep_published());
     inner.spawn(inner.clone().watch_health());
+    if inner.endpoint.tunnels.is_some() {
+        inner.spawn(inner.clone().report_proxy_failures());
+    }
+    if inner.is_partial() {
+        inner.spawn(inner.clone().keep_neighbours());
+    }
     if inner.reach.may_need_relay {
         inner.spawn(inner.clone().keep_relays());
     }

@@ -30,8 +30,8 @@ impl Mesh {
     /// Returns this node's incidents of the last day, newest first: up to 32 of each kind, or 128
     /// of each kind of membership change.
     ///
-    /// The mesh records rejected peers, unresponsive seeds, missing relays, a duplicate identity
-    /// key, an advertised loopback address, overloaded methods, handlers that block their thread,
+    /// The mesh records rejected peers, unresponsive seeds, missing relays, failing proxies, a
+    /// duplicate identity key, an advertised loopback address, overloaded methods, handlers that block their thread,
     /// and stalls for which this node was declared dead. `nebula` records the rest.
     ///
     /// ```

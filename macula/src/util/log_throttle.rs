@@ -47,6 +47,7 @@ pub(crate) enum LogTopic {
     ClusterFull,
     SharedKey,
     Stalled,
+    Proxy,
 }
 
 impl LogTopic {

@@ -2,3 +2,4 @@
 
 pub(crate) mod log_throttle;
 pub(crate) mod on_drop;
+pub(crate) mod race;

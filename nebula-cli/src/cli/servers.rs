@@ -41,6 +41,9 @@ pub(crate) struct GatewayCommand {
     /// Origin whose pages may use the gateway, such as `https://shop.example` (repeatable)
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Vec<String>,
+    /// Fixed UDP address to listen on in the cluster
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    pub(crate) node_listen: Option<SocketAddr>,
     /// Do not compress responses with gzip
     #[arg(long, env = "NEBULA_NO_COMPRESSION", value_parser = FalseyValueParser::new())]
     pub(crate) no_compression: bool,
@@ -60,7 +63,8 @@ pub(crate) struct RelayCommand {
     /// Address at which nodes reach the relay, if it differs from `--listen`
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
     pub(crate) advertise: Option<SocketAddr>,
-    /// Also listen on this TCP address, such as `0.0.0.0:443`, for networks that block UDP
+    /// Also listen on this TCP address, such as `0.0.0.0:443`, for networks that block UDP; accepts
+    /// TLS, and plain HTTP from an ingress
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
     pub(crate) tcp: Option<SocketAddr>,
     /// Rate limit for the traffic forwarded for each node

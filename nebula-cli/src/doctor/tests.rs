@@ -59,6 +59,7 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("overloaded", (1, 1), Some("! overload")),
         ("overloaded", (90, 60), Some("! overload…1 min ago")),
         ("held_thread", (60, 0), Some("! handlers")),
+        ("proxy_failed", (60, 60), Some("! proxies: proxy X of a failed…`https_proxy`")),
         ("stalled", (60, 60), Some("! handlers: a was declared dead because `X`…`Io::Thread`")),
         ("loopback_address", (60, 0), Some("! addresses: a listens on all…`advertise`")),
         ("storage", (1, 1), Some("✗ storage")),

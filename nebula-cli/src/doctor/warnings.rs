@@ -62,6 +62,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         IncidentKind::NoRelay => {
             ("relays", Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
         }
+        // A node that cannot connect at all is reported for its seeds or relays.
+        IncidentKind::ProxyFailed => (
+            "proxies",
+            None,
+            RETENTION_SECONDS,
+            "correct `https_proxy` or `all_proxy` on that node, or add the relay to `no_proxy`",
+        ),
         IncidentKind::SameKey => (
             "keys",
             Some(SAME_KEY_SECONDS),

@@ -195,6 +195,9 @@ impl IncidentRow {
             }
             IncidentKind::NoSeed => format!("no seed of {nodes} responds; {subject}: {detail}"),
             IncidentKind::NoRelay => format!("no relay responds to nodes behind a NAT: {nodes}"),
+            IncidentKind::ProxyFailed => {
+                format!("proxy {subject} of {nodes} failed{times}: {detail}")
+            }
             IncidentKind::SameKey => {
                 format!("the node at {subject}{place} has the same node key as {nodes}")
             }

@@ -11,6 +11,8 @@ mod jobs;
 mod lock;
 mod multicast;
 mod operate;
+#[cfg(target_os = "linux")]
+mod relays;
 mod script_options;
 
 use std::io::{BufRead as _, BufReader};

@@ -5,6 +5,7 @@ mod events;
 mod failures;
 mod fixture;
 mod keyed;
+mod spokes;
 mod streams;
 mod trust;
 mod types;

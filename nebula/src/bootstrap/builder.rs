@@ -134,7 +134,7 @@ impl NodeBuilder {
     }
 
     /// Makes this node a [relay](Self::relay) that also listens on TCP, for nodes in networks that
-    /// block UDP.
+    /// block UDP. The port accepts TLS, and plain HTTP from an ingress that terminates TLS.
     ///
     /// Those nodes need no configuration: when a seed or a relay does not respond over UDP, they
     /// try port 443 of its host, the seed's port, and the port that the relay announces. Startup
@@ -179,6 +179,16 @@ impl NodeBuilder {
     /// ```
     pub fn hidden(mut self, on: bool) -> Self {
         self.settings.hidden = on;
+        self
+    }
+
+    /// Sets whether the node connects only to the members that it needs: see
+    /// [`MeshBuilder::partial_mesh`](macula::MeshBuilder::partial_mesh). Defaults to `false`.
+    ///
+    /// Bridges set this for their outer node. It saves nothing on a node that uses events, shared
+    /// state or keyed services, because these contact every member.
+    pub fn partial_mesh(mut self, on: bool) -> Self {
+        self.settings.partial_mesh = on;
         self
     }
 

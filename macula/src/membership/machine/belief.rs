@@ -170,6 +170,16 @@ impl MembershipMachine {
         let _ = self.foca.handle_timer(Timer::RemoveDown(known), &mut self.outputs);
     }
 
+    /// Adds a member whose new record has arrived. The record overrides an earlier verdict that
+    /// this generation is dead, because the member cannot refute a verdict that it never learns of.
+    pub(super) fn admit_listed(&mut self, member: Member) -> Result<(), foca::Error> {
+        if !self.has_capacity_for(&member) || self.has_left(&member) {
+            return Ok(());
+        }
+        self.foca.handle_timer(Timer::RemoveDown(member), &mut self.outputs)?;
+        self.foca.apply_many([foca::Member::alive(member)].into_iter(), false, &mut self.outputs)
+    }
+
     /// Handles an expired suspicion. Probes are datagrams, and each may be lost. So the node is
     /// pinged once more on its connection, which is reliable, before it is declared dead.
     pub(super) fn ping_suspect(&mut self, timer: Timer<Member>) {

@@ -137,11 +137,15 @@ impl MeshInner {
         // address.
         let Some(member) = self.state().alive.get(&to.id).copied() else { return };
         let least = match needs_relay(&member) {
+            _ if self.is_partial() => 1,
             true => MIN_CONNECTIONS_FOR_RELAYED_TARGETS,
             false => MIN_CONNECTIONS,
         };
         if let Some((channel, other)) = self.alternative_channel(packet, least) {
             return channel.link.send_datagram(other);
+        }
+        if self.is_partial() {
+            return;
         }
         let inner = self.clone();
         self.spawn(async move {

@@ -1,4 +1,5 @@
-//! [`TunnelListener`], a relay's TCP listener.
+//! [`TunnelListener`], a relay's TCP listener. It speaks TLS, and on the same port plain HTTP for an
+//! ingress that terminates TLS. The QUIC connection inside a tunnel is encrypted either way.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,15 +9,15 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use socket2::{Domain, Socket, Type};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::http;
 use super::socket::{OpenTunnel, TunnelSocket};
-use super::stream::{ByteStream, TlsStream, for_datagrams};
+use super::stream::{ByteStream, for_datagrams};
+use super::{http, websocket};
 use crate::error::StartError;
 use crate::identity::tunnel_tls;
 use crate::limits::TUNNELS;
@@ -26,6 +27,9 @@ use crate::transport::memory::MemoryListener;
 const BACKLOG: i32 = 1024;
 /// Backoff after an accept error, such as file descriptor exhaustion.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The first byte of a TLS connection (RFC 8446, section 5.1).
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Accepts the tunnels of other nodes.
 pub(crate) struct TunnelListener {
@@ -137,21 +141,33 @@ async fn upgrade(
     tls: &TlsAcceptor,
     stream: Box<dyn ByteStream>,
     peer: SocketAddr,
-) -> io::Result<(OpenTunnel, TlsStream)> {
-    let mut stream = TlsStream::new(tls.accept(stream).await?.into());
-    let Some(id) = http::requested_tunnel(&http::read_head(&mut stream).await?) else {
-        stream.write_all(http::UPGRADE_REQUIRED.as_bytes()).await?;
+) -> io::Result<(OpenTunnel, Box<dyn ByteStream>)> {
+    // Larger reads bypass this buffer.
+    let mut stream = BufReader::with_capacity(1, stream);
+    let mut stream: Box<dyn ByteStream> = match stream.fill_buf().await? {
+        [TLS_HANDSHAKE] => Box::new(tls.accept(stream).await?),
+        _ => Box::new(stream),
+    };
+    let head = http::read_head(&mut stream).await?;
+    let Some(id) = http::requested_tunnel(&head) else {
+        let response =
+            if http::is_health_check(&head) { http::HEALTHY } else { http::UPGRADE_REQUIRED };
+        stream.write_all(response.as_bytes()).await?;
         stream.shutdown().await?;
         return Err(io::Error::other("request is not a tunnel upgrade"));
     };
-    stream.write_all(http::SWITCHING.as_bytes()).await?;
-    stream.flush().await?;
+    if http::is_websocket(&head) {
+        stream = websocket::accept(stream, head).await?;
+    } else {
+        stream.write_all(http::SWITCHING.as_bytes()).await?;
+        stream.flush().await?;
+    }
     Ok((socket.open(id, peer), stream))
 }
 
 impl OpenTunnel {
     /// An admitted node's tunnel outlives its TCP connection, because the node may reconnect.
-    async fn serve(&self, stream: TlsStream, permit: OwnedSemaphorePermit) {
+    async fn serve(&self, stream: Box<dyn ByteStream>, permit: OwnedSemaphorePermit) {
         let error = self.carry(stream).await;
         drop(permit);
         tracing::debug!(

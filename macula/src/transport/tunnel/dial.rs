@@ -1,9 +1,12 @@
 //! Opens a tunnel to a relay, and reconnects when its TCP connection closes.
 
 use std::fmt;
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -11,15 +14,15 @@ use futures_util::future::BoxFuture;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsConnector;
 
-use super::proxy::Proxy;
+use super::proxy::{Proxy, ProxyUrlError};
 use super::socket::{OpenTunnel, TunnelSocket};
-use super::stream::{ByteStream, TlsStream, for_datagrams};
-use super::{TunnelId, http};
+use super::stream::{ByteStream, for_datagrams};
+use super::{TunnelId, http, websocket};
 use crate::identity::tunnel_tls;
-use crate::text::Safe;
+use crate::util::race::{Raced, race};
 
 /// Initial and maximum reconnect backoff: the minimum time between a tunnel's connections, which
 /// doubles after each failure.
@@ -53,6 +56,38 @@ impl fmt::Display for TunnelTarget {
     }
 }
 
+/// Why a proxy could not be used.
+#[derive(Clone, Debug)]
+pub(crate) struct ProxyFailure {
+    /// The proxy's host and port, or the variable with its invalid URL.
+    pub(crate) proxy: String,
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Copy)]
+enum Route<'r> {
+    Direct,
+    /// The flag is set while the proxy itself appears to work.
+    Proxy(&'r Proxy, &'r AtomicBool),
+}
+
+/// The HTTP upgrade that opens a tunnel, or reconnects it.
+#[derive(Clone, Copy)]
+struct Handshake {
+    id: TunnelId,
+    is_websocket: bool,
+}
+
+/// A stream, and the remote address of its TCP connection.
+type Opened = (Box<dyn ByteStream>, SocketAddr);
+
+/// A stream that is ready for datagrams.
+struct Connected {
+    stream: Box<dyn ByteStream>,
+    peer: SocketAddr,
+    handshake: Handshake,
+}
+
 impl TunnelSocket {
     /// Opens a tunnel. Returns its address and a task that drives the tunnel until it is no longer
     /// needed.
@@ -63,13 +98,12 @@ impl TunnelSocket {
         self: &Arc<Self>,
         target: &TunnelTarget,
     ) -> io::Result<(SocketAddr, BoxFuture<'static, ()>)> {
-        let id = TunnelId(rand::random());
-        let (stream, peer) = self.connect(target, id).await?;
-        let (open, target) = (self.open(id, peer), target.clone());
+        let first = self.connect(target, None).await?;
+        let (open, target) = (self.open(first.handshake.id, first.peer), target.clone());
         let addr = open.tunnel.addr;
         let run = async move {
             tokio::select! {
-                () = open.keep_connected(stream, &target, id) => {}
+                () = open.keep_connected(first, &target) => {}
                 () = open.until_unneeded(open.socket.limits.admission_timeout) => {}
             }
         };
@@ -82,72 +116,137 @@ impl TunnelSocket {
         !matches!(self.proxy(host), Ok(None))
     }
 
-    fn proxy(&self, host: &str) -> io::Result<Option<Proxy>> {
+    fn proxy(&self, host: &str) -> Result<Option<Proxy>, ProxyUrlError> {
         let variable = |name: &str| std::env::var(name).ok().filter(|_| self.memory.is_none());
-        Proxy::for_host(host, &variable).map_err(io::Error::other)
+        Proxy::for_host(host, &variable)
     }
 
-    /// Returns a stream that is ready for datagrams, and the remote address of its TCP connection.
+    /// Connects through the proxy, if there is one, and races that against a direct connection,
+    /// since the proxy variable may be meant for another network. `former` is the handshake of the
+    /// connection to replace.
     fn connect<'a>(
         &'a self,
         target: &'a TunnelTarget,
-        id: TunnelId,
-    ) -> BoxFuture<'a, io::Result<(TlsStream, SocketAddr)>> {
-        let connect = async move {
-            let (stream, peer) = self.connect_tcp(target).await?;
-            let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
-            let tls = TlsConnector::from(tunnel_tls::client().map_err(io::Error::other)?);
-            let mut stream = TlsStream::new(tls.connect(name, stream).await?.into());
-            match send_request(&mut stream, &http::upgrade_request(&target.to_string(), id)).await?
-            {
-                101 => Ok((stream, peer)),
-                status => Err(io::Error::other(format!("not a relay (HTTP status {status})"))),
-            }
-        };
-        let time = self.limits.dial_timeout;
-        let late = move || io::Error::other(format!("timed out after {time:?}"));
-        timeout(time, connect).map(move |done| done.unwrap_or_else(|_| Err(late()))).boxed()
-    }
-
-    async fn connect_tcp(
-        &self,
-        target: &TunnelTarget,
-    ) -> io::Result<(Box<dyn ByteStream>, SocketAddr)> {
-        let direct = async {
-            let ip = target.ip.ok_or_else(|| io::Error::other("cannot resolve the host name"))?;
-            let addr = SocketAddr::new(ip, target.port);
-            let stream = match &self.memory {
-                None => for_datagrams(TcpStream::connect(addr).await?),
-                Some(network) => {
-                    let own = quinn::AsyncUdpSocket::local_addr(self)?;
-                    Box::new(network.connect_stream(own, addr).await?)
+        former: Option<Handshake>,
+    ) -> BoxFuture<'a, io::Result<Connected>> {
+        Box::pin(async move {
+            let time = self.limits.dial_timeout;
+            let deadline = Instant::now() + time;
+            let attempt = |route| {
+                let upgraded = timeout_at(deadline, self.upgrade(target, route, former));
+                let late = move |_| Err(io::Error::other(format!("timed out after {time:?}")));
+                upgraded.map(move |done| done.unwrap_or_else(late)).boxed()
+            };
+            let (proxy, is_usable) = (self.proxy(&target.host), AtomicBool::new(false));
+            let (name, proxied) = match &proxy {
+                Ok(None) => return attempt(Route::Direct).await,
+                Ok(Some(proxy)) => (proxy.to_string(), attempt(Route::Proxy(proxy, &is_usable))),
+                Err(error) => {
+                    let invalid = ready(Err(io::Error::other(error.to_string())));
+                    (format!("`{}`", error.variable()), invalid.boxed())
                 }
             };
-            Ok((stream, addr))
+            let report = |reason: String| {
+                self.proxy_failure.send_replace(Some(ProxyFailure { proxy: name.clone(), reason }));
+            };
+            match race(proxied, time / 3, attempt(Route::Direct)).await {
+                Raced::First(connected) => Ok(connected),
+                Raced::Fallback(connected, error) => {
+                    let error = error.map_or("no response".to_owned(), |error| error.to_string());
+                    report(format!("{error}; connected to {target} without the proxy"));
+                    Ok(connected)
+                }
+                Raced::Neither(proxied, direct) => {
+                    // A working proxy also fails if the target is down, or is no relay.
+                    if !is_usable.load(Relaxed) {
+                        report(proxied.to_string());
+                    }
+                    Err(io::Error::other(format!("proxy {name}: {proxied} (direct: {direct})")))
+                }
+            }
+        })
+    }
+
+    /// Upgrades a connection to `macula/1`, which all releases accept and which has no overhead.
+    /// Races that against a WebSocket, because many ingresses forward no other upgrade.
+    async fn upgrade(
+        &self,
+        target: &TunnelTarget,
+        route: Route<'_>,
+        former: Option<Handshake>,
+    ) -> io::Result<Connected> {
+        let opened = self.connect_tls(target, route).await?;
+        if let Some(handshake) = former {
+            return handshake.perform(opened, target).await;
+        }
+        // The ids differ, so that the slower connection cannot replace the faster one.
+        let [native, websocket] = [false, true]
+            .map(|is_websocket| Handshake { id: TunnelId(rand::random()), is_websocket });
+        let fallback =
+            async { websocket.perform(self.connect_tls(target, route).await?, target).await };
+        match race(native.perform(opened, target), self.limits.dial_timeout / 3, fallback).await {
+            Raced::First(connected) | Raced::Fallback(connected, _) => Ok(connected),
+            Raced::Neither(_, error) => Err(error),
+        }
+    }
+
+    async fn connect_tls(&self, target: &TunnelTarget, route: Route<'_>) -> io::Result<Opened> {
+        let (stream, peer) = match route {
+            Route::Direct => self.connect_directly(target).await?,
+            Route::Proxy(proxy, is_usable) => through_proxy(proxy, target, is_usable).await?,
         };
-        let failed = match self.proxy(&target.host) {
-            Ok(None) => return direct.await,
-            Ok(Some(proxy)) => match through_proxy(&proxy, target).await {
-                Ok((stream, peer)) => return Ok((for_datagrams(stream), peer)),
-                Err(error) => format!("proxy {}:{}: {error}", Safe(&proxy.host), proxy.port),
-            },
-            Err(error) => error.to_string(),
+        let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
+        let tls = TlsConnector::from(tunnel_tls::client().map_err(io::Error::other)?);
+        Ok((Box::new(tls.connect(name, stream).await?), peer))
+    }
+
+    async fn connect_directly(&self, target: &TunnelTarget) -> io::Result<Opened> {
+        let ip = target.ip.ok_or_else(|| io::Error::other("cannot resolve the host name"))?;
+        let addr = SocketAddr::new(ip, target.port);
+        let stream = match &self.memory {
+            None => for_datagrams(TcpStream::connect(addr).await?),
+            Some(network) => {
+                let own = quinn::AsyncUdpSocket::local_addr(self)?;
+                Box::new(network.connect_stream(own, addr).await?)
+            }
         };
-        // Fall back to a direct connection, since the proxy environment variable may be meant for
-        // another network.
-        let direct = timeout(self.limits.dial_timeout / 2, direct).await;
-        direct.ok().and_then(Result::ok).ok_or_else(|| io::Error::other(failed))
+        Ok((stream, addr))
+    }
+}
+
+impl Handshake {
+    async fn perform(
+        self,
+        (mut stream, peer): Opened,
+        target: &TunnelTarget,
+    ) -> io::Result<Connected> {
+        let authority = target.to_string();
+        if self.is_websocket {
+            stream = websocket::connect(stream, &authority, self.id).await?;
+        } else {
+            let request = http::upgrade_request(&authority, self.id);
+            match send_request(&mut stream, &request).await? {
+                101 => {}
+                status => return Err(http::upgrade_error(status)),
+            }
+        }
+        Ok(Connected { stream, peer, handshake: self })
     }
 }
 
 async fn through_proxy(
     proxy: &Proxy,
     target: &TunnelTarget,
-) -> io::Result<(TcpStream, SocketAddr)> {
+    is_usable: &AtomicBool,
+) -> io::Result<Opened> {
     let mut stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await?;
+    // A proxy responds only once it has connected to the target, so a delay is not its fault.
+    is_usable.store(true, Relaxed);
     let request = http::connect_request(&target.to_string(), proxy.credentials.as_deref());
-    match send_request(&mut stream, &request).await? {
-        200..300 => stream.peer_addr().map(|peer| (stream, peer)),
+    let status = send_request(&mut stream, &request).await;
+    is_usable.store(status.as_ref().is_ok_and(|status| *status != 407), Relaxed);
+    match status? {
+        200..300 => stream.peer_addr().map(|peer| (for_datagrams(stream), peer)),
         407 => Err(io::Error::other(
             "credentials are missing or wrong; use `http://user:password@host:port`",
         )),
@@ -166,7 +265,8 @@ async fn send_request(stream: &mut dyn ByteStream, request: &str) -> io::Result<
 impl OpenTunnel {
     /// Reconnects, because proxies close long-lived connections. The tunnel's address is stable, so
     /// QUIC continues if reconnection is fast enough.
-    async fn keep_connected(&self, first: TlsStream, target: &TunnelTarget, id: TunnelId) {
+    async fn keep_connected(&self, first: Connected, target: &TunnelTarget) {
+        let handshake = first.handshake;
         let (mut connected, mut interval) = (Ok(first), RECONNECT_INTERVAL.0);
         loop {
             interval = match connected {
@@ -175,7 +275,7 @@ impl OpenTunnel {
             };
             let next = Instant::now() + interval;
             let error = match connected {
-                Ok(stream) => self.carry(stream).await,
+                Ok(connected) => self.carry(connected.stream).await,
                 Err(error) => error,
             };
             tracing::debug!(
@@ -188,7 +288,7 @@ impl OpenTunnel {
                 return;
             }
             sleep_until(next).await;
-            connected = self.socket.connect(target, id).await.map(|(stream, _)| stream);
+            connected = self.socket.connect(target, Some(handshake)).await;
         }
     }
 }

@@ -13,7 +13,8 @@ use super::stream::ByteStream;
 use crate::limits::TUNNEL_HEAD;
 
 const PROTOCOL: &str = "macula/1";
-const ID_HEADER: &str = "Macula-Tunnel";
+pub(super) const PATH: &str = "/macula";
+pub(super) const ID_HEADER: &str = "Macula-Tunnel";
 
 pub(super) const SWITCHING: &str =
     "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: macula/1\r\n\r\n";
@@ -21,9 +22,13 @@ pub(super) const SWITCHING: &str =
 pub(super) const UPGRADE_REQUIRED: &str = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade, close\r\n\
     Upgrade: macula/1\r\nContent-Type: text/plain\r\nContent-Length: 17\r\n\r\nThis is a relay.\n";
 
+/// The response to the health check of a load balancer.
+pub(super) const HEALTHY: &str =
+    "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+
 pub(crate) fn upgrade_request(authority: &str, id: TunnelId) -> String {
     format!(
-        "GET /macula HTTP/1.1\r\nHost: {authority}\r\nConnection: upgrade\r\nUpgrade: {PROTOCOL}\r\n\
+        "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {ID_HEADER}: {:032x}\r\n\r\n",
         id.0
     )
@@ -38,13 +43,36 @@ pub(super) fn connect_request(authority: &str, credentials: Option<&str>) -> Str
 
 /// The tunnel id of an upgrade request, or `None` for any other request.
 pub(crate) fn requested_tunnel(head: &str) -> Option<TunnelId> {
-    let header = |wanted: &str| {
-        let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
-        headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
+    let id = u128::from_str_radix(header(head, ID_HEADER)?, 16).ok()?;
+    (upgrades_to(head, PROTOCOL) || is_websocket(head)).then_some(TunnelId(id))
+}
+
+pub(super) fn is_websocket(head: &str) -> bool {
+    upgrades_to(head, "websocket") && header(head, "Sec-WebSocket-Key").is_some()
+}
+
+pub(super) fn is_health_check(head: &str) -> bool {
+    head.split_ascii_whitespace().nth(1) == Some("/healthz")
+}
+
+fn upgrades_to(head: &str, protocol: &str) -> bool {
+    let mut offered = header(head, "Upgrade").unwrap_or_default().split(',');
+    offered.any(|offered| offered.trim().eq_ignore_ascii_case(protocol))
+}
+
+fn header<'h>(head: &'h str, wanted: &str) -> Option<&'h str> {
+    let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
+    headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
+}
+
+/// Explains why an upgrade request got this status instead of 101.
+pub(super) fn upgrade_error(status: u16) -> io::Error {
+    let cause = match status {
+        426 => "the ingress does not forward the `Upgrade` and `Connection` headers",
+        502..=504 => "the ingress cannot reach the relay",
+        _ => "not a relay",
     };
-    let mut protocols = header("Upgrade")?.split(',');
-    protocols.find(|protocol| protocol.trim().eq_ignore_ascii_case(PROTOCOL))?;
-    u128::from_str_radix(header(ID_HEADER)?, 16).ok().map(TunnelId)
+    io::Error::other(format!("{cause} (HTTP status {status})"))
 }
 
 /// The status code of a response. `httparse` would reject status lines that a recipient may accept,

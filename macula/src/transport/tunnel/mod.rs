@@ -1,7 +1,7 @@
 //! Datagrams over TCP, for networks that block everything else.
 //!
-//! A *tunnel* is a TLS connection from a node to a relay that carries datagrams. Both ends identify
-//! it by a virtual address, [`TunnelId::addr`], so QUIC and the relay socket see it as just another
+//! A *tunnel* is a TLS connection from a node to a relay, or to its ingress, that carries datagrams.
+//! Both ends identify it by a virtual address, [`TunnelId::addr`], so QUIC and the relay socket see it as just another
 //! address. The inner QUIC connection authenticates the peer, and retransmits data lost when the
 //! TCP connection breaks.
 
@@ -12,11 +12,12 @@ pub(crate) mod http;
 pub(crate) mod proxy;
 pub(crate) mod socket;
 mod stream;
+mod websocket;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 pub(crate) use self::accept::TunnelListener;
-pub(crate) use self::dial::TunnelTarget;
+pub(crate) use self::dial::{ProxyFailure, TunnelTarget};
 
 /// The HTTPS port, which firewalls and proxies allow.
 pub(crate) const HTTPS_PORT: u16 = 443;

@@ -3,11 +3,14 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::fmt;
 use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
+
+use crate::text::Safe;
 
 /// In order of precedence.
 const PROXY_VARIABLES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
@@ -31,6 +34,19 @@ pub(crate) struct Proxy {
      `http://user:password@host:port`"
 )]
 pub(crate) struct ProxyUrlError(&'static str);
+
+impl ProxyUrlError {
+    pub(super) fn variable(&self) -> &'static str {
+        self.0
+    }
+}
+
+/// Omits the credentials.
+impl fmt::Display for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", Safe(&self.host), self.port)
+    }
+}
 
 impl Proxy {
     /// The proxy for a host, which is a name or an IP address. `variable` reads the environment.

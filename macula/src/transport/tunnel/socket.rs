@@ -14,12 +14,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::framing::{first_datagram, put_datagram};
-use super::{TunnelId, is_tunnel};
+use super::{ProxyFailure, TunnelId, is_tunnel};
 use crate::limits::{Limits, SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE, TUNNEL_READS};
 use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
@@ -40,6 +40,8 @@ pub(crate) struct TunnelSocket {
     tunnels: Mutex<BTreeMap<SocketAddr, Arc<Tunnel>>>,
     pub(super) to_inbox: mpsc::Sender<Arrival>,
     inbox: Mutex<Inbox>,
+    /// The latest failure of a proxy.
+    pub(crate) proxy_failure: watch::Sender<Option<ProxyFailure>>,
 }
 
 #[derive(Debug)]
@@ -85,7 +87,8 @@ impl TunnelSocket {
     ) -> Self {
         let (to_inbox, arrivals) = mpsc::channel(TUNNEL_READS);
         let inbox = Mutex::new(Inbox { arrivals, rest: None, is_turn_of_udp: false });
-        Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox }
+        let proxy_failure = watch::Sender::new(None);
+        Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox, proxy_failure }
     }
 
     /// Adds a tunnel. If a tunnel with the same id exists, the new one replaces it and inherits its

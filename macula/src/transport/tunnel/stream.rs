@@ -27,13 +27,10 @@ const CONGESTION_TIME: Duration = Duration::from_millis(50);
 #[cfg(target_os = "linux")]
 const MAX_UNSENT_IN_KERNEL: u32 = 32 << 10;
 
-/// A TCP connection, real or in-memory.
+/// A TCP connection, real or in-memory, or a layer on top of one.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
-
-/// Boxed, because every future that holds the stream would otherwise grow by 1.2 KB.
-pub(crate) type TlsStream = Box<tokio_rustls::TlsStream<Box<dyn ByteStream>>>;
 
 /// Configures a TCP connection for datagrams. Errors are ignored: they mean that the peer has
 /// disconnected, which the first read reports.
@@ -46,7 +43,7 @@ pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
 
 impl OpenTunnel {
     /// Forwards datagrams in both directions, and returns why the stream closed.
-    pub(super) async fn carry(&self, stream: TlsStream) -> io::Error {
+    pub(super) async fn carry(&self, stream: Box<dyn ByteStream>) -> io::Error {
         let (reader, writer) = tokio::io::split(stream);
         let Err(error) = tokio::select! {
             biased;

@@ -205,6 +205,30 @@ async fn calls_continue_over_tcp_when_each_relay_crashes_and_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn calls_resume_promptly_when_the_only_relay_restarts_with_a_new_key() {
+    for (has_udp, downtime) in [(false, 1), (false, 3), (true, 1), (true, 0)] {
+        let mappings = [NatMapping::AddressAndPortDependent; 2];
+        let mut world = World::with_limits(0, &mappings, RelayLimits::default()).await;
+        let relay = start_relay(&world, 0, (!has_udp).then_some(443)).await;
+        world.seeds.push(relay.addr().to_string());
+        (0..2).filter(|_| !has_udp).for_each(|node| world.network.block_udp(home(node)));
+        let (a, b) = (world.start_home(0).await, world.start_home(1).await);
+        call(&a, &b).await;
+        call_for(5 * SECOND, &a, &b).await;
+        world.network.unplug(relay.addr());
+        relay.abort();
+        let restart = async {
+            sleep(downtime * SECOND + DELAY).await;
+            start_relay(&world, 0, (!has_udp).then_some(443)).await
+        };
+        let (silence, relay) = tokio::join!(call_for(20 * SECOND, &a, &b), restart);
+        assert!(silence < (downtime + 4) * SECOND, "{has_udp} {downtime}: {silence:?}");
+        println!("UDP: {has_udp}, down for {downtime} s: calls paused for {silence:?}");
+        stop(&world, &[&a, &b, &relay]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn hidden_node_without_udp_calls_a_relay_without_tcp_and_a_node_that_no_relay_is_connected_to()
  {
     let mut world = world(7, &[Some(443), None]).await;

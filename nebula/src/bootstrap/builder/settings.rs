@@ -45,6 +45,7 @@ pub(crate) struct NodeSettings {
     pub(crate) relay: Option<RelayLimits>,
     pub(crate) relay_tcp: Option<SocketAddr>,
     pub(crate) hidden: bool,
+    pub(crate) partial_mesh: bool,
     pub(crate) seeds: Vec<String>,
     pub(crate) seed_files: Vec<PathBuf>,
     pub(crate) seeds_from_env: bool,
@@ -130,7 +131,7 @@ impl NodeSettings {
                 mesh = mesh.relay_tcp(addr);
             }
         }
-        mesh = mesh.hidden(self.hidden);
+        mesh = mesh.hidden(self.hidden).partial_mesh(self.partial_mesh);
         if let Some(dir) = &self.runtime_dir {
             mesh = mesh.runtime_dir(dir);
         }

@@ -179,9 +179,10 @@ fn calls_continue_through_an_http_proxy_that_closes_each_connection() {
 fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
     require("nginx");
     require("openssl");
-    // The `location` block is taken from docs/guide/relays.md.
-    let page = include_str!("../../../../docs/guide/relays.md");
-    let location = page.split("```nginx").nth(1).and_then(|it| it.split("```").next()).unwrap();
+    // nginx encrypts again, which is the only way to reach a relay of 0.1.0.
+    let location = "location = /macula { proxy_pass https://127.0.0.1:8443; \
+        proxy_ssl_protocols TLSv1.3; proxy_http_version 1.1; \
+        proxy_set_header Connection upgrade; proxy_set_header Upgrade $http_upgrade; }";
     let dir = tempfile::tempdir().unwrap();
     let config = format!(
         "daemon off; master_process off; pid pid; error_log stderr; events {{}} http {{ access_log off; server {{

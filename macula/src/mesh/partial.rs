@@ -1,0 +1,173 @@
+//! Partial mesh: a member that connects only to its *neighbours*, so that its idle traffic does
+//! not depend on the size of the realm. See [`MeshBuilder::partial_mesh`](crate::MeshBuilder::partial_mesh).
+//!
+//! SWIM needs a path between any two members, so such a node sends no probes of its own, although
+//! it answers those of others. It uses two other mechanisms:
+//!
+//! - **Heartbeats** for neighbours: a quiet neighbour is pinged, and an unresponsive one is
+//!   declared dead and redialled with backoff.
+//! - **Anti-entropy** for all other members, because gossip reaches only a few spokes of a hub: a
+//!   node is a member from the arrival of its record until a neighbour's directory lacks it.
+//!
+//! A node that fails together with all of its neighbours stays listed until some node dials it.
+
+mod neighbours;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+pub(super) use self::neighbours::Neighbours;
+use self::neighbours::{Action, Contact};
+use super::directory_sync::SETTLE_TIME;
+use super::{Mesh, MeshInner};
+use crate::directory::replica::NodeRecordVersion;
+use crate::directory::{NodeRecord, NodeStatus};
+use crate::identity::NodeId;
+use crate::membership::{Member, MembershipInput};
+use crate::transport::link::PeerLink;
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// A neighbour is pinged when nothing has arrived from it for this long.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+impl Mesh {
+    /// Sets the members to which a node in a [partial mesh](crate::MeshBuilder::partial_mesh)
+    /// connects even without calls, typically because they want to call it and cannot dial it. Has
+    /// no effect in a full mesh. Replaces the previous sets; open connections stay open.
+    ///
+    /// A `required` member that cannot be reached is declared dead. An `optional` member is
+    /// redialled after 30 s at first, and hourly in the end.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh, caller: macula::identity::NodeId) {
+    /// mesh.keep_connected([caller], []);
+    /// # }
+    /// ```
+    pub fn keep_connected(
+        &self,
+        required: impl IntoIterator<Item = NodeId>,
+        optional: impl IntoIterator<Item = NodeId>,
+    ) {
+        let (required, optional) = (required.into_iter().collect(), optional.into_iter().collect());
+        if let Some(neighbours) = &self.0.neighbours {
+            neighbours.lock().set_wanted(required, optional);
+        }
+    }
+}
+
+impl MeshInner {
+    pub(super) fn is_partial(&self) -> bool {
+        self.neighbours.is_some()
+    }
+
+    /// Monitors and redials the neighbours while the node runs.
+    pub(super) async fn keep_neighbours(self: Arc<Self>) {
+        let Some(neighbours) = &self.neighbours else { return };
+        let mut rounds = interval(HEARTBEAT_INTERVAL);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut generation = self.me().generation;
+        loop {
+            rounds.tick().await;
+            for channel in self.channels() {
+                if channel.link.time_since_received() >= QUIET_TIME {
+                    channel.check_peer();
+                }
+            }
+            if std::mem::replace(&mut generation, self.me().generation) != generation {
+                self.redial_outgoing();
+            }
+            let members = Vec::from_iter(self.state().alive.values().copied());
+            let members = Vec::from_iter(members.into_iter().map(|it| (it, self.contact(&it))));
+            let has_left = |node: &NodeId| {
+                let state = self.state();
+                state.replica.get(node).is_some_and(|it| it.record().status != NodeStatus::Serving)
+            };
+            let actions = neighbours.lock().round(&members, has_left, Instant::now());
+            for action in actions {
+                self.perform(action).await;
+            }
+        }
+    }
+
+    fn contact(&self, member: &Member) -> Contact {
+        let pool = self.pool();
+        match pool.channel(&member.id) {
+            Some(channel) if !channel.is_silent() => Contact::Responsive,
+            // The member has restarted, so this connection will never recover.
+            Some(channel) if channel.link.peer.generation < member.generation => Contact::Failed,
+            Some(_) => Contact::Unresponsive,
+            None if pool.is_failing(&member.id) => Contact::Failed,
+            None => Contact::None,
+        }
+    }
+
+    async fn perform(self: &Arc<Self>, action: Action) {
+        match action {
+            Action::Dial(member) => self.redial(member),
+            Action::TryDial(member) => {
+                let inner = Arc::clone(self);
+                // Bypasses the pool, where a failure would count against the member.
+                self.spawn(async move {
+                    if let Err(error) = inner.dial(member.addr, Some(member.id)).await {
+                        tracing::debug!(
+                            target: "macula::mesh::partial",
+                            peer = %member.id,
+                            %error,
+                            "optional neighbour is unreachable"
+                        );
+                    }
+                });
+            }
+            Action::Lost(member) => self.membership.send(MembershipInput::Lost(member)).await,
+            Action::Unreachable(member) => {
+                self.membership.send(MembershipInput::Dead(member)).await;
+            }
+        }
+    }
+
+    fn redial(self: &Arc<Self>, member: Member) {
+        let mut pool = self.pool();
+        if pool.may_dial(&member.id, Instant::now()) {
+            self.begin_dial(&mut pool, member.id, member.addr);
+        }
+    }
+
+    /// Replaces the connections that this node dialled in an earlier generation. A peer in a full
+    /// mesh stops using them, and cannot dial back through a NAT.
+    fn redial_outgoing(self: &Arc<Self>) {
+        for channel in self.channels().iter().filter(|channel| channel.link.dialled) {
+            let member = self.state().alive.get(&channel.link.peer.id).copied();
+            member.into_iter().for_each(|member| self.redial(member));
+        }
+    }
+
+    /// Makes the owner of a new record a member.
+    pub(super) fn admit_by_record(&self, record: &NodeRecord) {
+        if let (NodeStatus::Serving, Some(&addr)) = (record.status, record.addrs.first()) {
+            let member = Member { id: record.node, addr, generation: record.incarnation };
+            self.membership.send_detached(MembershipInput::Listed(member));
+        }
+    }
+
+    /// Removes the members that a neighbour's directory lacks, unless they are neighbours too.
+    pub(super) fn remove_members_missing_in(&self, link: &PeerLink, theirs: &[NodeRecordVersion]) {
+        let Some(neighbours) = &self.neighbours else { return };
+        // A peer that has just connected may still be catching up.
+        if link.since.elapsed() < SETTLE_TIME {
+            return;
+        }
+        let listed = BTreeSet::from_iter(theirs.iter().map(|entry| entry.node));
+        let mut missing = Vec::from_iter(self.state().alive.values().copied());
+        missing.retain(|member| {
+            !listed.contains(&member.id)
+                && self.channel(&member.id).is_none()
+                && !neighbours.lock().is_monitored(&member.id)
+        });
+        for member in missing {
+            self.membership.send_detached(MembershipInput::Dead(member));
+        }
+    }
+}

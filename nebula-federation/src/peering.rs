@@ -1,0 +1,111 @@
+//! Chooses the bridges to which the outer node connects on its own.
+//!
+//! The outer realm is a partial mesh. An importer dials the bridges that it imports from, but it
+//! cannot dial one that is behind a NAT. So each bridge announces its imports, and an exporter
+//! dials the bridges that import from it.
+
+use std::collections::BTreeSet;
+
+use macula::Mesh;
+use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord};
+use nebula::bridging::BRIDGE_METHOD;
+
+use crate::names::{AllowList, cluster_of};
+
+/// The metadata entry of the bridge's marker service that lists its imports.
+pub(crate) const IMPORTS_METADATA: &str = "nebula.imports";
+
+/// Returns the comma-separated imports. If they exceed a metadata value, clusters or names are
+/// replaced with `*`, which only makes more exporters connect.
+pub(crate) fn announced_imports(lists: [&AllowList; 2]) -> String {
+    let imports = lists.iter().flat_map(|list| &list.imports).filter_map(|it| it.split_once('@'));
+    let join = |(keeps_name, keeps_cluster): (bool, bool)| {
+        let entries = imports.clone().map(|(name, cluster)| {
+            let name = if keeps_name && !name.contains(',') { name } else { "*" };
+            format!("{name}@{}", if keeps_cluster { cluster } else { "*" })
+        });
+        Vec::from_iter(BTreeSet::from_iter(entries)).join(",")
+    };
+    let mut forms = [(true, true), (false, true), (true, false)].into_iter().map(join);
+    forms.find(|text| text.len() <= MAX_METADATA_VALUE_BYTES).unwrap_or_else(|| "*@*".to_owned())
+}
+
+/// What a bridge exports: services and events.
+#[derive(Debug)]
+pub(crate) struct Exports {
+    cluster: String,
+    names: BTreeSet<String>,
+}
+
+impl Exports {
+    pub(crate) fn new(cluster: &str, lists: [&AllowList; 2]) -> Self {
+        let names = lists.iter().flat_map(|list| &list.exports).cloned().collect();
+        Self { cluster: cluster.to_owned(), names }
+    }
+
+    fn are_among(&self, imports: &str) -> bool {
+        imports.split(',').filter_map(|it| it.split_once('@')).any(|(name, cluster)| {
+            (cluster == "*" || cluster == self.cluster)
+                && (name == "*" || self.names.contains(name))
+        })
+    }
+
+    /// Keeps `outer` connected to the importers until it shuts down. Resolves immediately without
+    /// exports.
+    pub(crate) async fn connect_to_importers(self, outer: Mesh) {
+        let mut views = outer.watch_view();
+        while !self.names.is_empty() && !outer.is_draining() {
+            let view = outer.view();
+            let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+            let bridges = records.filter(|it| cluster_of(it).is_some_and(|it| it != self.cluster));
+            let (mut importers, mut unknown) = (Vec::new(), Vec::new());
+            for record in bridges {
+                match imports_of(record) {
+                    Some(imports) if self.are_among(imports) => importers.push(record.node),
+                    Some(_) => {}
+                    None => unknown.push(record.node),
+                }
+            }
+            outer.keep_connected(importers, unknown);
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// `None` for a bridge in a full mesh, such as one of 0.1.0, which does not announce its imports.
+fn imports_of(record: &NodeRecord) -> Option<&str> {
+    let marker = record.services.iter().find(|service| service.name == BRIDGE_METHOD.0)?;
+    marker.metadata.get(IMPORTS_METADATA)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn announced(imports: impl IntoIterator<Item = String>) -> String {
+        let list = AllowList { imports: imports.into_iter().collect(), ..AllowList::default() };
+        announced_imports([&list, &AllowList::default()])
+    }
+
+    #[test]
+    fn imports_are_widened_until_they_fit() {
+        assert_eq!(announced(["Stock@hq".into(), "Price:2@*".into()]), "Price:2@*,Stock@hq");
+        assert_eq!(announced(["A,B@hq".into()]), "*@hq");
+        assert_eq!(announced((0..99).map(|n| format!("Stock{n}@hq"))), "*@hq");
+        assert_eq!(announced((0..99).map(|n| format!("Stock@shop-{n}"))), "Stock@*");
+        assert_eq!(announced((0..99).map(|n| format!("Stock{n}@shop-{n}"))), "*@*");
+    }
+
+    #[test]
+    fn importer_must_name_both_the_cluster_and_an_export() {
+        let exports = Exports { cluster: "hq".into(), names: ["Stock".to_owned()].into() };
+        for imports in ["Stock@hq", "Till@us,Stock@*", "*@hq", "*@*"] {
+            assert!(exports.are_among(imports), "{imports}");
+        }
+        for imports in ["", "Stock", "Stock@us,Till@hq", "Till@*", "*@us"] {
+            assert!(!exports.are_among(imports), "{imports}");
+        }
+    }
+}
