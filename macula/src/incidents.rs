@@ -125,6 +125,8 @@ incident_kinds! {
     ActivationFailed = "activation_failed",
     /// This node's bridge exports the named event, which no node has published so far.
     UnpublishedExport = "unpublished_export",
+    /// This HTTP proxy cannot be used, or a relay was reachable only without it.
+    ProxyFailed = "proxy_failed",
 }
 
 impl IncidentKind {

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
 use crate::names::{AllowList, is_cluster_name};
+use crate::peering::{Exports, IMPORTS_METADATA, announced_imports};
 use crate::quota::{Quota, Usages};
 use crate::state::{BridgeState, bridge_marker};
 
@@ -32,6 +33,7 @@ pub struct BridgeBuilder {
     events: AllowList,
     quota: Quota,
     grace: Duration,
+    full_mesh: bool,
 }
 
 impl BridgeBuilder {
@@ -76,6 +78,14 @@ impl BridgeBuilder {
         self
     }
 
+    /// Sets whether the outer node connects to all other bridges, as in 0.1.0. Defaults to `false`:
+    /// it connects only to its seeds, to relays, and to the bridges that it exchanges calls or
+    /// events with.
+    pub fn full_mesh(mut self, on: bool) -> Self {
+        self.full_mesh = on;
+        self
+    }
+
     /// Starts both nodes, without waiting for other clusters or for the listed services.
     ///
     /// # Errors
@@ -88,16 +98,18 @@ impl BridgeBuilder {
 
     fn start_boxed(self) -> BoxFuture<'static, Result<Bridge, BridgeError>> {
         Box::pin(async move {
-            let Self { cluster, inner, outer, services, events, quota, grace } = self;
+            let Self { cluster, inner, outer, services, events, quota, grace, full_mesh } = self;
             if !is_cluster_name(&cluster) {
                 return Err(BridgeError::Cluster(cluster));
             }
             services.check(&cluster)?;
             events.check(&cluster)?;
             let events = events.without_first_versions();
-            let inner = start_node("inner", inner, &cluster).await?;
+            let inner = start_node("inner", inner, &cluster, None).await?;
             // The seeds in the environment belong to the inner cluster.
-            let outer = match start_node("outer", outer.seeds_from_env(false), &cluster).await {
+            let outer = outer.seeds_from_env(false).partial_mesh(!full_mesh);
+            let imports = (!full_mesh).then(|| announced_imports([&services, &events]));
+            let outer = match start_node("outer", outer, &cluster, imports).await {
                 Ok(outer) => outer,
                 Err(error) => {
                     let _ = inner.shutdown().await;
@@ -110,6 +122,9 @@ impl BridgeBuilder {
             }
             let (usages, [closing, stopping]) = (Usages::new(quota), Default::default());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
+            let exports = Exports::new(&state.cluster, [&services, &events]);
+            let peering = exports.connect_to_importers(state.outer.mesh().clone());
+            tokio::spawn(state.stopping.clone().run_until_cancelled_owned(peering).boxed());
             match DirectoryWatcher::start(Arc::clone(&state), services, events).await {
                 Ok(watcher) => {
                     let follower = tokio::spawn(watcher.run().boxed()).map(drop).boxed().shared();
@@ -124,13 +139,20 @@ impl BridgeBuilder {
     }
 }
 
-/// Starts a node that announces which cluster it bridges.
-async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node, BridgeError> {
+/// Starts a node that announces which cluster it bridges, and its imports if they are given.
+async fn start_node(
+    side: &str,
+    node: NodeBuilder,
+    cluster: &str,
+    imports: Option<String>,
+) -> Result<Node, BridgeError> {
     let failed = |error: &dyn fmt::Display| {
         BridgeError::Node(format!("cannot start the {side} node of the bridge: {error}"))
     };
     let node = node.start().await.map_err(|error| failed(&error))?;
-    if let Err(error) = node.mesh().serve(bridge_marker(cluster)) {
+    let marker = bridge_marker(cluster);
+    let marker = imports.into_iter().fold(marker, |it, text| it.metadata(IMPORTS_METADATA, text));
+    if let Err(error) = node.mesh().serve(marker) {
         let _ = node.shutdown().await;
         return Err(failed(&error));
     }
@@ -173,6 +195,7 @@ impl Bridge {
             events,
             quota,
             grace: DEFAULT_GRACE_PERIOD,
+            full_mesh: false,
         }
     }
 

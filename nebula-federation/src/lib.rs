@@ -39,6 +39,7 @@ mod keyed;
 mod names;
 mod node_types;
 mod offers;
+mod peering;
 mod quota;
 mod route;
 mod state;

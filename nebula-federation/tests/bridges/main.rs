@@ -8,6 +8,7 @@ mod failures;
 mod fixture;
 mod keyed;
 mod multicast;
+mod spokes;
 mod streams;
 mod trust;
 mod types;
