@@ -29,7 +29,7 @@ enum Faults {
     Restarts,
     /// Bridges are also killed, and during outages too. One exporter stays.
     Crashes,
-    /// No exporter stays.
+    /// Both exporters are replaced during outages, so their logs are lost.
     CrashesOfAllExporters,
 }
 
@@ -57,10 +57,18 @@ impl Run {
         sleep(Duration::from_millis(self.random.random_range(100..most * 1000))).await;
     }
 
-    async fn replace_bridge(&mut self, faults: Faults) {
+    async fn replace_bridges(&mut self, faults: Faults) {
+        if faults == Faults::CrashesOfAllExporters && self.is_cut {
+            self.replace_bridge(faults, HQ, 0).await;
+            self.replace_bridge(faults, HQ, 0).await;
+        }
         let side = self.random.random_range(HQ..=SHOP);
-        let first = usize::from(side == HQ && faults != Faults::CrashesOfAllExporters);
-        let bridge = self.bridges[side].remove(self.random.random_range(first..2));
+        let at = if side == HQ { 1 } else { self.random.random_range(0..2) };
+        self.replace_bridge(faults, side, at).await;
+    }
+
+    async fn replace_bridge(&mut self, faults: Faults, side: usize, at: usize) {
+        let bridge = self.bridges[side].remove(at);
         if faults != Faults::Restarts && self.random.random() {
             self.world.kill_bridge(&bridge);
         } else {
@@ -84,7 +92,7 @@ impl Run {
                 self.pause(most).await;
             }
             if !self.is_cut || (faults != Faults::Restarts && self.random.random()) {
-                self.replace_bridge(faults).await;
+                self.replace_bridges(faults).await;
             }
             self.world.network.heal();
         }
