@@ -126,6 +126,10 @@ incident_kinds! {
     /// Calls with the named node stay on QUIC, which is slower, because a
     /// [TCP link](crate::MeshBuilder::tcp_links) cannot be opened.
     NoTcpLink = "no_tcp_link",
+    /// This node's bridge exports the named event, which no node has published so far.
+    UnpublishedExport = "unpublished_export",
+    /// This HTTP proxy cannot be used, or a relay was reachable only without it.
+    ProxyFailed = "proxy_failed",
 }
 
 impl IncidentKind {

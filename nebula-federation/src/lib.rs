@@ -30,14 +30,18 @@
 struct Guide;
 
 mod bridge;
+mod diagnosis;
 mod directory;
 mod error;
 mod events;
 mod forward;
 mod keyed;
 mod names;
+mod node_types;
 mod offers;
+mod peering;
 mod quota;
+mod route;
 mod state;
 mod streams;
 

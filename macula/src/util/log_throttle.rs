@@ -48,6 +48,7 @@ pub(crate) enum LogTopic {
     SharedKey,
     Stalled,
     NoTcpLink,
+    Proxy,
 }
 
 impl LogTopic {

@@ -59,9 +59,11 @@ fn warning_is_a_problem_while_ongoing_and_then_expires() {
         ("overloaded", (1, 1), Some("! overload")),
         ("overloaded", (90, 60), Some("! overload…1 min ago")),
         ("held_thread", (60, 0), Some("! handlers")),
+        ("proxy_failed", (60, 60), Some("! proxies: proxy X of a failed…`https_proxy`")),
         ("stalled", (60, 60), Some("! handlers: a was declared dead because `X`…`Io::Thread`")),
         ("loopback_address", (60, 0), Some("! addresses: a listens on all…`advertise`")),
         ("no_tcp_link", (60, 0), Some("! links: a has no TCP link to X…`tcp_links = false`")),
+        ("unpublished_export", (60, 0), Some("! bridges: a exports the event `X`…`nebula events`")),
         ("storage", (1, 1), Some("✗ storage")),
         ("service_failed", (1, 1), Some("✗ failures")),
         ("of_a_later_release", (1, 1), Some("! nodes")),
@@ -318,6 +320,26 @@ fn failing_calls_are_a_problem_unless_they_are_rare_a_burst_or_denied() {
         let calls = json!({ "outgoing": [outgoing(None, "Users.find", cause, failed, span)] });
         assert_found(&survey(calls, Vec::new()), expected.as_slice());
     }
+}
+
+#[test]
+fn burst_is_no_problem_however_long_its_calls_are_queued_or_retried() {
+    let overload = |rejected: u64, calls: &[Value]| {
+        let mut overload = incident("overloaded", "Users.find", (6, 1));
+        overload["count"] = json!(rejected);
+        survey(json!({ "incidents": [overload], "outgoing": calls }), Vec::new())
+    };
+    let calls = |caller, span| outgoing(caller, "Users.find", "overloaded", 90, span);
+    assert_found(&overload(90, &[calls(None, 0)]), &["! overload"]);
+    assert_found(&overload(90, &[calls(None, 5)]), &["✗ overload"]);
+    assert_found(&overload(180, &[calls(None, 0), calls(Some("Web"), 5)]), &["✗ overload"]);
+    // Most rejections hit callers without statistics.
+    assert_found(&overload(900, &[calls(None, 0)]), &["✗ overload"]);
+
+    // 1.1 s, but two whole seconds apart.
+    let mut short = overload(90, &[]);
+    (short.incidents[0].first_ms, short.incidents[0].last_ms) = (3050, 1950);
+    assert_found(&short, &["! overload"]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use nebula::diagnostics::IncidentKind;
 
 use super::finding::{Finding, notice, passed};
 use crate::output::{age, join_limited};
-use crate::rows::{IncidentRow, MemberState};
+use crate::rows::{Edge, IncidentRow, MemberState, edges};
 use crate::survey::{Survey, reports};
 
 pub(super) const RELAY_REMEDY: &str = "start a relay that all nodes can reach: nodes behind NATs \
@@ -62,6 +62,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         IncidentKind::NoRelay => {
             ("relays", Some(UNRESPONSIVE_SECONDS), ONGOING_SECONDS, RELAY_REMEDY)
         }
+        // A node that cannot connect at all is reported for its seeds or relays.
+        IncidentKind::ProxyFailed => (
+            "proxies",
+            None,
+            RETENTION_SECONDS,
+            "correct `https_proxy` or `all_proxy` on that node, or add the relay to `no_proxy`",
+        ),
         IncidentKind::SameKey => (
             "keys",
             Some(SAME_KEY_SECONDS),
@@ -104,6 +111,14 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "check the name, and that a node serves it. For an import, check that a bridge \
              of the remote cluster is running and exports it, and that both bridges have \
              the same outer realm and secret",
+        ),
+        // A rare event may simply not have occurred yet.
+        IncidentKind::UnpublishedExport => (
+            "bridges",
+            None,
+            ONGOING_SECONDS,
+            "unless the event is rare, compare its name and version with the output of \
+             `nebula events`",
         ),
         IncidentKind::LoopbackAddress => (
             "addresses",
@@ -189,11 +204,7 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let up_nodes = || survey.nodes.iter().filter(|node| node.state == MemberState::Up);
     let relays = || up_nodes().filter(|node| node.is_relay());
     let is_excused = match incident.kind {
-        // Shedding load during a burst is expected.
-        IncidentKind::Overloaded => {
-            let lasted = first.saturating_sub(last);
-            lasted < 2 || incident.count < lasted / 4
-        }
+        IncidentKind::Overloaded => is_burst(incident, survey),
         IncidentKind::NoSeed => {
             let seed = &incident.subject;
             // After an outage, a node retries its seeds only when its backoff has passed. A name
@@ -225,6 +236,21 @@ fn classify(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let finding = notice(rule.check, format!("{} ({when})", incident.text), remedy);
     let is_problem = !is_excused && rule.problem_for.is_some_and(|seconds| last <= seconds);
     Some(Finding { is_problem, ..finding })
+}
+
+/// Whether the rejections belong to a burst, during which shedding load is expected.
+fn is_burst(overload: &IncidentRow, survey: &Survey) -> bool {
+    let lasted = overload.first_ms.saturating_sub(overload.last_ms) / 1000;
+    if lasted < 2 || overload.count < lasted / 4 {
+        return true;
+    }
+    // A server rejects the queued and retried calls of one burst until their timeout, so only the
+    // callers know that they started together. Hidden nodes and older releases report nothing.
+    let mut edges = edges(&reports(&survey.responses));
+    edges.retain(|edge| edge.calls.last_failure.is_some() && edge.method() == overload.subject);
+    let counts = edges.iter().flat_map(|edge| [edge.calls.failed, edge.calls.unanswered]);
+    edges.iter().all(Edge::has_failed_in_a_burst)
+        && counts.fold(0, u64::saturating_add) >= overload.count.div_ceil(2)
 }
 
 /// Nodes of 0.1.0-beta do not report when they rejected a peer.

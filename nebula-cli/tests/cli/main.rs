@@ -2,6 +2,8 @@
 
 #[cfg(target_os = "linux")]
 mod bridge;
+#[cfg(target_os = "linux")]
+mod bridge_guide;
 mod common;
 mod dashboard;
 mod discovery;
@@ -11,6 +13,8 @@ mod jobs;
 mod lock;
 mod multicast;
 mod operate;
+#[cfg(target_os = "linux")]
+mod relays;
 mod script_options;
 
 use std::io::{BufRead as _, BufReader};

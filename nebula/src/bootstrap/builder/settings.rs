@@ -47,6 +47,7 @@ pub(crate) struct NodeSettings {
     pub(crate) tcp_links: bool,
     pub(crate) unix_links: bool,
     pub(crate) hidden: bool,
+    pub(crate) partial_mesh: bool,
     pub(crate) seeds: Vec<String>,
     pub(crate) seed_files: Vec<PathBuf>,
     pub(crate) seeds_from_env: bool,
@@ -134,7 +135,8 @@ impl NodeSettings {
                 mesh = mesh.relay_tcp(addr);
             }
         }
-        mesh = mesh.hidden(self.hidden).tcp_links(self.tcp_links).unix_links(self.unix_links);
+        mesh = mesh.hidden(self.hidden).partial_mesh(self.partial_mesh);
+        mesh = mesh.tcp_links(self.tcp_links).unix_links(self.unix_links);
         if let Some(dir) = &self.runtime_dir {
             mesh = mesh.runtime_dir(dir);
         }
