@@ -44,7 +44,7 @@ pub(crate) struct DirectoryReplica {
 struct ReplicaEntry {
     sealed: SignedRecord,
     absent_since: Option<Instant>,
-    /// Whether the node has been a member at any time since its record arrived.
+    /// Whether the node has been a member at any time since this record arrived.
     was_member: bool,
 }
 
@@ -92,7 +92,7 @@ impl DirectoryReplica {
                 if older && !cfg!(mutant = "old_record_accepted") {
                     return RecordInsertResult::Stale;
                 }
-                row.sealed = sealed;
+                (row.sealed, row.was_member) = (sealed, false);
                 self.summary.set(None);
                 RecordInsertResult::Updated
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::MeshInner;
@@ -26,6 +26,8 @@ const OWN_ADDRS: usize = 2;
 const RELAY_DELAY: Duration = Duration::from_millis(200);
 /// Initial backoff before the relays are retried. It doubles each time.
 const RELAY_BACKOFF: Duration = Duration::from_millis(50);
+/// Interval at which the relays are retried while a node is dialled on the local network.
+const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl MeshInner {
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
@@ -146,9 +148,10 @@ impl MeshInner {
                 0 | 1 => inner.limits.dial_timeout,
                 _ => inner.limits.dial_timeout / 2,
             };
-            let through_relays = || async {
+            let inner = &inner;
+            let through_relays = |relays: Vec<(NodeId, SocketAddr)>| async move {
                 let mut failed = DialError::NoRelay;
-                for (relay, addr) in relays.iter().copied() {
+                for (relay, addr) in relays {
                     let attempt = async {
                         inner.channel_to_relay(relay, addr).await?;
                         let refused =
@@ -156,6 +159,13 @@ impl MeshInner {
                         tokio::select! {
                             dialled = inner.connect(node.addr(), expected) => dialled,
                             Ok(()) = refused => Err(DialError::NotAtRelay),
+                        }
+                    };
+                    let attempt = async {
+                        tokio::select! {
+                            biased;
+                            dialled = attempt => dialled,
+                            () = inner.until_gone(relay) => Err(DialError::NoRelay),
                         }
                     };
                     match timeout(time, attempt).await {
@@ -166,7 +176,7 @@ impl MeshInner {
                 }
                 Err(failed)
             };
-            let failed = match through_relays().await {
+            let failed = match through_relays(relays).await {
                 Err(failed) if !in_own_network.is_empty() => failed,
                 dialled => return dialled,
             };
@@ -178,12 +188,26 @@ impl MeshInner {
                 }
                 Err(failed)
             };
-            // The node may have found a new path to its relay meanwhile.
+            // The node may find a new path to its relay meanwhile, or a new relay.
+            let retries = async {
+                loop {
+                    match through_relays(inner.paths_to(node, expected).0).await {
+                        Ok(channel) => return channel,
+                        Err(_) => sleep(RELAY_RETRY_INTERVAL).await,
+                    }
+                }
+            };
             tokio::select! {
                 dialled = nearby => dialled,
-                Ok(channel) = through_relays() => Ok(channel),
+                channel = retries => Ok(channel),
             }
         })
+    }
+
+    /// Resolves when the node is no longer a member.
+    async fn until_gone(&self, node: NodeId) {
+        let mut changed = self.changed.subscribe();
+        while self.view.load().node(&node).is_some() && changed.changed().await.is_ok() {}
     }
 
     /// Returns the relays through which to dial a node, in the order to try them, and its

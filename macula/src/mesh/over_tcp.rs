@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::MeshInner;
 use super::connections::outcome_of;
-use super::reach::source_towards;
+use super::reach::{needs_relay, source_towards};
 use super::shutdown::LAST_PACKETS_TIMEOUT;
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
@@ -335,11 +335,12 @@ impl MeshInner {
         self.spawn(closed.run_until_cancelled_owned(seek).map(drop));
     }
 
-    /// Pings the relays that have a TCP port if the next packet on this channel is not
-    /// acknowledged. This lets a node without calls detect that UDP is blocked before its peers
-    /// declare it dead.
+    /// Pings this node's relays, and those that have a TCP port, if the next packet on this channel
+    /// is not acknowledged. This lets a node without calls detect that UDP is blocked, or that its
+    /// relay has crashed, before its peers declare it dead.
     pub(super) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
-        if !self.reach.has_tcp_relays.load(Relaxed) || self.dialling_socket().is_none() {
+        let uses_relays = self.reach.has_tcp_relays.load(Relaxed) || needs_relay(&self.me());
+        if !uses_relays || self.dialling_socket().is_none() {
             return;
         }
         if self.reach.expects_acknowledgement.swap(true, Relaxed) {
@@ -351,6 +352,7 @@ impl MeshInner {
             sleep(ACKNOWLEDGEMENT_TIMEOUT + 2 * link.last_round_trip()).await;
             if link.packets_received() == received {
                 let relays = inner.known_relays().into_keys().filter(|it| inner.may_tunnel_to(it));
+                let relays = relays.chain(inner.reach.relays().into_keys());
                 relays.filter_map(|it| inner.channel(&it)).for_each(|relay| relay.check_peer());
             }
             inner.reach.expects_acknowledgement.store(false, Relaxed);

@@ -230,9 +230,13 @@ impl MeshInner {
         }
     }
 
+    /// Whether a member is unresponsive, or its connection was lost.
     fn is_suspect(&self, member: &NodeId) -> bool {
-        let pool = self.pool();
-        pool.channel(member).map_or_else(|| pool.is_failing(member), |channel| channel.is_silent())
+        match self.channel(member) {
+            Some(channel) => channel.is_silent(),
+            // A node never closes the connection to one of its own relays.
+            None => self.reach.relays().contains_key(member) || self.pool().is_failing(member),
+        }
     }
 
     /// Removes the unresponsive members at the address at which `successor` has just answered.

@@ -206,7 +206,7 @@ async fn calls_continue_over_tcp_when_each_relay_crashes_and_restarts() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_resume_promptly_when_the_only_relay_restarts_with_a_new_key() {
-    for (has_udp, downtime) in [(false, 1), (false, 3), (true, 1), (true, 0)] {
+    for (has_udp, downtime) in [(false, 1), (false, 10), (true, 1), (true, 0)] {
         let mappings = [NatMapping::AddressAndPortDependent; 2];
         let mut world = World::with_limits(0, &mappings, RelayLimits::default()).await;
         let relay = start_relay(&world, 0, (!has_udp).then_some(443)).await;
@@ -214,16 +214,18 @@ async fn calls_resume_promptly_when_the_only_relay_restarts_with_a_new_key() {
         (0..2).filter(|_| !has_udp).for_each(|node| world.network.block_udp(home(node)));
         let (a, b) = (world.start_home(0).await, world.start_home(1).await);
         call(&a, &b).await;
-        call_for(5 * SECOND, &a, &b).await;
+        call_for(SECOND, &a, &b).await;
         world.network.unplug(relay.addr());
         relay.abort();
         let restart = async {
             sleep(downtime * SECOND + DELAY).await;
             start_relay(&world, 0, (!has_udp).then_some(443)).await
         };
-        let (silence, relay) = tokio::join!(call_for(20 * SECOND, &a, &b), restart);
-        assert!(silence < (downtime + 4) * SECOND, "{has_udp} {downtime}: {silence:?}");
+        let (silence, relay) = tokio::join!(call_for((3 * downtime + 6) * SECOND, &a, &b), restart);
         println!("UDP: {has_udp}, down for {downtime} s: calls paused for {silence:?}");
+        // After a longer outage, the nodes back off, and have declared each other dead.
+        let limit = if downtime < 5 { downtime + 4 } else { downtime + 20 };
+        assert!(silence < limit * SECOND);
         stop(&world, &[&a, &b, &relay]);
     }
 }
