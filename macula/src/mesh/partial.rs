@@ -1,5 +1,5 @@
 //! Partial mesh: a member that connects only to its *neighbours*, so that its idle traffic does
-//! not depend on the size of the realm. See [`MeshBuilder::partial_mesh`](crate::MeshBuilder::partial_mesh).
+//! not depend on the size of the realm. See [`crate::MeshBuilder::partial_mesh`].
 //!
 //! SWIM needs a path between any two members, so such a node sends no probes of its own, although
 //! it answers those of others. It uses two other mechanisms:
@@ -113,7 +113,7 @@ impl MeshInner {
                 self.spawn(async move {
                     if let Err(error) = inner.dial(member.addr, Some(member.id)).await {
                         tracing::debug!(
-                            target: "macula::mesh::partial",
+                            target: "macula::mesh::connections",
                             peer = %member.id,
                             %error,
                             "optional neighbour is unreachable"

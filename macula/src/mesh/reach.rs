@@ -263,10 +263,8 @@ pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> Socket
     if !bound.ip().is_unspecified() {
         return bound;
     }
-    let loopback: IpAddr = match bound {
-        SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-        SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    };
+    // Also for a dual-stack socket, because local nodes listen on IPv4 by default.
+    let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
     // These are TEST-NET-1 of RFC 5737 and the corresponding address of RFC 3849. They are routed
     // like any other address, and belong to no host.
     let world: [IpAddr; 2] =

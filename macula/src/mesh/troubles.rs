@@ -31,8 +31,9 @@ impl Mesh {
     /// of each kind of membership change.
     ///
     /// The mesh records rejected peers, unresponsive seeds, missing relays, failing proxies, a
-    /// duplicate identity key, an advertised loopback address, overloaded methods, handlers that block their thread,
-    /// and stalls for which this node was declared dead. `nebula` records the rest.
+    /// duplicate identity key, an advertised loopback address, overloaded methods, handlers that
+    /// block their thread, and stalls for which this node was declared dead. `nebula` records the
+    /// rest.
     ///
     /// ```
     /// # fn example(mesh: &macula::Mesh) {
