@@ -80,9 +80,13 @@ pub(crate) fn split(attrs: &[Attribute]) -> (Vec<&Attribute>, Vec<&Attribute>) {
     attrs.iter().partition(|attr| matches!(attr.style, AttrStyle::Outer))
 }
 
+pub(crate) fn is_doc(attribute: &Attribute) -> bool {
+    attribute.path().is_ident("doc")
+}
+
 pub(crate) fn is_doc_hidden(attribute: &Attribute) -> bool {
     let is_hidden = |option: Ident| option == "hidden";
-    attribute.path().is_ident("doc") && attribute.parse_args().is_ok_and(is_hidden)
+    is_doc(attribute) && attribute.parse_args().is_ok_and(is_hidden)
 }
 
 /// Removes each `api` attribute, and keeps other attributes in the same `cfg_attr`.

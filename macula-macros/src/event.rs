@@ -126,6 +126,7 @@ fn implement(
                 fn key(&self) -> &#key {
                     &#of_self
                 }
+                #krate::__private::event_schema!();
             }
             #keyed
         };

@@ -2,9 +2,9 @@
 
 use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens as _;
-use syn::{Attribute, ItemTrait, Meta, Pat, Path, Signature, TraitItem, Type, parse_quote};
+use syn::{Attribute, FnArg, ItemTrait, Meta, Pat, Path, Signature, TraitItem, Type, parse_quote};
 
-use crate::attributes::{self, Conditional, remove_api};
+use crate::attributes::{self, Conditional, is_doc, remove_api};
 use crate::model::{self, ApiArgs, ApiMethod, RejectedMethod, ServiceArgs, ServiceTrait};
 use crate::recover::CompileErrors;
 use crate::signature::arguments::Argument;
@@ -45,6 +45,12 @@ pub(crate) fn read_service(
                 if check::distinct_wire_name(&method, &methods, errors) {
                     methods.push(method);
                 }
+            }
+        }
+        // Rust allows no doc comment on a parameter.
+        for input in &mut function.sig.inputs {
+            if let FnArg::Typed(typed) = input {
+                typed.attrs.retain(|attr| !is_doc(attr));
             }
         }
     }
@@ -147,12 +153,15 @@ fn method(
     });
     let args = parameters(sig).filter(|typed| !is_context(&typed.ty));
     let args = args.filter_map(|typed| match &*typed.pat {
-        Pat::Ident(pat) => Some(Argument::read(&pat.ident, &typed.ty, errors)),
+        Pat::Ident(pat) => {
+            let docs = typed.attrs.iter().filter(|attr| is_doc(attr)).cloned().collect();
+            Some(Argument { docs, ..Argument::read(&pat.ident, &typed.ty, errors) })
+        }
         _ => None,
     });
     let args = args.collect::<Vec<_>>();
     check::check_arguments(&sig.ident, &args, errors);
-    let docs = attrs.iter().filter(|attr| attr.path().is_ident("doc")).cloned().collect::<Vec<_>>();
+    let docs = attrs.iter().filter(|attr| is_doc(attr)).cloned().collect::<Vec<_>>();
     let method = ApiMethod {
         ident: sig.ident.clone(),
         sig: sig.clone(),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use nebula::{Node, NodeBuilder, RelayLimits};
-use nebula_gateway::Gateway;
+use nebula_gateway::{Gateway, Tool};
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
@@ -57,7 +57,8 @@ pub(crate) async fn gateway(
     options: &ClusterOptions,
     gateway: &cli::GatewayCommand,
 ) -> CommandResult {
-    if gateway.expose.is_empty() && gateway.events.is_empty() && gateway.tool.is_empty() {
+    let tools = [&gateway.tool[..], &gateway.read_only_tool].concat();
+    if gateway.expose.is_empty() && gateway.events.is_empty() && tools.is_empty() {
         let text = "nothing to expose; add `--expose Users.find`, `--events Message` or `--tool \
             Users.find`";
         return Err(CommandError::Usage(text.to_owned()));
@@ -85,6 +86,13 @@ pub(crate) async fn gateway(
         .tool
         .iter()
         .fold(exposed, |exposed, name| exposed.expose_tools(&*name.service, [&*name.method]));
+    let read_only = |name: &MethodName| Tool::new(&*name.service, &*name.method).read_only();
+    let exposed = gateway.read_only_tool.iter().map(read_only).fold(exposed, Gateway::tool);
+    let exposed = gateway.title.iter().fold(exposed, Gateway::title);
+    let exposed = gateway.api_version.iter().fold(exposed, Gateway::version);
+    let exposed = exposed
+        .adapt_schemas(!gateway.no_adapt_schemas)
+        .check_tool_arguments(!gateway.no_check_tool_arguments);
     let router = exposed.origins(&gateway.origin).compression(!gateway.no_compression).router();
     let address = listener.local_addr().unwrap_or(gateway.listen);
     let router = match gateway.public {
@@ -95,11 +103,11 @@ pub(crate) async fn gateway(
         "nebula: the gateway is at http://{address}, its OpenAPI document at \
          http://{address}/openapi.json"
     );
-    if !gateway.tool.is_empty() {
+    if !tools.is_empty() {
         eprintln!("nebula: its tools are at http://{address}/mcp");
     }
     tokio::spawn({
-        let methods = [&gateway.expose[..], &gateway.tool].concat();
+        let methods = [&gateway.expose[..], &tools].concat();
         let (node, events) = (node.clone(), gateway.events.clone());
         async move { print_unknown(&node, &methods, &events).await }
     });

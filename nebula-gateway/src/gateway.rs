@@ -23,20 +23,32 @@ use crate::call::{self, ExposedMethod, IdentifyCaller, RequestReader};
 use crate::descriptions::DescriptionCache;
 use crate::events::{self, EventFeed};
 use crate::gzip;
-use crate::mcp::{self, McpServer};
+use crate::login::{self, Login};
+use crate::mcp::{self, McpServer, Tool};
 use crate::openapi::{self, OpenApiDocument, path};
 
 /// Default limit for a request body: 1 MiB.
 const MAX_BODY: usize = 1 << 20;
+
+/// The settings that the OpenAPI document and the MCP server share.
+#[derive(Clone)]
+pub(crate) struct ApiSettings {
+    pub(crate) title: String,
+    pub(crate) version: String,
+    /// Whether schemas are converted to the [dialect](crate::dialect) of their consumer.
+    pub(crate) adapts_schemas: bool,
+    /// Whether the arguments of a tool are checked against their schema.
+    pub(crate) checks_arguments: bool,
+}
 
 /// Exposes selected services and events of a cluster over HTTP.
 ///
 /// A call is `POST /Service/method`. The body holds the arguments, as a JSON object keyed by name
 /// or as an array. The response is the result as JSON, or one line per item for a stream.
 ///
-/// `GET /openapi.json` describes the exposed API. Integers carry their width in `format`, such as
-/// `uint64`. If the router is nested in another router, `servers` holds its path. To generate a
-/// Python client, run `openapi-python-client generate --url http://127.0.0.1:8080/openapi.json`.
+/// `GET /openapi.json` describes the exposed API. If the router is nested in another router,
+/// `servers` holds its path. To generate a Python client, run
+/// `openapi-python-client generate --url http://127.0.0.1:8080/openapi.json`.
 ///
 /// Stream and event responses carry the headers `x-accel-buffering: no`, which disables buffering
 /// in nginx, and `cache-control: no-cache, no-transform`, which keeps other proxies from
@@ -44,11 +56,12 @@ const MAX_BODY: usize = 1 << 20;
 #[must_use = "a gateway does nothing until its `router()` is served"]
 pub struct Gateway {
     node: Node,
-    title: String,
+    settings: ApiSettings,
     methods: BTreeMap<String, BTreeSet<String>>,
     events: BTreeSet<String>,
-    /// Pairs of service and method name.
-    tools: BTreeSet<(String, String)>,
+    /// By service and method name.
+    tools: BTreeMap<(String, String), Tool>,
+    login: Option<Login>,
     caller: Option<Arc<IdentifyCaller>>,
     max_body: usize,
     origins: BTreeSet<String>,
@@ -60,10 +73,16 @@ impl Gateway {
     pub fn new(node: &Node) -> Self {
         Self {
             node: node.clone(),
-            title: node.name().to_owned(),
+            settings: ApiSettings {
+                title: node.name().to_owned(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                adapts_schemas: true,
+                checks_arguments: true,
+            },
             methods: BTreeMap::new(),
             events: BTreeSet::new(),
-            tools: BTreeSet::new(),
+            tools: BTreeMap::new(),
+            login: None,
             caller: None,
             max_body: MAX_BODY,
             origins: BTreeSet::new(),
@@ -115,7 +134,53 @@ impl Gateway {
         methods: impl IntoIterator<Item = impl Into<String>>,
     ) -> Self {
         let service = service.into();
-        self.tools.extend(methods.into_iter().map(|method| (service.clone(), method.into())));
+        for method in methods {
+            let tool = Tool::new(&*service, method);
+            self.tools.entry(tool.key()).or_insert(tool);
+        }
+        self
+    }
+
+    /// Exposes one method like [`expose_tools`](Self::expose_tools), with the name and the hints of
+    /// `tool`. They replace those of an earlier tool for the same method.
+    ///
+    /// ```
+    /// use nebula_gateway::{Gateway, Tool};
+    ///
+    /// # fn example(node: &nebula::Node) {
+    /// let app = Gateway::new(node).tool(Tool::new("Users", "find").read_only()).router();
+    /// # }
+    /// ```
+    pub fn tool(mut self, tool: Tool) -> Self {
+        self.tools.insert(tool.key(), tool);
+        self
+    }
+
+    /// Sets whether the arguments of a tool are compared with their schema. Enabled by default.
+    ///
+    /// The gateway then parses JSON that a host has sent as a string, rejects a call with a
+    /// misspelled field, and tells the model about other unknown fields. When disabled, the service
+    /// receives the arguments verbatim.
+    pub fn check_tool_arguments(mut self, enabled: bool) -> Self {
+        self.settings.checks_arguments = enabled;
+        self
+    }
+
+    /// Sets whether schemas are rewritten to the forms that OpenAPI generators and MCP hosts handle.
+    /// Enabled by default.
+    ///
+    /// When disabled, they are served as the nodes describe them, with formats such as `uint64`.
+    pub fn adapt_schemas(mut self, enabled: bool) -> Self {
+        self.settings.adapts_schemas = enabled;
+        self
+    }
+
+    /// Tells clients how to authenticate: in the `www-authenticate` header of each 401 response, and
+    /// in the OpenAPI document. Defaults to a bearer token.
+    ///
+    /// This checks nothing. Verify the credentials in [`caller`](Self::caller).
+    pub fn login(mut self, login: Login) -> Self {
+        self.login = Some(login);
         self
     }
 
@@ -193,15 +258,32 @@ impl Gateway {
     /// Sets the title of the OpenAPI document and the name of the MCP server. Defaults to the node
     /// name.
     pub fn title(mut self, title: impl Into<String>) -> Self {
-        self.title = title.into();
+        self.settings.title = title.into();
+        self
+    }
+
+    /// Sets the version of the API, in the OpenAPI document and as the version of the MCP server.
+    /// Defaults to the version of nebula.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.settings.version = version.into();
         self
     }
 
     /// Builds the router, which can be served directly, nested in another router, or wrapped in
     /// layers.
     pub fn router(self) -> Router {
-        let Self { node, title, methods, events, tools, caller, max_body, origins, compression } =
-            self;
+        let Self {
+            node,
+            settings,
+            methods,
+            events,
+            tools,
+            login,
+            caller,
+            max_body,
+            origins,
+            compression,
+        } = self;
         let descriptions = Arc::new(DescriptionCache::new(node.clone()));
         let reader = RequestReader { caller: caller.clone(), max_body };
         let exposed = |service: &str, method: &str| ExposedMethod {
@@ -223,21 +305,28 @@ impl Gateway {
             let handler = get(events::handle).with_state(feed);
             router = router.route(&path("events", name), handler);
         }
-        if !tools.is_empty() {
-            let tools = tools.iter().map(|(service, method)| exposed(service, method)).collect();
-            let server = McpServer::new(&title, tools, reader, origins.clone());
+        let has_tools = !tools.is_empty();
+        if has_tools {
+            let tools = tools
+                .into_iter()
+                .map(|((service, method), tool)| (tool, exposed(&service, &method)));
+            let server = McpServer::new(&settings, tools.collect(), reader, origins.clone());
             router = router.route("/mcp", post(mcp::handle).with_state(Arc::new(server)));
         }
         let document = Arc::new(OpenApiDocument::new(
             &node,
-            title,
+            settings,
             methods,
             events,
             descriptions,
             caller.is_some(),
+            login.clone(),
         ));
+        let login = login.unwrap_or_else(Login::bearer);
         router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
+            .merge(login.metadata_routes(has_tools))
+            .route_layer(from_fn_with_state(Arc::new(login), login::challenge))
             .method_not_allowed_fallback(method_not_allowed);
         if compression {
             router = router.route_layer(from_fn(gzip::compress));
@@ -259,7 +348,7 @@ impl fmt::Debug for Gateway {
         f.debug_struct("Gateway")
             .field("methods", &self.methods)
             .field("events", &self.events)
-            .field("tools", &self.tools)
+            .field("tools", &self.tools.keys())
             .finish_non_exhaustive()
     }
 }
@@ -298,7 +387,7 @@ pub(crate) async fn handle(
             headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted);
         }
     } else {
-        let shown = HeaderValue::from_static("nebula-executed, retry-after");
+        let shown = HeaderValue::from_static("nebula-executed, retry-after, www-authenticate");
         headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, shown);
     }
     response

@@ -108,7 +108,9 @@ pub(crate) fn take_key_argument(
         }
         return Ok(arguments);
     };
-    let key = serde_json::from_str::<String>(key.get()).ok();
+    // Models pass a numeric id as a number.
+    let digits = || key.get().parse::<i128>().is_ok().then(|| key.get().to_owned());
+    let key = serde_json::from_str::<String>(key.get()).ok().or_else(digits);
     match headers.get(KEY_HEADER) {
         None => insert_key(headers, key.as_deref())?,
         Some(chosen) if key.as_deref() == Some(chosen) => {}

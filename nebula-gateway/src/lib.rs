@@ -35,11 +35,13 @@ struct McpGuide;
 
 mod call;
 mod descriptions;
+mod dialect;
 mod event_log;
 mod events;
 mod gateway;
 mod gzip;
 mod keyed;
+mod login;
 mod mcp;
 mod openapi;
 mod probes;
@@ -47,5 +49,7 @@ mod response;
 mod server;
 
 pub use gateway::Gateway;
+pub use login::Login;
+pub use mcp::Tool;
 pub use probes::probes;
 pub use server::{Serve, serve};

@@ -161,6 +161,11 @@ fn with_http(status: Status, http: u16) -> Status {
     if status.is_public() { changed } else { changed.internal() }
 }
 
+/// Whether clients see a response with this status code as a failure, and read its body.
+pub(crate) fn is_failure(http: u16) -> bool {
+    http >= 300 && http != 304
+}
+
 impl IntoResponse for CallFailure {
     fn into_response(self) -> Response {
         let executed = self.executed();
@@ -168,6 +173,9 @@ impl IntoResponse for CallFailure {
             Self::Application(_) => json_response(422, self.to_json()),
             Self::Failed(status, _) => status.into_response(),
         };
+        if !is_failure(response.status().as_u16()) {
+            *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        }
         response.headers_mut().insert(EXECUTED_HEADER, HeaderValue::from_static(executed));
         response
     }

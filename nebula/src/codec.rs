@@ -196,7 +196,8 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 ///
 /// The schema is inferred by serializing and deserializing samples, which takes up to a few
 /// milliseconds. A part that cannot be inferred accepts more values than the type does, and has a
-/// `description` that begins with `Not described`. See [Schemas](crate::guide::schemas).
+/// `description` that begins with `Not described`. It does not use `schemars`. See
+/// [Schemas](crate::guide::schemas).
 ///
 /// ```
 /// #[derive(serde::Deserialize, serde::Serialize)]
@@ -211,7 +212,7 @@ pub fn type_key<T: Wire>() -> Option<u64> {
 /// ```
 #[cfg(feature = "json")]
 pub fn json_schema<T: Wire>() -> serde_json::Value {
-    schema::standalone_schema(schema::read_value::<T>)
+    schema::standalone_schema(schema::read_value::<T>, None)
 }
 
 /// Declares the JSON schema of a type whose schema cannot be inferred. Call it in the type's

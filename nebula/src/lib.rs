@@ -212,12 +212,16 @@ pub mod __private {
     pub use futures_util::stream::BoxStream;
     pub use macula_macros::sel_of;
     pub use nebula_codec::wire::{Malformed, Unencodable, Wire, assert_wire};
+    #[cfg(feature = "json")]
+    pub use nebula_schema::DeriveFn;
     pub use nebula_util::fnv::{method_id, signature_key};
 
     pub use crate::client::declared::arguments::{IsContext, IsIncoming, ok_items};
     pub use crate::client::declared::borrowed::{BorrowProbe, Lends};
     pub use crate::client::declared::probe::{Code, ItemProbe, Probe, code};
     pub use crate::client::declared::reply::{ReplyForm, Returns};
+    #[cfg(feature = "schemars")]
+    pub use crate::client::declared::schema_probe::SchemaProbe;
     pub use crate::client::declared::transparent::{IntoDeclared, deferred};
     pub use crate::client::handle::Handle;
     pub use crate::client::key::HasKey;
@@ -228,6 +232,8 @@ pub mod __private {
     pub use crate::keyed::turn::Turn;
     pub use crate::payload::args::Args;
     pub use crate::payload::method::{Error, Method, Service, Value};
+    #[cfg(feature = "json")]
+    pub use crate::payload::schemas::DerivedSchemas;
     pub use crate::payload::shape::{Shape, ShapeOf};
     pub use crate::payload::streams::SentToMany;
     pub use crate::payload::streams::incoming::Incoming;
@@ -237,6 +243,7 @@ pub mod __private {
     pub use crate::service::serve::{Described, Dispatch, IntoService, Provider, Provides, Serve};
     pub use crate::status::Status;
     pub use crate::status::into::worded;
+    pub use crate::{__event_schema as event_schema, __method_schemas as method_schemas};
 }
 
 #[cfg(all(doc, not(doctest)))]

@@ -1,16 +1,18 @@
 //! Validates a type's serialized output against the schema inferred from its deserialization.
 //!
-//! The two differ with `rename(serialize = ..)`, or if `into` and `from` name different types. A
-//! mismatching subschema is replaced by an unconstrained one (a gap), so that no client relies on
-//! it. Only structural keywords are checked, not those for lengths and formats.
+//! The two differ with `serialize_with`, `skip_serializing_if` and `rename(serialize = ..)`, or if
+//! `into` and `from` name different types. A mismatching subschema is loosened and marked as a gap,
+//! so that no client relies on it.
 
 use serde_json::Value;
 
-use crate::definitions::{SchemaDefinitions, gap, referred};
+use crate::definitions::{SchemaDefinitions, gap, referred, with_gap};
+use crate::sample::TEXT;
+use crate::strings::has_format;
 
 /// The maximum number of comparisons per value, and the maximum nesting depth of schemas.
 const MAX_STEPS: usize = 100_000;
-const MAX_DEPTH: usize = 384;
+pub(super) const MAX_DEPTH: usize = 384;
 /// The maximum number of subschemas replaced per value. Beyond that, the whole schema is replaced.
 const MAX_REPAIRS: usize = 64;
 
@@ -22,11 +24,38 @@ struct Mismatch {
     steps: Vec<String>,
     /// Whether the value itself has the wrong kind, as opposed to a mismatch in a nested value.
     is_other_kind: bool,
+    repair: Repair,
+}
+
+/// The least change to a subschema that may make a value match.
+enum Repair {
+    /// Accept every value.
+    Replace,
+    /// Remove these keywords.
+    Remove(&'static [&'static str]),
+    /// Do not require this field.
+    MakeOptional(String),
+}
+
+impl Repair {
+    fn apply(self, schema: &mut Value, why: &str) {
+        match (self, schema.as_object_mut()) {
+            (Self::Remove(all), Some(keywords)) => keywords.retain(|it, _| !all.contains(&&**it)),
+            (Self::MakeOptional(name), Some(keywords)) => {
+                if let Some(Value::Array(required)) = keywords.get_mut("required") {
+                    required.retain(|it| *it != name);
+                }
+            }
+            _ => *schema = gap(why),
+        }
+        *schema = with_gap(schema.take(), why);
+    }
 }
 
 impl Mismatch {
-    fn here() -> Self {
-        Self { definition: None, steps: Vec::new(), is_other_kind: true }
+    fn here(repair: Repair) -> Self {
+        let is_other_kind = !matches!(repair, Repair::Remove(_));
+        Self { definition: None, steps: Vec::new(), is_other_kind, repair }
     }
 
     fn below(mut self, steps: &[&str]) -> Self {
@@ -37,7 +66,7 @@ impl Mismatch {
     }
 }
 
-/// Replaces the subschemas that the value does not match.
+/// Loosens the subschemas that the value does not match.
 pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, value: &Value) {
     let why = "the type serializes differently than it deserializes";
     for _ in 0..MAX_REPAIRS {
@@ -52,17 +81,21 @@ pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, val
             other => other.get_mut(step),
         });
         let Some(part) = part else { break };
-        *part = gap(why);
+        misfit.repair.apply(part, why);
     }
     *schema = gap(why);
 }
 
-struct Check<'d> {
+pub(super) struct Check<'d> {
     definitions: &'d SchemaDefinitions,
     steps: usize,
 }
 
 impl Check<'_> {
+    pub(super) fn fits(definitions: &SchemaDefinitions, schema: &Value, value: &Value) -> bool {
+        Check { definitions, steps: 0 }.fit(schema, value, 0).is_ok()
+    }
+
     fn fit(&mut self, schema: &Value, value: &Value, depth: usize) -> Result<(), Mismatch> {
         self.steps += 1;
         if self.steps > MAX_STEPS || depth > MAX_DEPTH {
@@ -77,13 +110,19 @@ impl Check<'_> {
             });
         }
         if !is_of_kind(schema, value) {
-            return Err(Mismatch::here());
+            let repair = missing_field(schema, value).map_or(Repair::Replace, Repair::MakeOptional);
+            let is_other_kind = !has_matching_tag(schema, value);
+            return Err(Mismatch { is_other_kind, ..Mismatch::here(repair) });
+        }
+        if let Some(keywords) = violated(schema, value) {
+            return Err(Mismatch::here(Repair::Remove(keywords)));
         }
         for keyword in ["anyOf", "oneOf"] {
             if let Some(Value::Array(all)) = schema.get(keyword) {
                 self.fit_one(keyword, all, value, depth + 1)?;
             }
         }
+        let definitions = self.definitions;
         // Checks the subschema at this path, if there is one.
         let mut fit = |steps: &[&str], part: Option<&Value>, value| match part {
             Some(part) => self.fit(part, value, depth + 1).map_err(|misfit| misfit.below(steps)),
@@ -98,6 +137,15 @@ impl Check<'_> {
                 own => fit(&["prefixItems", &at.to_string()], own, item),
             }),
             Value::Object(entries) => {
+                // The keys of a map can have another form too.
+                if let Some(names) = schema.get("propertyNames")
+                    && !entries.keys().all(|key| {
+                        is_key_of(names, key)
+                            && Self::fits(definitions, names, &key.as_str().into())
+                    })
+                {
+                    return Err(Mismatch::here(Repair::Remove(&["propertyNames"])));
+                }
                 entries.iter().try_for_each(|(name, value)| match property(schema, name) {
                     None => {
                         fit(&["additionalProperties"], schema.get("additionalProperties"), value)
@@ -116,17 +164,19 @@ impl Check<'_> {
         value: &Value,
         depth: usize,
     ) -> Result<(), Mismatch> {
+        let is_null = |schema: &Value| schema.get("type").is_some_and(|kind| kind == "null");
+        let is_option = !value.is_null() && matches!(all, [_, last] if is_null(last));
         let mut nearest = None;
         for (at, schema) in all.iter().enumerate() {
             match self.fit(schema, value, depth) {
                 Ok(()) => return Ok(()),
-                Err(misfit) if misfit.is_other_kind => {}
+                Err(misfit) if misfit.is_other_kind && !(is_option && at == 0) => {}
                 Err(misfit) => {
                     nearest = nearest.or(Some(misfit.below(&[keyword, &at.to_string()])))
                 }
             }
         }
-        Err(nearest.unwrap_or_else(Mismatch::here))
+        Err(nearest.unwrap_or_else(|| Mismatch::here(Repair::Replace)))
     }
 }
 
@@ -134,8 +184,58 @@ fn property<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
     schema.get("properties")?.get(name)
 }
 
+/// Whether the schema is the variant that the tag of the value selects.
+fn has_matching_tag(schema: &Value, value: &Value) -> bool {
+    let fields = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
+    let mut tags = fields.filter_map(|(name, it)| Some((name, it.get("const")?))).peekable();
+    tags.peek().is_some() && tags.all(|(name, tag)| value.get(name) == Some(tag))
+}
+
+/// The first required field that an object lacks.
+fn missing_field(schema: &Value, value: &Value) -> Option<String> {
+    let (required, fields) = (schema.get("required")?.as_array()?, value.as_object()?);
+    required.iter().filter_map(Value::as_str).find(|it| !fields.contains_key(*it)).map(Into::into)
+}
+
+/// Whether a key matches the pattern that inference gives to numeric keys, if `names` has one.
+fn is_key_of(names: &Value, key: &str) -> bool {
+    let pattern = names.get("pattern").and_then(Value::as_str);
+    !pattern.is_some_and(|it| it.starts_with("^(0|")) || key.parse::<i128>().is_ok()
+}
+
+/// The keywords for formats, bounds and lengths that a value violates.
+///
+/// A value that merely echoes an unconstrained sample violates none, because serde does not enforce
+/// the constraints that a derived schema declares.
+fn violated(schema: &Value, value: &Value) -> Option<&'static [&'static str]> {
+    let number = |keyword| schema.get(keyword).and_then(Value::as_f64);
+    match value {
+        Value::String(text) if !["", TEXT].contains(&text.as_str()) => {
+            let format = schema.get("format").and_then(Value::as_str);
+            let is_long =
+                number("maxLength").is_some_and(|most| text.chars().count() as f64 > most);
+            (is_long || format.is_some_and(|format| !has_format(format, text))).then_some(&[
+                "format",
+                "maxLength",
+                "examples",
+            ])
+        }
+        Value::Number(given) => {
+            let given = given.as_f64().filter(|given| given.abs() > 1.5)?;
+            let is_outside = number("minimum").is_some_and(|least| given < least)
+                || number("maximum").is_some_and(|most| given > most);
+            is_outside.then_some(&["format", "minimum", "maximum", "examples"])
+        }
+        Value::Array(items) => {
+            let length = number("maxItems").filter(|_| schema.get("prefixItems").is_some())?;
+            (items.len() as f64 != length).then_some(&["minItems", "maxItems"])
+        }
+        _ => None,
+    }
+}
+
 /// Whether the value has the type, the tag and the fields of the schema.
-fn is_of_kind(schema: &Value, value: &Value) -> bool {
+pub(super) fn is_of_kind(schema: &Value, value: &Value) -> bool {
     let has_type = match schema.get("type").and_then(Value::as_str) {
         Some("null") => value.is_null(),
         Some("boolean") => value.is_boolean(),

@@ -98,7 +98,9 @@ impl Explorer<'_, '_> {
         let least = self.first_accepted(place, &mut maps.into_iter().flatten());
         let samples = value.samples.iter().filter_map(entry).chain(least.clone()).collect();
         let keywords = [("type", "object".into()), ("additionalProperties", value.schema)];
-        let names = match (key.schema.get("type").and_then(Value::as_str), &key.least) {
+        let key_type = key.schema.get("type").and_then(Value::as_str);
+        let has_parsed_keys = matches!(key_type, Some("integer" | "boolean"));
+        let names = match (key_type, &key.least) {
             (Some("integer"), _) if key.schema.get("minimum") == Some(&json!(0)) => {
                 Some(json!({ "pattern": "^(0|[1-9][0-9]*)$" }))
             }
@@ -113,7 +115,15 @@ impl Explorer<'_, '_> {
             _ => None,
         };
         let names = names.map(|names| ("propertyNames", names));
-        Inferred { schema: object(keywords.into_iter().chain(names)), least, samples }
+        let mut schema = object(keywords.into_iter().chain(names));
+        if has_parsed_keys && !matches!(probed.notes.first(), Some(Note::Asked(_))) {
+            let why = "serde cannot deserialize numeric or boolean keys inside `flatten`, `tag` or \
+                       `untagged`, so an argument's map must be empty";
+            schema = with_gap(schema, why);
+        } else if least.is_none() && key.least.is_some() {
+            schema = with_gap(schema, "which objects the type accepts");
+        }
+        Inferred { schema, least, samples }
     }
 
     /// Discovers the variant names at `place` by offering an unknown variant and reading the

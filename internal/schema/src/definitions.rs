@@ -12,6 +12,11 @@ const REFERENCE: &str = "$ref";
 const PREFIX: &str = "#/$defs/";
 /// The `description` prefix of a gap: a subschema that could not be inferred.
 const GAP: &str = "Not described: ";
+/// The keyword that lists the other names under which a struct accepts its fields.
+pub(super) const ALIASES: &str = "x-aliases";
+/// The keyword that lists the optional fields that a struct always serializes. A struct that is
+/// part of an argument does not have it.
+pub(super) const SERIALIZED: &str = "x-serialized";
 
 /// The JSON schemas of structs and enums, by name. Other schemas refer to a definition as
 /// `{"$ref": "#/$defs/Order"}`. Requires the `json` feature.
@@ -23,7 +28,7 @@ const GAP: &str = "Not described: ";
 /// #     pub use nebula_schema as nodes;
 /// #     pub mod codec {
 /// #         pub fn json_schema<T: nebula_codec::wire::Wire>() -> serde_json::Value {
-/// #             nebula_schema::standalone_schema(nebula_schema::read_value::<T>)
+/// #             nebula_schema::standalone_schema(nebula_schema::read_value::<T>, None)
 /// #         }
 /// #     }
 /// # }
@@ -63,11 +68,28 @@ impl SchemaDefinitions {
     /// Equal definitions are deduplicated. On a name collision between different types, the new
     /// type gets a numeric suffix, as in `Order2`.
     pub fn add(&mut self, mut standalone: Value) -> Value {
-        let others = match standalone.as_object_mut().and_then(|it| it.remove(DEFINITIONS)) {
-            Some(Value::Object(others)) => others.into_iter().collect(),
-            _ => BTreeMap::new(),
-        };
-        self.take_from(Self(others), standalone)
+        self.take_from(Self::split_off(&mut standalone), standalone)
+    }
+
+    /// Removes the `$defs` of a schema.
+    pub(super) fn split_off(standalone: &mut Value) -> Self {
+        match standalone.as_object_mut().and_then(|it| it.remove(DEFINITIONS)) {
+            Some(Value::Object(all)) => Self(all.into_iter().collect()),
+            _ => Self::default(),
+        }
+    }
+
+    /// Whether no reference in the schema or in these definitions dangles.
+    pub(super) fn resolves(&self, schema: &Value) -> bool {
+        let mut resolves = true;
+        for schema in self.0.values().chain([schema]) {
+            each_object(schema, &mut |keywords| {
+                let target = keywords.get(REFERENCE).filter(|it| it.is_string());
+                resolves &=
+                    target.is_none_or(|it| name_in(it).and_then(|it| self.get(it)).is_some());
+            });
+        }
+        resolves
     }
 
     /// Like `add`, for definitions whose keys may have a `#` suffix after the name.
@@ -100,6 +122,12 @@ impl SchemaDefinitions {
             let mut definition = others.0.remove(&key).unwrap_or_default();
             rename(&mut definition, &names);
             self.0.insert(name, definition);
+        }
+        for (key, name) in &names {
+            if let (Some(Value::Object(kept)), Some(same)) = (self.0.get_mut(name), others.get(key))
+            {
+                merge_annotations(kept, same);
+            }
         }
         rename(&mut schema, &names);
         schema
@@ -134,6 +162,23 @@ impl SchemaDefinitions {
         }
         gaps
     }
+}
+
+/// Keeps what is true of both of two definitions that are merged.
+fn merge_annotations(kept: &mut Map<String, Value>, same: &Value) {
+    if kept.get(SERIALIZED) != same.get(SERIALIZED) {
+        kept.remove(SERIALIZED);
+    }
+    if let Some(aliases) = same.get(ALIASES) {
+        kept.entry(ALIASES).or_insert_with(|| aliases.clone());
+    }
+}
+
+/// The keywords that tell two types apart.
+fn compared(keywords: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
+    let is_annotation =
+        |key: &str, value: &Value| [ALIASES, SERIALIZED].contains(&key) && value.is_array();
+    keywords.iter().filter(move |(key, value)| !is_annotation(key, value))
 }
 
 /// A schema with only this keyword.
@@ -186,8 +231,10 @@ fn is_same(
             (Some(Value::Array(a)), Some(Value::Array(b))) if a.len() == b.len() => {
                 open.extend(a.iter().map(Some).zip(b.iter().map(Some)));
             }
-            (Some(Value::Object(a)), Some(Value::Object(b))) if a.len() == b.len() => {
-                for (key, value) in a {
+            (Some(Value::Object(a)), Some(Value::Object(b)))
+                if compared(a).count() == compared(b).count() =>
+            {
+                for (key, value) in compared(a) {
                     match name_in(value)
                         .zip(b.get(key).and_then(name_in))
                         .filter(|_| key == REFERENCE)
@@ -233,6 +280,10 @@ pub(super) fn is_self_contained(schema: &Value) -> bool {
 /// A schema that accepts every value, annotated with the reason.
 pub(super) fn gap(why: &str) -> Value {
     with_gap(Map::new().into(), why)
+}
+
+pub(super) fn is_gap(schema: &Value) -> bool {
+    schema.get("description").and_then(Value::as_str).is_some_and(|text| text.starts_with(GAP))
 }
 
 pub(super) fn with_gap(mut schema: Value, why: &str) -> Value {

@@ -34,6 +34,11 @@ impl Inferred {
         Self { schema, samples: least.iter().cloned().collect(), least }
     }
 
+    /// A type that has accepted these samples, of which the first is minimal.
+    pub(super) fn accepting(schema: Value, samples: Vec<Sample>) -> Self {
+        Self { schema, least: samples.first().cloned(), samples }
+    }
+
     pub(super) fn gap(why: &str) -> Self {
         Self::new(gap(why), None)
     }
@@ -125,6 +130,15 @@ impl<'e, 'r> Explorer<'e, 'r> {
         let answers = samples.map(|sample| (self.offer(place, sample.clone()), sample));
         let mut answers = answers.take_while(|(watch, _)| !watch.has_panicked);
         answers.find(|(watch, _)| watch.is_accepted).map(|(_, sample)| sample)
+    }
+
+    /// Returns the accepted samples, up to the first panic.
+    pub(super) fn all_accepted(
+        &mut self,
+        place: &Place,
+        samples: &mut dyn Iterator<Item = Sample>,
+    ) -> Vec<Sample> {
+        std::iter::from_fn(|| self.first_accepted(place, samples)).collect()
     }
 
     /// Offers [`Sample::Probe`], to discover what the type expects. Returns `place`, adjusted to

@@ -9,12 +9,14 @@ use serde_json::Value;
 
 use crate::check::widen;
 use crate::definitions::SchemaDefinitions;
+use crate::derived::{DeriveFn, derive};
 use crate::explorer::{Explorer, Inferred, Learned};
 use crate::notes::Refusal;
 use crate::objects::missing;
 use crate::place::{Place, ReadValue};
 use crate::reader::SampleReader;
 use crate::sample::Sample;
+use crate::written::add_written_fields;
 
 /// The maximum number of traversals of one type.
 const MAX_WALKS: usize = 6;
@@ -51,9 +53,9 @@ pub fn write_value<T: Serialize>(value: &T, written: Option<&mut Vec<u8>>) {
 }
 
 /// The schema of a type, with the definitions that it needs in `$defs`.
-pub fn standalone_schema(mut read: ReadFn) -> Value {
+pub fn standalone_schema(mut read: ReadFn, derived: Option<DeriveFn>) -> Value {
     let mut definitions = SchemaDefinitions::default();
-    let schema = find(&mut read, "", Direction::Written, &mut definitions);
+    let schema = find(&mut read, derived, "", Direction::Written, &mut definitions);
     definitions.standalone(&schema)
 }
 
@@ -63,9 +65,10 @@ pub fn takes_null(read: &mut ReadValue<'_>) -> bool {
 }
 
 /// Returns the schema of a type, and adds its definitions. `name` is the fallback for unnamed
-/// parts.
+/// parts. A `derived` schema takes precedence, but must match the serialized samples too.
 pub fn find(
     read: &mut ReadValue<'_>,
+    derived: Option<DeriveFn>,
     name: &str,
     direction: Direction,
     all: &mut SchemaDefinitions,
@@ -83,9 +86,7 @@ pub fn find(
         }
         let Explorer { definitions: found_definitions, lacking, has_unlisted, .. } = explorer;
         let known = (learned.written.len(), learned.missed.len());
-        if has_unlisted || direction == Direction::Written {
-            written = write_samples(read, &found, &mut learned.missed);
-        }
+        written = write_samples(read, &found, &mut learned.missed);
         if has_unlisted {
             written.iter().for_each(|value| collect_keys(value, &mut learned.written));
         }
@@ -96,7 +97,12 @@ pub fn find(
             break;
         }
     }
-    if direction == Direction::Written {
+    let is_written = direction == Direction::Written;
+    match derived.and_then(|it| derive(it, is_written)) {
+        Some(derived) => (schema, definitions) = derived,
+        None => add_written_fields(&schema, &mut definitions, &written, is_written),
+    }
+    if is_written {
         written.iter().for_each(|value| widen(&mut schema, &mut definitions, value));
     }
     all.take_from(definitions, schema)

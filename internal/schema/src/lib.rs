@@ -3,8 +3,9 @@
 //!
 //! The type deserializes many small samples from a JSON-like deserializer (`reader`), which
 //! traces its `deserialize_*` calls and errors (`notes`). The `explorer` offers samples at each
-//! position (`place`) in turn, and so infers `scalars`, `collections` and `objects`.
-//! Finally, the type serializes the samples, and the output must match the schema (`check`).
+//! position (`place`) in turn, and so infers `scalars`, `strings`, `collections` and `objects`.
+//! Finally, the type serializes the samples. The output may add fields (`written`), and must match
+//! the schema (`check`). A schema from a derive macro replaces the inferred one (`derived`).
 //!
 //! Guarantee: steps and memory per type are bounded, and panics in the type's code are caught. A
 //! subschema that cannot be inferred (a gap) accepts more values than the type does, and its
@@ -20,6 +21,7 @@
 mod check;
 mod collections;
 mod definitions;
+mod derived;
 mod explorer;
 mod find;
 mod notes;
@@ -29,9 +31,12 @@ mod place;
 mod reader;
 mod sample;
 mod scalars;
+mod strings;
 mod wanted;
+mod written;
 
 pub use definitions::{SchemaDefinitions, any_of};
+pub use derived::DeriveFn;
 pub use find::{Direction, ReadFn, find, read_value, standalone_schema, takes_null, write_value};
 pub use notes::{Refusal, read_stated};
 pub use reader::SampleReader;

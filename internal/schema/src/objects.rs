@@ -11,7 +11,7 @@ use std::rc::Rc;
 use serde_json::{Value, json};
 
 use crate::collections::{combinations, object};
-use crate::definitions::with_gap;
+use crate::definitions::{ALIASES, with_gap};
 use crate::explorer::{Explorer, Inferred};
 use crate::notes::{Note, Observations, kinds};
 use crate::place::{Place, Step};
@@ -39,6 +39,7 @@ struct Form {
     /// The tag values. They cannot be recovered from `name`, which keeps only ASCII letters and
     /// digits.
     tags: Vec<&'static str>,
+    aliases: Vec<String>,
     least: Option<Sample>,
     gap: Option<String>,
 }
@@ -319,6 +320,10 @@ impl Explorer<'_, '_> {
             if listed.is_none() && !self.is_read(place, form, &probed) {
                 continue;
             }
+            if listed.is_none() && kinds(&probed).contains(&Kind::Identifier) {
+                form.gap = Some(format!("the optional flattened enum with the tag `{name}`"));
+                continue;
+            }
             let found = self.explore(field, &probed);
             let is_field = match (listed, found.least.clone()) {
                 // Serde's errors use a field's name, not an alias.
@@ -337,6 +342,8 @@ impl Explorer<'_, '_> {
             };
             if is_field {
                 form.fields.push((name.clone(), Rc::new(found)));
+            } else if listed.is_some() {
+                form.aliases.push(name.clone());
             }
         }
     }
@@ -377,6 +384,7 @@ impl Explorer<'_, '_> {
         let mut keywords = vec![("type", "object".into()), ("properties", object(properties))];
         let required = form.fields.iter().take(form.required).map(|(name, _)| &**name);
         keywords.extend((form.required > 0).then(|| ("required", required.collect::<Value>())));
+        keywords.extend((!form.aliases.is_empty()).then(|| (ALIASES, json!(form.aliases))));
         if !is_union {
             let unknown = form.given.iter().cloned().chain([(Sample::text(UNKNOWN), Sample::Null)]);
             let notes = self.offer(place, Sample::map(unknown)).notes;
@@ -398,7 +406,9 @@ impl Explorer<'_, '_> {
             let entries = form.fields.iter().zip(row);
             Sample::map(entries.filter_map(|((name, _), value)| Some((Sample::text(name), value?))))
         });
-        let samples = full.chain(form.least.clone()).filter(|_| form.least.is_some()).collect();
+        // The minimal sample comes first, so that no limit cuts off the one that has the defaults.
+        let samples = form.least.clone().into_iter().chain(full);
+        let samples = samples.filter(|_| form.least.is_some()).collect();
         Inferred { schema, least: form.least.clone(), samples }
     }
 }

@@ -1,8 +1,8 @@
-//! Numbers, strings, and types whose accepted values can be found only by trial.
+//! Numbers, and types whose accepted values can be found only by trial.
 
 use serde_json::{Value, json};
 
-use crate::definitions::any_of;
+use crate::definitions::with_gap;
 use crate::explorer::{Explorer, Inferred};
 use crate::notes::Note;
 use crate::place::Place;
@@ -11,84 +11,52 @@ use crate::wanted::{ExpectedType, Kind, schema_of};
 
 const NUMBERS: [i64; 12] = [1, 0, 2, 3, 5, 10, 18, 50, 100, 404, 2000, 10_000];
 
-/// Sample strings, each with its JSON Schema `format`, if any. Strings without a format come first,
-/// because a type that accepts one of them has no format.
-const SAMPLE_STRINGS: [(&str, &str); 19] = [
-    (TEXT, ""),
-    ("a", ""),
-    ("AA", ""),
-    ("AAA", ""),
-    ("aaaaaaaaaaaa", ""),
-    ("00000000000000000000000000000001", ""),
-    ("2020-01-01T00:00:00", ""),
-    ("00:00:00", ""),
-    ("127.0.0.1:1", ""),
-    ("1.0.0", ""),
-    ("UTC", ""),
-    ("Mon", ""),
-    ("2020-01-01T00:00:00Z", "date-time"),
-    ("2020-01-01", "date"),
-    ("00000000-0000-4000-8000-000000000000", "uuid"),
-    ("127.0.0.1", "ipv4"),
-    ("::1", "ipv6"),
-    ("a@a.aa", "email"),
-    ("http://a.aa/", "uri"),
-];
-
-/// Samples for common types that reject all of [`SAMPLE_STRINGS`]: ULIDs, networks, durations, and the
-/// timestamps of jiff and time. Without a sample, the fields after such a type cannot be explored.
-const FALLBACK_STRINGS: [&str; 6] = [
-    "00000000000000000000000001",
-    "10.0.0.0/8",
-    "1s",
-    "1.000000000",
-    "2020-01-01T00:00:00+00:00[UTC]",
-    "2020-01-01 00:00:00.0 +00:00:00",
-];
-
 impl Explorer<'_, '_> {
     pub(super) fn scalar(&mut self, place: &Place, kind: Kind) -> Inferred {
+        let schema = schema_of(kind).unwrap_or_else(|| json!({}));
         let bytes = |length| Sample::list(vec![Sample::Integer(1); length]);
         let samples: &mut dyn Iterator<Item = Sample> = match kind {
             Kind::Text | Kind::Identifier => return self.text(place),
-            Kind::Bool => &mut [true, false].into_iter().map(Sample::Bool),
-            Kind::Integer { .. } | Kind::Float { .. } => {
-                &mut NUMBERS.into_iter().map(Sample::Integer)
+            Kind::Integer { .. } => return self.integer(place, schema),
+            Kind::Bool => {
+                let both =
+                    self.all_accepted(place, &mut [true, false].into_iter().map(Sample::Bool));
+                return Inferred::accepting(schema, both);
             }
+            Kind::Float { .. } => &mut NUMBERS.into_iter().map(Sample::Integer),
             Kind::Char => &mut [TEXT, "a", "A"].into_iter().map(Sample::text),
             Kind::Bytes => &mut [1, 16, 32, 4, 8, 12, 20, 64].into_iter().map(bytes),
             _ => &mut [Sample::Null].into_iter(),
         };
-        let least = self.first_accepted(place, samples);
-        Inferred::new(schema_of(kind).unwrap_or_else(|| json!({})), least)
+        let mut found = Inferred::new(schema, self.first_accepted(place, samples));
+        // `skip_serializing_if` often omits zero and empty values, and a fraction may be written in
+        // another form.
+        let more = match kind {
+            Kind::Float { .. } => vec![Sample::Integer(0), Sample::Float(-1.5)],
+            Kind::Bytes => vec![bytes(0)],
+            _ => Vec::new(),
+        };
+        if found.least.is_some() {
+            found.samples.extend(self.all_accepted(place, &mut more.into_iter()));
+        }
+        found
     }
 
-    fn text(&mut self, place: &Place) -> Inferred {
-        let (mut plain, mut formats) = (None, Vec::new());
-        for (text, format) in SAMPLE_STRINGS {
-            let watch = self.offer(place, Sample::text(text));
-            match (watch.is_accepted, format) {
-                _ if watch.has_panicked => break,
-                (false, _) => {}
-                // A UUID may be written without hyphens.
-                (true, "") if text.len() == 32 => plain = Some(text),
-                (true, "") => {
-                    (plain, formats) = (Some(text), Vec::new());
-                    break;
-                }
-                (true, format) => formats.push((text, format)),
-            }
+    /// No sample is large, because a type may allocate or loop according to its value.
+    fn integer(&mut self, place: &Place, schema: Value) -> Inferred {
+        let mut numbers = NUMBERS.into_iter().map(Sample::Integer);
+        let Some(Sample::Integer(least)) = self.first_accepted(place, &mut numbers) else {
+            return Inferred::new(schema, None);
+        };
+        let more = self.all_accepted(place, &mut [127, 0, -1].into_iter().map(Sample::Integer));
+        let is_checked = least != 1 || !matches!(more.first(), Some(Sample::Integer(127)));
+        let mut found = Inferred::new(schema, Some(Sample::Integer(least)));
+        found.samples.extend(more.into_iter().filter(|it| !matches!(it, Sample::Integer(127))));
+        if is_checked && let Some(keywords) = found.schema.as_object_mut() {
+            keywords.insert("examples".to_owned(), json!([least]));
+            found.schema = with_gap(found.schema, "which numbers the type accepts");
         }
-        let least = formats.first().map(|(text, _)| *text).or(plain).map(Sample::text);
-        let least = least.or_else(|| {
-            self.first_accepted(place, &mut FALLBACK_STRINGS.into_iter().map(Sample::text))
-        });
-        let schemas =
-            formats.iter().map(|(_, format)| json!({ "type": "string", "format": format }));
-        match formats.is_empty() {
-            true => Inferred::new(json!({ "type": "string" }), least),
-            false => Inferred::new(any_of("anyOf", schemas), least),
-        }
+        found
     }
 
     /// Tries each JSON type that is not in `known`, and adds the accepted types to `found`.
@@ -106,9 +74,6 @@ impl Explorer<'_, '_> {
             }
         }
         let has = |is: fn(Kind) -> bool| known.iter().any(|wanted| is(wanted.kind));
-        let mut add = |schema: Value, least: Option<Sample>| {
-            found.extend(least.map(|least| Inferred::new(schema, Some(least))));
-        };
         let mut only = |sample: Sample| self.accepts(place, &sample).then_some(sample);
         let (boolean, fraction) = (only(Sample::Bool(true)), only(Sample::Float(1.5)));
         let list = only(Sample::list([])).filter(|_| !has(|kind| kind == Kind::List));
@@ -129,9 +94,12 @@ impl Explorer<'_, '_> {
                 ..text
             };
         }
-        if !has(|kind| kind == Kind::Text) {
-            add(text.schema, text.least);
+        if !has(|kind| kind == Kind::Text) && text.least.is_some() {
+            found.push(text);
         }
+        let mut add = |schema: Value, least: Option<Sample>| {
+            found.extend(least.map(|least| Inferred::new(schema, Some(least))));
+        };
         if !has(|kind| kind == Kind::Bool) {
             add(json!({ "type": "boolean" }), boolean);
         }

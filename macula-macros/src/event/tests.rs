@@ -54,6 +54,7 @@ const _: () = {
         fn key(&self) -> &String {
             &self.room
         }
+        ::nebula::__private::event_schema!();
     }
     #[automatically_derived]
     impl ::nebula::pubsub::KeyedEvent for Message

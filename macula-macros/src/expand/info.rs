@@ -49,11 +49,22 @@ fn source(method: &ApiMethod) -> TokenStream {
     let returns = syntax::readable(&method.reply.spelling);
     let error = method.reply.error().map(syntax::readable);
     let (error, docs) = (setter("fails_with", error), documented(&method.client_attrs));
-    quote!(.written(&[#(#arguments),*], #returns) #error #docs)
+    let argument_docs = method.args.iter().filter_map(|argument| {
+        let (name, docs) = (argument.name.unraw().to_string(), doc_text(&argument.docs)?);
+        Some(quote!((#name, #docs)))
+    });
+    let argument_docs: Vec<_> = argument_docs.collect();
+    let argument_docs =
+        (!argument_docs.is_empty()).then(|| quote!(.argument_docs(&[#(#argument_docs),*])));
+    quote!(.written(&[#(#arguments),*], #returns) #error #docs #argument_docs)
 }
 
 /// Sets the text of the doc comments, if there are any.
 fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
+    setter("documented", doc_text(attributes))
+}
+
+fn doc_text(attributes: &[Attribute]) -> Option<String> {
     let lines = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
     let lines = lines.filter_map(|line| match &line.meta.require_name_value().ok()?.value {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => {
@@ -63,7 +74,7 @@ fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
         _ => None,
     });
     let text = lines.collect::<Vec<_>>().join("\n");
-    setter("documented", Some(text).filter(|text| !text.is_empty()))
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// The signatures obtained by omitting trailing `Option` arguments.

@@ -1,6 +1,6 @@
 //! Generates the description of the service and of each method: its types and its constants.
 
-use proc_macro2::TokenStream;
+use proc_macro2::{Literal, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned as _;
 
@@ -41,6 +41,8 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         let hide = is_hidden.then(|| quote!(#[diagnostic::do_not_recommend]));
         quote!(#(#cfgs)* #hide #idempotent)
     });
+    let indices = (0..method.values().count()).map(Literal::usize_unsuffixed);
+    let schemas = quote!(__nebula::method_schemas!(#(#indices)*););
     let described = quote_spanned! {name=>
         impl __nebula::Method for #module::#marker {
             type Api = #client;
@@ -48,6 +50,7 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
             type Input = #input;
             #reply
             const INFO: &'static __nebula::MethodInfo = &#info;
+            #schemas
         }
     };
     quote! {

@@ -3,7 +3,7 @@
 use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned as _;
-use syn::{Type, parse_quote};
+use syn::{Attribute, Type, parse_quote};
 
 use super::walk::{any, impl_bound, result_arguments, rewrite, with_lifetimes};
 use super::{borrowed, sendable, streams};
@@ -15,6 +15,7 @@ const WHAT: &str = "an argument";
 /// An argument other than `self` and the context.
 pub(crate) struct Argument {
     pub(crate) name: Ident,
+    pub(crate) docs: Vec<Attribute>,
     /// The declared type, with named lifetimes erased.
     pub(crate) declared: Type,
     pub(crate) spelling: Type,
@@ -32,6 +33,7 @@ impl Argument {
         let declared = with_lifetimes(ty, "_");
         let mut argument = Self {
             name: name.clone(),
+            docs: Vec::new(),
             spelling: declared.clone(),
             sent: declared.clone(),
             declared: declared.clone(),

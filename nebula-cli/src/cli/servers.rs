@@ -38,6 +38,22 @@ pub(crate) struct GatewayCommand {
     #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
     #[arg(add = Names::new(complete::methods))]
     pub(crate) tool: Vec<MethodName>,
+    /// Like `--tool`, and tells hosts that the method changes nothing (repeatable)
+    #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
+    #[arg(add = Names::new(complete::methods))]
+    pub(crate) read_only_tool: Vec<MethodName>,
+    /// Title of the API in OpenAPI and MCP [default: the node name]
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) title: Option<String>,
+    /// Version of the API in OpenAPI and MCP [default: the version of nebula]
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) api_version: Option<String>,
+    /// Serve schemas as the nodes describe them, not adapted to OpenAPI generators and MCP hosts
+    #[arg(long)]
+    pub(crate) no_adapt_schemas: bool,
+    /// Pass the arguments of tools on without comparing them with their schema
+    #[arg(long)]
+    pub(crate) no_check_tool_arguments: bool,
     /// Origin whose pages may use the gateway, such as `https://shop.example` (repeatable)
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Vec<String>,

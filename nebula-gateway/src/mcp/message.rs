@@ -2,10 +2,13 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use axum::http::HeaderMap;
 use axum::response::Response;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -19,6 +22,8 @@ pub(super) const HANDSHAKE_VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2
 
 const META_VERSION: &str = "io.modelcontextprotocol/protocolVersion";
 const META_CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
+
+const NAME_HEADER: &str = "mcp-name";
 
 const PARSE_ERROR: i32 = -32700;
 const INVALID_REQUEST: i32 = -32600;
@@ -89,13 +94,18 @@ impl<'j> Message<'j> {
         }
         let method = fields.text("method").ok_or_else(|| invalid("`method` must be a string"))?;
         let id = fields.0.get("id").copied();
-        if id.is_some_and(|id| !id.get().starts_with('"') && id.get().parse::<i128>().is_err()) {
+        if id.is_some_and(|id| !is_id(id)) {
             return Err(invalid("`id` must be a string or an integer"));
         }
         let params =
             fields.object("params").ok_or_else(|| invalid("`params` must be an object"))?;
         let meta = params.object("_meta").ok_or_else(|| invalid("`_meta` must be an object"))?;
         Ok(Self { id, method, params, meta })
+    }
+
+    /// The id of a message that is otherwise invalid, if it can be read.
+    pub(super) fn id_in(body: &[u8]) -> Option<&RawValue> {
+        Fields::from_object(serde_json::from_slice(body).ok()?)?.get("id").filter(|id| is_id(id))
     }
 
     /// Validates the protocol version of a request, and the requirements of that version.
@@ -128,9 +138,7 @@ impl<'j> Message<'j> {
         }
         check_header(headers, "mcp-method", Some(&self.method))?;
         if self.method == "tools/call" {
-            // No Base64 decoding is needed: clients encode this header only for characters that
-            // never occur in a tool name.
-            check_header(headers, "mcp-name", self.params.text("name").as_deref())?;
+            check_header(headers, NAME_HEADER, self.params.text("name").as_deref())?;
         }
         Ok(ProtocolFamily::Stateless)
     }
@@ -144,10 +152,22 @@ impl<'j> Message<'j> {
     }
 }
 
+/// Whether a value is a string or an integer, which JSON Schema allows to be written as `1.0`.
+fn is_id(id: &RawValue) -> bool {
+    id.get().starts_with('"') || id.get().parse::<f64>().is_ok_and(|number| number.fract() == 0.0)
+}
+
+/// Decodes a header value of the form `=?base64?…?=`. Other values stand for themselves.
+fn decoded(value: &[u8]) -> Cow<'_, [u8]> {
+    let encoded = value.strip_prefix(b"=?base64?").and_then(|rest| rest.strip_suffix(b"?="));
+    encoded.and_then(|it| BASE64_STANDARD.decode(it).ok()).map_or(Cow::Borrowed(value), Cow::Owned)
+}
+
 /// Requires a header to match its counterpart in the body, since a proxy may have acted on the
 /// header.
 fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Result<(), RpcError> {
     let values = headers.get_all(name).into_iter().map(|value| value.as_bytes());
+    let values = values.map(|it| if name == NAME_HEADER { decoded(it) } else { Cow::Borrowed(it) });
     match values.eq(in_body.map(str::as_bytes)) {
         true => Ok(()),
         false => {

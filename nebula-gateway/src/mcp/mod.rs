@@ -3,7 +3,9 @@
 //! The server is stateless, and each request gets one JSON response. Any gateway behind a load
 //! balancer can therefore respond, even for protocol versions that begin with `initialize`.
 
+mod arguments;
 mod message;
+mod options;
 mod tool;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,18 +21,22 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use self::arguments::Checked;
 use self::message::{HANDSHAKE_VERSIONS, Message, ProtocolFamily, RpcError, versions};
+pub use self::options::Tool;
 use crate::call::{
     AdmittedRequest, ExposedMethod, RequestReader, TRACEPARENT_HEADER, TRACESTATE_HEADER,
 };
 use crate::descriptions::MAX_AGE;
+use crate::gateway::ApiSettings;
 use crate::response::{CallFailure, json_response};
 
 /// The tools of a gateway.
 pub(crate) struct McpServer {
     /// The server's name and version.
     info: Value,
-    tools: BTreeMap<String, ExposedMethod>,
+    settings: ApiSettings,
+    tools: BTreeMap<String, (Tool, ExposedMethod)>,
     reader: RequestReader,
     origins: BTreeSet<String>,
 }
@@ -60,7 +66,7 @@ pub(crate) async fn handle(
     let (request, body) = server.reader.read(request).await?;
     let message = match Message::parse(&body) {
         Ok(message) => message,
-        Err(error) => return Ok(error.response(None)),
+        Err(error) => return Ok(error.response(Message::id_in(&body))),
     };
     // Notifications get no response, and have no meaning without a session.
     let Some(id) = message.id else { return Ok(StatusCode::ACCEPTED.into_response()) };
@@ -76,15 +82,15 @@ pub(crate) async fn handle(
 
 impl McpServer {
     pub(crate) fn new(
-        name: &str,
-        methods: Vec<ExposedMethod>,
+        settings: &ApiSettings,
+        tools: Vec<(Tool, ExposedMethod)>,
         reader: RequestReader,
         origins: BTreeSet<String>,
     ) -> Self {
-        let names = methods.iter().map(|method| (&*method.service, &*method.method));
-        let tools = tool::names(&Vec::from_iter(names)).into_iter().zip(methods).collect();
-        let info = json!({ "name": name, "version": env!("CARGO_PKG_VERSION") });
-        Self { info, tools, reader, origins }
+        let names = tool::names(&Vec::from_iter(tools.iter().map(|(tool, _)| tool)));
+        let tools = names.into_iter().zip(tools).collect();
+        let info = json!({ "name": settings.title, "version": settings.version });
+        Self { info, settings: settings.clone(), tools, reader, origins }
     }
 
     /// Rejects requests from unlisted origins. An origin equal to the host proves nothing, because
@@ -144,18 +150,18 @@ impl McpServer {
         }
         // Query all services concurrently, since each service that is not running adds a delay.
         let services: BTreeMap<_, _> =
-            self.tools.values().map(|tool| (&*tool.service, &tool.descriptions)).collect();
+            self.tools.values().map(|(_, tool)| (&*tool.service, &tool.descriptions)).collect();
         let asked = services.into_iter().map(|(service, descriptions)| async move {
             (service, descriptions.get_schemas(service).await)
         });
         let services = BTreeMap::from_iter(join_all(asked).await);
         let (mut tools, mut is_complete) = (Vec::new(), true);
-        for (name, tool) in &self.tools {
+        for (name, (options, tool)) in &self.tools {
             let service = services.get(&*tool.service).and_then(Option::as_deref);
             let description = service.zip(tool.find(service));
             is_complete &= description.is_some();
             if !description.is_some_and(|(_, method)| method.takes_stream) {
-                tools.push(tool::definition(name, tool, description, request));
+                tools.push(tool::definition(name, options, description, request, &self.settings));
             }
         }
         let list = json!({ "tools": tools });
@@ -168,7 +174,7 @@ impl McpServer {
         mut request: AdmittedRequest,
     ) -> Result<RpcResult, RpcError> {
         let tool = message.params.text("name").and_then(|name| self.tools.get(&name));
-        let tool = tool.ok_or_else(|| {
+        let (_, tool) = tool.ok_or_else(|| {
             RpcError::invalid_params("unknown tool; call `tools/list` for the available tools")
         })?;
         let arguments = message.arguments()?;
@@ -176,18 +182,39 @@ impl McpServer {
             request
                 .continue_trace(&parent, &message.meta.text(TRACESTATE_HEADER).unwrap_or_default());
         }
-        let (text, structured) =
-            match tool::call(tool, arguments, &mut request, self.reader.max_body).await {
-                Ok(result) => (result.get().to_owned(), Some(result)),
-                // The model reads this error, and can fix its arguments or retry.
-                Err(failure) => {
-                    let (executed, error) = (failure.executed(), failure.to_json());
-                    (format!(r#"{{"executed":"{executed}","error":{error}}}"#), None)
-                }
-            };
-        let content = json!([{ "type": "text", "text": text }]);
+        let (arguments, note) = match self.check(tool, arguments).await {
+            Ok(checked) => (Ok(checked.arguments), checked.note),
+            Err(status) => (Err(status), None),
+        };
+        let called =
+            async { tool::call(tool, arguments?, &mut request, self.reader.max_body).await };
+        let (text, structured) = match called.await {
+            Ok(result) => (result.get().to_owned(), Some(result)),
+            // The model reads this error, and can fix its arguments or retry.
+            Err(failure) => {
+                let (executed, error) = (failure.executed(), failure.to_json());
+                (format!(r#"{{"executed":"{executed}","error":{error}}}"#), None)
+            }
+        };
+        let content = [text].into_iter().chain(note);
+        let content = Value::from_iter(content.map(|text| json!({ "type": "text", "text": text })));
         let fields = json!({ "content": content, "isError": structured.is_none() });
         Ok(RpcResult { fields, structured })
+    }
+
+    /// Compares the arguments with their schema, if it is known.
+    async fn check(&self, tool: &ExposedMethod, given: Box<RawValue>) -> Result<Checked, Status> {
+        if self.settings.checks_arguments
+            && let Some(service) = tool.descriptions.get(&tool.service).await
+            && let Some(method) = tool.find(Some(&service))
+        {
+            return arguments::check(
+                given,
+                &crate::openapi::arguments(method),
+                &service.definitions,
+            );
+        }
+        Ok(Checked { arguments: given, note: None })
     }
 }
 

@@ -6,7 +6,10 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
+use super::Tool;
 use crate::call::{AdmittedRequest, ExposedMethod, Returned};
+use crate::dialect;
+use crate::gateway::ApiSettings;
 use crate::keyed::{add_key_argument, take_key_argument};
 use crate::openapi::{arguments_schema, result_schema};
 use crate::response::CallFailure;
@@ -14,16 +17,18 @@ use crate::response::CallFailure;
 /// Maximum length of a tool name. MCP allows longer names and dots, but many model APIs do not.
 const MAX_NAME: usize = 64;
 
-/// The tool names for these methods. A name that is too long, or that collides with another, gets a
-/// hash suffix.
-pub(super) fn names(methods: &[(&str, &str)]) -> Vec<String> {
+/// The names of these tools. A name that is empty or too long, or that collides with another, gets
+/// a hash suffix.
+pub(super) fn names(tools: &[&Tool]) -> Vec<String> {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
-    let plain = |(service, method): &(&str, &str)| -> String {
-        format!("{service}_{method}").chars().map(allowed).collect()
+    let plain = |tool: &&Tool| -> String {
+        let name = tool.name.clone().unwrap_or_else(|| format!("{}_{}", tool.service, tool.method));
+        name.chars().map(allowed).collect()
     };
-    let plain: Vec<_> = methods.iter().map(plain).collect();
-    let unique = |(name, (service, method)): (&String, &(&str, &str))| {
-        if name.len() <= MAX_NAME && plain.iter().filter(|other| *other == name).count() == 1 {
+    let plain: Vec<_> = tools.iter().map(plain).collect();
+    let unique = |(name, Tool { service, method, .. }): (&String, &Tool)| {
+        let is_unique = plain.iter().filter(|other| *other == name).count() == 1;
+        if is_unique && (1..=MAX_NAME).contains(&name.len()) {
             return name.clone();
         }
         // FNV-1a, so that all gateways and releases choose the same name.
@@ -31,28 +36,49 @@ pub(super) fn names(methods: &[(&str, &str)]) -> Vec<String> {
         let hash = format!("{service}/{method}").bytes().fold(0x811c_9dc5, step);
         format!("{name:.length$}-{hash:08x}", length = MAX_NAME - 9)
     };
-    plain.iter().zip(methods).map(unique).collect()
+    plain.iter().zip(tools.iter().copied()).map(unique).collect()
 }
 
 /// The entry in the tool list. Without a method description, the tool accepts any arguments.
 pub(super) fn definition(
     name: &str,
-    tool: &ExposedMethod,
+    tool: &Tool,
     description: Option<(&ServiceDescription, &MethodDescription)>,
     request: &AdmittedRequest,
+    settings: &ApiSettings,
 ) -> Value {
-    let title = format!("{}.{}", tool.service, tool.method);
-    let Some((service, method)) = description else {
-        return json!({
-            "name": name,
-            "title": title,
-            "description": "No node has described this method yet, so its arguments are unknown.",
-            "inputSchema": { "type": "object" },
-        });
+    let title = tool.title.clone().unwrap_or_else(|| format!("{}.{}", tool.service, tool.method));
+    let docs = match description {
+        Some((_, method)) if method.docs.is_empty() => &title,
+        Some((_, method)) => &*method.docs,
+        None => "No node has described this method yet, so its arguments are unknown.",
     };
-    // MCP versions before 2026 require the result to be an object. References are relative to the
-    // schema root.
+    let mut definition = json!({
+        "name": name,
+        "title": title,
+        "description": tool.description.as_deref().unwrap_or(docs),
+        "inputSchema": { "type": "object" },
+        "annotations": tool.hints(),
+    });
+    let Some((service, method)) = description else { return definition };
+    let (mut input, mut output) =
+        (arguments_schema(service, method), output_schema(service, method));
+    if settings.adapts_schemas {
+        (input, output) = (dialect::mcp::input(input), dialect::mcp::output(output));
+    }
+    if service.keyed {
+        add_key_argument(&mut input, &request.headers);
+    }
+    definition["inputSchema"] = input;
+    definition["outputSchema"] = output;
+    definition["annotations"]["idempotentHint"] = method.idempotent.into();
+    definition
+}
+
+/// MCP versions before 2026 require the result to be an object.
+fn output_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
     let mut result = result_schema(service, method);
+    // References are relative to the schema root.
     let definitions = result.as_object_mut().and_then(|schema| schema.remove("$defs"));
     if method.returns_stream {
         result = json!({ "type": "array", "items": result });
@@ -62,18 +88,7 @@ pub(super) fn definition(
     if let Some(definitions) = definitions {
         output["$defs"] = definitions;
     }
-    let mut input = arguments_schema(service, method);
-    if service.keyed {
-        add_key_argument(&mut input, &request.headers);
-    }
-    json!({
-        "name": name,
-        "title": title,
-        "description": if method.docs.is_empty() { &title } else { &method.docs },
-        "inputSchema": input,
-        "outputSchema": output,
-        "annotations": { "idempotentHint": method.idempotent },
-    })
+    output
 }
 
 /// Calls a tool, and returns `{"result": ..}`. The items of a stream may total at most `max_bytes`.
@@ -134,6 +149,8 @@ mod tests {
             (&long, "one"),
             (&long, "two"),
         ];
+        let methods = methods.map(|(service, method)| Tool::new(service, method));
+        let methods = methods.each_ref();
         let all = names(&methods);
         assert_eq!(all[..2], ["Users_find", "shop_Users_look-up"]);
         assert_eq!(BTreeSet::from_iter(&all).len(), methods.len());

@@ -15,21 +15,27 @@ use nebula::{Node, Status};
 use serde_json::{Map, Value, json};
 
 use self::event_schemas::EventSchemas;
-use self::operation::{COMPONENTS, DEFINITIONS};
-pub(crate) use self::operation::{arguments_schema, result_schema};
+use self::operation::STATUS;
+pub(crate) use self::operation::{
+    COMPONENTS, DEFINITIONS, arguments, arguments_schema, result_schema,
+};
 use crate::descriptions::DescriptionCache;
+use crate::dialect;
+use crate::gateway::ApiSettings;
 use crate::keyed::key_parameter;
+use crate::login::Login;
 use crate::response::json_response;
 
 /// The exposed methods and events, and their descriptions from the cluster.
 pub(crate) struct OpenApiDocument {
-    title: String,
+    settings: ApiSettings,
     methods: BTreeMap<String, BTreeSet<String>>,
     events: BTreeSet<String>,
     descriptions: Arc<DescriptionCache>,
     event_schemas: EventSchemas,
     /// Whether the gateway has a `caller` hook, which may return an actor key.
-    may_choose_key: bool,
+    has_caller: bool,
+    login: Option<Login>,
 }
 
 pub(crate) async fn handle(
@@ -54,19 +60,21 @@ pub(crate) async fn handle(
 impl OpenApiDocument {
     pub(crate) fn new(
         node: &Node,
-        title: String,
+        settings: ApiSettings,
         methods: BTreeMap<String, BTreeSet<String>>,
         events: BTreeSet<String>,
         descriptions: Arc<DescriptionCache>,
-        may_choose_key: bool,
+        has_caller: bool,
+        login: Option<Login>,
     ) -> Self {
         Self {
-            title,
+            settings,
             methods,
             events,
             descriptions,
             event_schemas: EventSchemas::new(node),
-            may_choose_key,
+            has_caller,
+            login,
         }
     }
 
@@ -80,11 +88,13 @@ impl OpenApiDocument {
     ) -> Value {
         let (mut paths, mut tags) = (Map::new(), Vec::new());
         let mut definitions = SchemaDefinitions::default();
-        definitions.add(operation::status_schema());
+        if !self.settings.adapts_schemas {
+            add_status(&mut definitions, "Status");
+        }
         for ((name, methods), service) in self.methods.iter().zip(services) {
             let docs = service.as_ref().map_or("", |service| &service.docs);
             tags.push(json!({ "name": name, "description": docs }));
-            let mut own = operations(name, methods, service.as_deref(), self.may_choose_key);
+            let mut own = operations(name, methods, service.as_deref(), self.has_caller);
             if let Some(service) = service {
                 // Types used only by unexposed methods are not disclosed.
                 own = definitions.add(service.definitions.standalone(&own));
@@ -95,20 +105,48 @@ impl OpenApiDocument {
             let schema = schema.map(|schema| definitions.add(schema));
             paths.insert(path("events", name), json!({ "get": operation::events(name, schema) }));
         }
+        // A type of the application keeps its name.
+        let is_taken = self.settings.adapts_schemas && definitions.get("Status").is_some();
+        let status = add_status(&mut definitions, if is_taken { "NebulaStatus" } else { "Status" });
         let schemas = definitions.iter().map(|(name, schema)| (name.to_owned(), schema.clone()));
         let mut schemas = schemas.collect();
         paths.values_mut().for_each(|item| name_application_error(item, &mut schemas));
+        if self.settings.adapts_schemas {
+            dialect::openapi::adapt(&mut paths, &mut schemas);
+        }
         let mut document = json!({
             "openapi": "3.1.0",
-            "info": { "title": self.title, "version": env!("CARGO_PKG_VERSION") },
+            "info": { "title": self.settings.title, "version": self.settings.version },
             "servers": [{ "url": base }],
             "tags": tags,
             "paths": paths,
             "components": { "schemas": schemas },
         });
-        refer_to_components(&mut document);
+        refer_to_components(&mut document, &status);
+        self.add_security(&mut document);
         document
     }
+
+    fn add_security(&self, document: &mut Value) {
+        let assumed = self.has_caller.then(Login::bearer);
+        let Some(login) = self.login.as_ref().or(assumed.as_ref()) else {
+            document["security"] = json!([]);
+            return;
+        };
+        let (name, scheme) = login.security_scheme();
+        document["components"]["securitySchemes"] = json!({ name: scheme });
+        // Unless the login is declared, `caller` may accept other credentials, or none.
+        document["security"] =
+            if self.login.is_some() { json!([{ name: [] }]) } else { json!([{ name: [] }, {}]) };
+    }
+}
+
+/// Defines the body of an error response, and returns the name that it got.
+fn add_status(definitions: &mut SchemaDefinitions, name: &str) -> String {
+    let reference = format!("{DEFINITIONS}{name}");
+    let added = definitions
+        .add(json!({ "$ref": reference, "$defs": { name: operation::status_schema() } }));
+    added["$ref"].as_str().and_then(|it| it.strip_prefix(DEFINITIONS)).unwrap_or(name).to_owned()
 }
 
 /// The path items of a service's exposed methods that are callable over HTTP.
@@ -156,16 +194,18 @@ fn name_application_error(path_item: &mut Value, schemas: &mut Map<String, Value
     schemas.insert(name, std::mem::replace(response, reference));
 }
 
-fn refer_to_components(value: &mut Value) {
+/// Points all references to `components`. `status` names the body of an error response.
+fn refer_to_components(value: &mut Value, status: &str) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(refer_to_components),
+        Value::Array(items) => items.iter_mut().for_each(|it| refer_to_components(it, status)),
         Value::Object(entries) => {
             if let Some(Value::String(target)) = entries.get_mut("$ref")
-                && let Some(name) = target.strip_prefix(DEFINITIONS)
+                && let Some(name) =
+                    if target == STATUS { Some(status) } else { target.strip_prefix(DEFINITIONS) }
             {
                 *target = format!("{COMPONENTS}{name}");
             }
-            entries.values_mut().for_each(refer_to_components);
+            entries.values_mut().for_each(|it| refer_to_components(it, status));
         }
         _ => {}
     }

@@ -6,10 +6,13 @@ use nebula::nodes::{MethodDescription, ServiceDescription};
 use serde_json::{Map, Value, json};
 
 use super::rust_types::{is_optional, schema_of, value_type};
+use crate::response::is_failure;
 
 /// `$ref` prefixes: in service descriptions, and in the OpenAPI document.
-pub(super) const DEFINITIONS: &str = "#/$defs/";
-pub(super) const COMPONENTS: &str = "#/components/schemas/";
+pub(crate) const DEFINITIONS: &str = "#/$defs/";
+pub(crate) const COMPONENTS: &str = "#/components/schemas/";
+/// Stands for the reference to the schema of an error response, until that has its name.
+pub(super) const STATUS: &str = "#status";
 
 /// The schema of a method's argument object, with its definitions in `$defs`.
 pub(crate) fn arguments_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
@@ -21,7 +24,8 @@ pub(crate) fn result_schema(service: &ServiceDescription, method: &MethodDescrip
     service.definitions.standalone(&result(method))
 }
 
-fn arguments(method: &MethodDescription) -> Value {
+/// The schema of a method's argument object, which refers to the definitions of its service.
+pub(crate) fn arguments(method: &MethodDescription) -> Value {
     if let Some(schemas) = &method.schemas {
         return schemas.arguments.clone();
     }
@@ -65,7 +69,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
     json!({
         "operationId": format!("{service}.{name}"),
         "tags": [service],
-        "summary": docs.lines().next().unwrap_or_default(),
+        "summary": summary(docs),
         "description": format!("{docs}{gaps}").trim_start(),
         "requestBody": {
             // Without a body, clients would omit the required `Content-Type` header.
@@ -74,6 +78,22 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
         },
         "responses": responses,
     })
+}
+
+/// The first sentence of a doc comment, on one line.
+fn summary(docs: &str) -> String {
+    let lines = docs.lines().map(str::trim).skip_while(|line| line.is_empty());
+    let paragraph = lines.take_while(|line| !line.is_empty() && !line.starts_with(['*', '-', '#']));
+    let mut text = Vec::from_iter(paragraph).join(" ");
+    let ends_sentence = |at: &usize| {
+        let (before, after) = text.split_at(*at);
+        after[2..].starts_with(char::is_uppercase)
+            && !["e.g", "i.e", " vs"].iter().any(|short| before.ends_with(short))
+    };
+    if let Some(end) = text.match_indices(". ").map(|(at, _)| at).find(ends_sentence) {
+        text.truncate(end + 1);
+    }
+    text
 }
 
 /// The error responses of a method, by HTTP status code.
@@ -85,6 +105,7 @@ fn error_responses(method: Option<&MethodDescription>) -> Map<String, Value> {
         Some((Some(_), Some(statuses))) => {
             let mut codes = BTreeMap::<_, Vec<_>>::new();
             for (http, code) in statuses.iter().filter(|(http, _)| (100..600).contains(http)) {
+                let http = if is_failure(*http) { *http } else { 500 };
                 codes.entry(http.to_string()).or_default().push(format!("`{code}`"));
             }
             all.extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
@@ -139,12 +160,12 @@ fn response(description: &str, media_type: &str, schema: Value) -> Value {
 }
 
 fn status(description: &str) -> Value {
-    response(description, "application/json", json!({ "$ref": format!("{COMPONENTS}Status") }))
+    response(description, "application/json", json!({ "$ref": STATUS }))
 }
 
-/// The schema of an error response body, with its definition.
+/// The schema of an error response body.
 pub(super) fn status_schema() -> Value {
-    let status = json!({
+    json!({
         "type": "object",
         "properties": {
             "code": { "type": "string" },
@@ -157,6 +178,23 @@ pub(super) fn status_schema() -> Value {
             "error": { "type": "null", "description": "A status carries no application error" },
         },
         "required": ["code", "http", "message"],
-    });
-    json!({ "$ref": format!("{DEFINITIONS}Status"), "$defs": { "Status": status } })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_is_the_whole_first_sentence() {
+        for (docs, expected) in [
+            ("Finds a user\nby id. Fails otherwise.", "Finds a user by id."),
+            ("Finds a user\n\nMore.", "Finds a user"),
+            ("Lists 1.5 kg, e.g. Tea. Änd more", "Lists 1.5 kg, e.g. Tea."),
+            ("Finds:\n* `id` - the id", "Finds:"),
+            ("", ""),
+        ] {
+            assert_eq!(summary(docs), expected);
+        }
+    }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use hyper::rt::{Sleep, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -16,6 +17,9 @@ use tokio::net::TcpStream;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Write timeout: how long a client may go without reading any of a pending response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a closing connection discards the rest of a request, in total and without new data.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(30);
+const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Flags shared between the parts of a connection.
 #[derive(Debug, Default)]
@@ -23,6 +27,10 @@ pub(super) struct ConnectionFlags {
     /// Data has arrived since the connection began waiting for a request.
     has_received: AtomicBool,
     resets_on_failure: AtomicBool,
+    /// The client may still be sending a request.
+    is_mid_request: AtomicBool,
+    /// The connection carries another protocol, such as WebSocket.
+    is_upgraded: AtomicBool,
 }
 
 impl ConnectionFlags {
@@ -30,6 +38,48 @@ impl ConnectionFlags {
     /// signal truncation, because closing the connection ends the response.
     pub(super) fn resets_on_failure(&self, resets: bool) {
         self.resets_on_failure.store(resets, Ordering::Relaxed);
+    }
+
+    /// Records that incoming data now belongs to the app, even after it has closed its own side.
+    pub(super) fn set_upgraded(&self) {
+        self.is_upgraded.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A request body that tells its connection whether it was read to the end.
+pub(super) struct RequestBody {
+    body: Incoming,
+    connection: Arc<ConnectionFlags>,
+}
+
+impl RequestBody {
+    pub(super) fn new(body: Incoming, connection: &Arc<ConnectionFlags>) -> Self {
+        connection.is_mid_request.store(!body.is_end_stream(), Ordering::Relaxed);
+        Self { body, connection: Arc::clone(connection) }
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(task));
+        if frame.is_none() || self.body.is_end_stream() {
+            self.connection.is_mid_request.store(false, Ordering::Relaxed);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
@@ -42,13 +92,47 @@ pub(super) struct ConnectionStream {
     is_shut_down: bool,
     /// Timer that runs while writes are blocked.
     unread: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// The idle timer and the deadline while the rest of a request is discarded.
+    discarding: Option<(Pin<Box<tokio::time::Sleep>>, tokio::time::Instant)>,
 }
 
 impl ConnectionStream {
     pub(super) fn new(stream: TcpStream) -> (Self, Arc<ConnectionFlags>) {
         let connection = Arc::<ConnectionFlags>::default();
         let shared = Arc::clone(&connection);
-        (Self { stream, connection: shared, is_shut_down: false, unread: None }, connection)
+        (
+            Self {
+                stream,
+                connection: shared,
+                is_shut_down: false,
+                unread: None,
+                discarding: None,
+            },
+            connection,
+        )
+    }
+
+    /// Reads and discards data until the client closes the connection (a lingering close, RFC 9112,
+    /// section 9.6). Closing a socket with unread data resets the connection, and the client would
+    /// see a broken pipe instead of an early response such as 413.
+    fn poll_discard(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        let now = tokio::time::Instant::now;
+        let (idle, deadline) = self.discarding.get_or_insert_with(|| {
+            (Box::pin(tokio::time::sleep(DISCARD_IDLE_TIMEOUT)), now() + DISCARD_TIMEOUT)
+        });
+        let mut bytes = [0; 16 << 10];
+        while now() < *deadline {
+            let mut buffer = ReadBuf::new(&mut bytes);
+            match Pin::new(&mut self.stream).poll_read(task, &mut buffer) {
+                Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
+                    idle.as_mut().reset((*deadline).min(now() + DISCARD_IDLE_TIMEOUT));
+                }
+                // The client has closed or reset the connection.
+                Poll::Ready(_) => break,
+                Poll::Pending => return idle.as_mut().poll(task),
+            }
+        }
+        Poll::Ready(())
     }
 
     /// Fails a write that has been blocked for [`WRITE_TIMEOUT`].
@@ -85,6 +169,7 @@ impl AsyncRead for ConnectionStream {
         ready!(Pin::new(&mut self.stream).poll_read(task, buffer))?;
         if buffer.filled().len() > before {
             self.connection.has_received.store(true, Ordering::Relaxed);
+            self.connection.is_mid_request.store(true, Ordering::Relaxed);
         }
         Poll::Ready(Ok(()))
     }
@@ -119,7 +204,14 @@ impl AsyncWrite for ConnectionStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_shut_down = true;
-        Pin::new(&mut self.stream).poll_shutdown(task)
+        if self.discarding.is_none() {
+            ready!(Pin::new(&mut self.stream).poll_shutdown(task))?;
+            let ConnectionFlags { is_mid_request, is_upgraded, .. } = &*self.connection;
+            if !is_mid_request.load(Ordering::Relaxed) || is_upgraded.load(Ordering::Relaxed) {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        self.poll_discard(task).map(Ok)
     }
 }
 
@@ -184,7 +276,25 @@ impl Future for RequestTimeout {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_unfinished_request_delays_the_close_and_only_while_it_arrives() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (is_upgraded, delay) in [(false, DISCARD_IDLE_TIMEOUT), (true, Duration::ZERO)] {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut stream, flags) = ConnectionStream::new(listener.accept().await.unwrap().0);
+            flags.is_upgraded.store(is_upgraded, Ordering::Relaxed);
+            client.write_u8(1).await.unwrap();
+            stream.read_u8().await.unwrap();
+            let began = tokio::time::Instant::now();
+            stream.shutdown().await.unwrap();
+            assert_eq!(began.elapsed(), delay);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn head_timeout_applies_after_the_first_byte() {

@@ -7,6 +7,7 @@ mod syn_filter;
 use std::convert::Infallible;
 use std::future::{Future, IntoFuture};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -29,7 +30,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tower_service::Service as _;
 
-use self::connection::{ConnectionStream, RequestTimer};
+use self::connection::{ConnectionStream, RequestBody, RequestTimer};
 use self::normalize::normalize;
 use self::syn_filter::{close, ignore_new};
 
@@ -80,6 +81,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 ///   two minutes, or if the client reads nothing of a response for a minute.
 /// - It resets the connection of an HTTP/1.0 client, such as nginx with default settings, when a
 ///   response fails, so that the client sees the failure.
+/// - If it responds before it has read a request, it discards the rest for up to 30 s, so that the
+///   client receives the response and not a connection reset.
 /// - It normalizes unnecessary percent-encoding, so that `/f%69nd` and `/find` are the same path.
 /// - It adds a JSON status to a 404 without a body, as for other errors.
 pub fn serve<'a, T>(
@@ -273,12 +276,19 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
     let server = ServerState(phases.clone());
     let service = service_fn(move |request: Request<Incoming>| {
         connection.resets_on_failure(request.version() == Version::HTTP_10);
-        let mut request = request.map(Body::new);
+        let mut request = request.map(|body| Body::new(RequestBody::new(body, &connection)));
         request.extensions_mut().insert(server.clone());
         normalize(request.uri_mut());
         let method = request.method().clone();
         let (response, server) = (app.clone().call(request), server.clone());
-        async move { Ok::<_, Infallible>(server.complete(&method, response.await?)) }
+        let connection = Arc::clone(&connection);
+        async move {
+            let response = response.await?;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS || method == Method::CONNECT {
+                connection.set_upgraded();
+            }
+            Ok::<_, Infallible>(server.complete(&method, response))
+        }
     });
     let mut http = http1::Builder::new();
     http.timer(timer).header_read_timeout(IDLE_TIMEOUT);

@@ -3,6 +3,7 @@
 mod events;
 mod gzip;
 mod keys;
+mod login;
 mod mcp;
 mod openapi;
 #[cfg(unix)]

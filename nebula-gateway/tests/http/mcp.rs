@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use nebula::Headers;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
-use nebula_gateway::Gateway;
+use nebula_gateway::{Gateway, Tool};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
@@ -149,11 +149,11 @@ async fn tools_are_listed_with_the_docs_and_schemas_of_their_methods() {
     let names: Vec<_> = tools.iter().map(|tool| &tool["name"]).collect();
     assert_eq!(names, ["Bank_close", "Bank_pay", "Bank_show"]);
     assert_eq!((&listed["resultType"], &listed["ttlMs"]), (&json!("complete"), &json!(30_000)));
-    let (show, account) = (&tools[2], json!({ "$ref": "#/$defs/Account" }));
+    let show = &tools[2];
     assert_eq!(show["description"], "Returns the account.");
     for (schema, field) in [(&show["inputSchema"], "account"), (&show["outputSchema"], "result")] {
-        assert_eq!((&schema["type"], &schema["properties"][field]), (&json!("object"), &account));
-        assert_eq!(schema["$defs"]["Account"]["required"], json!(["cents"]));
+        assert_eq!(schema["type"], "object");
+        assert_eq!(schema["properties"][field]["required"], json!(["cents"]));
     }
     let hints = tools.iter().map(|tool| &tool["annotations"]["idempotentHint"]);
     assert_eq!(Vec::from_iter(hints), [false, false, true]);
@@ -278,10 +278,12 @@ async fn tool_is_not_called_when_the_message_breaks_the_protocol() {
         (&[VERSION, name], new(), 400, -32020),
         (&[VERSION, method], new(), 400, -32020),
         (&[VERSION, method, ("mcp-name", "Bank_show")], new(), 400, -32020),
+        (&[VERSION, method, ("mcp-name", "=?base64?QmFua19zaG93?=")], new(), 400, -32020),
+        (&[VERSION, method, ("mcp-name", "=?base64?Bank_pay?=")], new(), 400, -32020),
     ] {
         let (found, answer, _) = post(&app, "/mcp", headers, &body).await;
         assert_eq!((found, &answer["error"]["code"]), (status, &json!(code)), "{headers:?} {body}");
-        let was_read = ![-32700, -32600].contains(&code);
+        let was_read = serde_json::from_str(&body).is_ok_and(|sent: Value| sent["id"] == 7);
         assert_eq!(answer.get("id"), was_read.then_some(&json!(7)), "{body}");
     }
     let notification =
@@ -290,7 +292,11 @@ async fn tool_is_not_called_when_the_message_breaks_the_protocol() {
     assert_eq!((status, &*text, nodes.payments()), (202, "", 0));
     assert_eq!(post(&app, "/mcp", &[], &with_id(r#""a\"""#)).await.1["id"], "a\"");
     post(&app, "/mcp", &[VERSION, method, name], &new()).await;
-    assert_eq!(nodes.payments(), 2);
+    post(&app, "/mcp", &[VERSION, method, ("mcp-name", "=?base64?QmFua19wYXk=?=")], &new()).await;
+    for id in ["1.0", "1e2"] {
+        assert!(post(&app, "/mcp", &[], &with_id(id)).await.2.contains(&format!(r#""id":{id},"#)));
+    }
+    assert_eq!(nodes.payments(), 5);
 }
 
 #[tokio::test(start_paused = true)]
@@ -333,4 +339,31 @@ async fn stream_becomes_a_list_when_its_service_has_started_and_it_ends_within_t
         let failure = play(headers, script).await;
         assert_eq!([&failure["executed"], &failure["error"]["code"]], ["yes", code], "{script}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tool_has_its_name_and_hints_and_the_server_its_version() {
+    let nodes = Nodes::start().await;
+    let gateway = Gateway::new(&nodes.gateway)
+        .version("3.1.4")
+        .tool(Tool::new("Bank", "show").name("show account").title("Show").read_only())
+        .tool(Tool::new("Bank", "pay").description("Pays.").destructive(false).open_world(false))
+        .tool(Tool::new("Later", "drop").destructive(true));
+    let app = gateway.expose_tools("Bank", ["show"]).router();
+    let listed = list(&app).await;
+    assert_eq!(listed["_meta"]["io.modelcontextprotocol/serverInfo"]["version"], "3.1.4");
+    let [pay, later, show] = &listed["tools"].as_array().unwrap()[..] else { panic!("{listed}") };
+    assert_eq!(
+        [&show["name"], &show["title"], &pay["description"]],
+        ["show_account", "Show", "Pays."]
+    );
+    let hints = json!({ "readOnlyHint": true, "destructiveHint": false, "idempotentHint": true });
+    assert_eq!(show["annotations"], hints);
+    assert_eq!(
+        [&pay["annotations"]["destructiveHint"], &pay["annotations"]["openWorldHint"]],
+        [false; 2]
+    );
+    assert_eq!(later["annotations"], json!({ "readOnlyHint": false, "destructiveHint": true }));
+    let arguments = json!({ "account": { "cents": 1 } });
+    assert_eq!(call(&app, &[], "show_account", arguments).await["result"]["cents"], 1);
 }

@@ -285,8 +285,8 @@ async fn document_says_what_is_optional_and_what_a_result_contains() {
         document.pointer(&path).unwrap().clone()
     };
     assert_eq!(schema("label", "requestBody")["required"], serde_json::json!(["value"]));
-    assert_eq!(schema("refuse", "responses/200")["type"], "null");
-    assert_eq!(schema("signed", "responses/200")["format"], "int128");
+    assert_eq!(schema("refuse", "responses/200")["description"], "Always `null`");
+    assert_eq!(schema("signed", "responses/200")["format"], "int64");
 }
 
 #[tokio::test(start_paused = true)]

@@ -393,7 +393,7 @@ async fn document_lists_what_is_exposed_and_nothing_else() {
     let body = &find["requestBody"]["content"]["application/json"]["schema"];
     assert_eq!(
         body["properties"]["id"],
-        json!({ "type": "integer", "format": "uint64", "minimum": 0, "maximum": u64::MAX })
+        json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX })
     );
     assert_eq!(body["required"], json!(["id"]));
     assert!(!document.to_string().contains("secret"), "{document}");

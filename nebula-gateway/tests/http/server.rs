@@ -224,3 +224,32 @@ async fn paths_are_normalized_and_unknown_paths_get_a_json_404() {
     server.stop().await;
     node.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn early_response_reaches_a_client_that_first_sends_its_whole_request() {
+    use tokio::io::AsyncWriteExt as _;
+
+    let node = TestRealm::new().node("web").start().await.unwrap();
+    let server = start(Gateway::new(&node).expose("Any", ["call"]).router()).await;
+    // More than the buffers of both sockets hold.
+    let body = " ".repeat(32 << 20);
+    let whole = super::post("/Any/call", "1.1", &body);
+    let chunked = format!(
+        "POST /Any/call HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n\
+         transfer-encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n",
+        body.len()
+    );
+    for (request, status) in [
+        (whole.replacen("/Any", "/Other", 1), "404"),
+        (whole.replacen("json", "xml", 1), "415"),
+        (whole.replacen("host: x", "no header", 1), "400"),
+        (whole, "413"),
+        (chunked, "413"),
+    ] {
+        let mut connection = tokio::net::TcpStream::connect(server.at).await.unwrap();
+        connection.write_all(request.as_bytes()).await.expect(status);
+        let (response, ended) = read_all(&mut connection).await;
+        assert!(ended && response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
+    }
+    server.stop().await;
+}

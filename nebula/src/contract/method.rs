@@ -14,6 +14,8 @@ pub(crate) struct MethodSource {
     pub(crate) docs: &'static str,
     /// The names and the types of all arguments.
     pub(crate) arguments: &'static [(&'static str, &'static str)],
+    /// The names and the doc comments of the arguments that have one.
+    pub(crate) argument_docs: &'static [(&'static str, &'static str)],
     pub(crate) returns: &'static str,
     /// The error type of a `Result`.
     pub(crate) error: Option<&'static str>,
@@ -57,7 +59,13 @@ impl MethodInfo {
             signature,
             shorter: &[],
             arguments: &[],
-            source: MethodSource { docs: "", arguments: &[], returns: "", error: None },
+            source: MethodSource {
+                docs: "",
+                arguments: &[],
+                argument_docs: &[],
+                returns: "",
+                error: None,
+            },
             id: method_id(service, name),
             key: signature_key(signature, 1),
             index: 0,
@@ -100,6 +108,12 @@ impl MethodInfo {
     ) -> Self {
         self.source.arguments = arguments;
         self.source.returns = returns;
+        self
+    }
+
+    /// Sets the doc comments of the arguments, by name.
+    pub const fn argument_docs(mut self, docs: &'static [(&'static str, &'static str)]) -> Self {
+        self.source.argument_docs = docs;
         self
     }
 

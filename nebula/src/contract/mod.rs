@@ -3,6 +3,8 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+#[cfg(feature = "json")]
+pub(crate) mod argument_docs;
 pub(crate) mod bridges;
 pub(crate) mod by_name;
 pub(crate) mod description;

@@ -2,6 +2,8 @@
 
 use crate::contract::{MethodInfo, ServiceInfo};
 use crate::payload::args::Args;
+#[cfg(feature = "json")]
+use crate::payload::schemas::DerivedSchemas;
 use crate::payload::shape::ShapeOf;
 use crate::payload::streams::input::MethodInput;
 
@@ -19,6 +21,12 @@ pub trait Method: Sized + Send + Sync + 'static {
     type Shape: ShapeOf<Self::Reply>;
     /// The names, ids and defaults of the method.
     const INFO: &'static MethodInfo;
+
+    /// The schemas that the method's types provide themselves.
+    #[cfg(feature = "json")]
+    fn derived_schemas() -> DerivedSchemas {
+        DerivedSchemas::default()
+    }
 }
 
 /// One service. The generated client type serves as the marker type.

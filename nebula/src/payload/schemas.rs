@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 
 use nebula_codec::wire::Wire;
 use nebula_schema::{
-    Direction, ReadFn, Refusal, SampleReader, SchemaDefinitions, TEXT, any_of, find, pascal_case,
-    takes_null, write_value,
+    DeriveFn, Direction, ReadFn, Refusal, SampleReader, SchemaDefinitions, TEXT, any_of, find,
+    pascal_case, takes_null, write_value,
 };
 use serde_json::{Map, Value, json};
 
+use crate::contract::MethodInfo;
+use crate::contract::argument_docs::argument_docs;
 use crate::contract::schemas::MethodSchemas;
 use crate::payload::method::Method;
 use crate::payload::shape::ShapeOf as _;
@@ -32,6 +34,18 @@ pub struct ReplyTypes {
 pub(crate) struct MethodTypes {
     pub(crate) arguments: &'static [ReadFn],
     pub(crate) reply: ReplyTypes,
+    pub(crate) derived: DerivedSchemas,
+}
+
+/// The schemas that the types of a method provide themselves.
+#[derive(Debug, Default)]
+pub struct DerivedSchemas {
+    /// One per argument; empty if the method was compiled without the feature `schemars`.
+    pub arguments: Vec<Option<DeriveFn>>,
+    /// That of the result, or of a stream's item.
+    pub value: Option<DeriveFn>,
+    /// Those of the method's error and of an item's error.
+    pub errors: [Option<DeriveFn>; 2],
 }
 
 /// The [`ReadErrorFn`] for a `Result<T, E>` that is the reply of `M`, or an item of its stream.
@@ -50,15 +64,21 @@ pub(crate) fn read_error<M: Method, T: 'static, E: Wire>(
 
 impl MethodSchemas {
     pub(crate) fn find(
-        (method, names): (&str, &[&str]),
+        info: &MethodInfo,
         types: &MethodTypes,
         definitions: &mut SchemaDefinitions,
     ) -> Self {
         let (mut properties, mut required, mut gaps) = (Map::new(), Vec::new(), Vec::new());
+        let (method, derived) = (info.method_name(), &types.derived);
         let name_of = |part: &str| pascal_case(&format!("{method} {part}"));
-        for (name, mut read) in names.iter().zip(types.arguments.iter().copied()) {
-            let schema = find(&mut read, &name_of(name), Direction::Read, definitions);
+        let arguments = info.arguments().iter().zip(types.arguments.iter().copied());
+        for (at, (name, mut read)) in arguments.enumerate() {
+            let own = derived.arguments.get(at).copied().flatten();
+            let mut schema = find(&mut read, own, &name_of(name), Direction::Read, definitions);
             gaps.extend(definitions.gaps(name, &schema));
+            if let Some(docs) = argument_docs(info, name) {
+                prepend_description(&mut schema, docs);
+            }
             properties.insert((*name).to_owned(), schema);
             // An omitted argument is decoded from `null`.
             required.extend((!takes_null(&mut read)).then_some(*name));
@@ -70,11 +90,13 @@ impl MethodSchemas {
             "additionalProperties": false,
         });
         let mut read = types.reply.value;
-        let returns = find(&mut read, &name_of("result"), Direction::Written, definitions);
+        let returns =
+            find(&mut read, derived.value, &name_of("result"), Direction::Written, definitions);
         gaps.extend(definitions.gaps("the result", &returns));
-        let errors = types.reply.errors.into_iter().flatten();
-        let mut errors: Vec<_> =
-            errors.map(|it| find_error(it, &name_of("error"), definitions)).collect();
+        let errors = types.reply.errors.into_iter().zip(derived.errors);
+        let mut errors: Vec<_> = errors
+            .filter_map(|(read, own)| Some(find_error(read?, own, &name_of("error"), definitions)))
+            .collect();
         // A streaming method may have two error types. If only one maps to a status, clients see
         // the schema of the other.
         if errors.iter().any(|(_, statuses)| statuses.is_none()) {
@@ -92,9 +114,18 @@ impl MethodSchemas {
     }
 }
 
+fn prepend_description(schema: &mut Value, mut docs: String) {
+    let Some(keywords) = schema.as_object_mut() else { return };
+    if let Some(Value::String(rest)) = keywords.get("description") {
+        docs = format!("{docs}\n\n{rest}");
+    }
+    keywords.insert("description".to_owned(), docs.into());
+}
+
 /// The schema of an error, and its statuses if it has any.
 fn find_error(
     read: ReadErrorFn,
+    derived: Option<DeriveFn>,
     name: &str,
     definitions: &mut SchemaDefinitions,
 ) -> (Value, Option<BTreeSet<(u16, String)>>) {
@@ -102,10 +133,11 @@ fn find_error(
     let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
         if let Some(status) = unlogged(|| read(from, written))? {
             // Skip the status of an error that wraps a `Status`, because it only echoes the sample.
-            let own = (status.code() != TEXT).then(|| (status.http(), status.code().to_owned()));
+            let is_own = ![TEXT, ""].contains(&status.code());
+            let own = is_own.then(|| (status.http(), status.code().to_owned()));
             statuses.get_or_insert_default().extend(own);
         }
         Ok(())
     };
-    (find(&mut read, name, Direction::Written, definitions), statuses)
+    (find(&mut read, derived, name, Direction::Written, definitions), statuses)
 }

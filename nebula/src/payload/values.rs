@@ -259,7 +259,11 @@ impl<M: Method> TypedPayload for CallValues<M> {
             None
         } else {
             let reply = M::Shape::schema_types::<M>();
-            Some(MethodTypes { arguments: M::Args::schema_types(), reply })
+            Some(MethodTypes {
+                arguments: M::Args::schema_types(),
+                reply,
+                derived: M::derived_schemas(),
+            })
         }
     }
 

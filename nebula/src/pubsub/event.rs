@@ -19,6 +19,13 @@ pub trait Event: Wire + Sync {
 
     /// The key of this event.
     fn key(&self) -> &Self::Key;
+
+    /// The schema that the type provides itself.
+    #[cfg(feature = "json")]
+    #[doc(hidden)]
+    fn derived_schema() -> Option<nebula_schema::DeriveFn> {
+        None
+    }
 }
 
 /// An event with a key that subscribers can filter by: `#[event(key = field)]`.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use macula::sync::Mutex;
+use nebula_schema::{read_value, standalone_schema};
 use serde_json::Value;
 
 use super::event::{Event, EventInfo};
-use crate::codec;
 use crate::node::Node;
 
 type LazySchema = Arc<LazyLock<Value>>;
@@ -18,7 +18,7 @@ struct EventSchemas(Mutex<BTreeMap<(&'static str, u32), LazySchema>>);
 
 /// Records that the node publishes or receives events of this type.
 pub(super) fn register_type<E: Event>(node: &Node) {
-    note(node, E::INFO, codec::json_schema::<E>);
+    note(node, E::INFO, || standalone_schema(read_value::<E>, E::derived_schema()));
 }
 
 fn note(node: &Node, info: EventInfo, find: fn() -> Value) {

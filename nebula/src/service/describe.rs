@@ -9,6 +9,8 @@ use nebula_codec::Format;
 use nebula_codec::wire::{Unencodable, encode};
 
 use super::served::ServedService;
+#[cfg(feature = "json")]
+use crate::contract::MethodInfo;
 use crate::contract::description::ServiceDescription;
 #[cfg(feature = "json")]
 use crate::contract::schemas::MethodSchemas;
@@ -55,7 +57,7 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
         let plain = ServiceDescription::new(served.info(), served.version());
         let methods = served.info().methods().iter().map(|method| {
             let values = served.dispatch().empty_values(method.position()).ok()?;
-            Some((method.arguments(), values.schema_types()?))
+            Some((*method, values.schema_types()?))
         });
         let (methods, description) = (methods.collect(), plain.clone());
         let found = tokio::task::spawn_blocking(|| with_schemas(description, methods));
@@ -69,17 +71,17 @@ pub(crate) fn describe(served: &ServedService) -> SharedDescription {
     served.description().get_or_init(begin).clone()
 }
 
-/// `types` holds the argument names and types of each method. Returns `None` if the description
+/// `types` holds the types of each method. Returns `None` if the description
 /// exceeds `MAX_BYTES`.
 #[cfg(feature = "json")]
 fn with_schemas(
     mut description: ServiceDescription,
-    types: Vec<Option<(&'static [&'static str], MethodTypes)>>,
+    types: Vec<Option<(&'static MethodInfo, MethodTypes)>>,
 ) -> Option<Described> {
     for (method, types) in description.methods.iter_mut().zip(types) {
-        let Some((names, types)) = types else { continue };
+        let Some((info, types)) = types else { continue };
         let definitions = &mut description.definitions;
-        method.schemas = Some(MethodSchemas::find((&method.name, names), &types, definitions));
+        method.schemas = Some(MethodSchemas::find(info, &types, definitions));
     }
     let described = Described::new(description);
     let fits = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);

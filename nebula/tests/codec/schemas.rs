@@ -436,12 +436,14 @@ fn schema_is_wide_when_a_type_checks_its_values() {
             _ => Err(serde::de::Error::custom("neither")),
         }
     }
-    row::<Review>(
+    let review = judge::<Review>(
         r#"+{"stars": 4, "range": {"from": 1, "to": 2}, "count": 1, "text": ""}
            ~{"stars": 1, "range": {"from": 2, "to": 1}, "count": 0, "text": ""}
            -{"stars": 4, "range": {"from": 1}, "count": 1, "text": ""}
            -{"stars": 4, "range": {"from": 1, "to": 2}, "count": 1}"#,
     );
+    assert_eq!(review["$defs"]["Review"]["properties"]["stars"]["examples"], json!([3]));
+    assert_eq!(review.to_string().matches("Not described").count(), 1, "{review:#}");
     let lenient = judge::<Lenient>("+{\"id\": \"a\"}\n+{\"id\": 1}\n~{\"id\": []}\n-{}");
     assert!(has_gap(&lenient), "{lenient:#}");
     judge::<Flat>("+{\"id\": 1, \"x\": 1}\n-{\"id\": 1}\n-{\"x\": 1}");

@@ -14,7 +14,11 @@ pub trait Orders {
 
     /// Finds an order by its id.
     #[api(idempotent)]
-    async fn find(&self, id: u64) -> Result<Order, FindError>;
+    async fn find(
+        &self,
+        /// The id that `place` returned.
+        id: u64,
+    ) -> Result<Order, FindError>;
 
     /// Lists the newest orders, up to `limit` (default: 10).
     #[api(idempotent)]

@@ -16,13 +16,14 @@ const MAX_COUNT: u16 = 100;
 
 pub struct Shop {
     node: Node,
+    first_id: u64,
     /// Newest first.
     orders: Mutex<VecDeque<Order>>,
 }
 
 impl Shop {
-    pub fn new(node: &Node) -> Self {
-        Self { node: node.clone(), orders: Mutex::default() }
+    pub fn new(node: &Node, first_id: u64) -> Self {
+        Self { node: node.clone(), first_id, orders: Mutex::default() }
     }
 }
 
@@ -35,7 +36,7 @@ impl Orders for Shop {
         let city = details.customer.address.city.clone();
         let order = {
             let mut orders = self.orders.lock();
-            let id = orders.front().map_or(1, |newest| newest.id + 1);
+            let id = orders.front().map_or(self.first_id, |newest| newest.id + 1);
             let order = Order { id, placed_at: SystemTime::now().into(), cents, details };
             orders.push_front(order.clone());
             orders.truncate(MAX_ORDERS);

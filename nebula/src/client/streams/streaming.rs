@@ -190,7 +190,8 @@ where
 
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
-        S::schema_types::<M>()
+        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
+        ReplyTypes { value, errors: [None, of_items] }
     }
 
     fn split(reply: Self::Value) -> Result<Self::Value, Infallible> {

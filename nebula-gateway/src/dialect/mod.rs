@@ -1,0 +1,98 @@
+//! Rewrites JSON schemas to the subset that a consumer handles.
+//!
+//! Nodes describe their types precisely, in JSON Schema 2020-12. OpenAPI generators and MCP hosts
+//! each reject or misread some valid forms. The schemas come from other nodes, so they may have any
+//! shape.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+pub(crate) mod mcp;
+pub(crate) mod openapi;
+
+use serde_json::{Map, Value, json};
+
+use crate::openapi::DEFINITIONS;
+
+/// The keyword that lists the other names under which a struct accepts its fields.
+pub(crate) const ALIASES: &str = "x-aliases";
+/// The keyword that lists the optional fields that a struct always serializes.
+const SERIALIZED: &str = "x-serialized";
+/// Marks the `description` of a schema that accepts more values than its type.
+pub(crate) const GAP: &str = "Not described: ";
+
+type Keywords = Map<String, Value>;
+
+/// The name of the definition to which a schema refers.
+pub(crate) fn referred(schema: &Value) -> Option<&str> {
+    schema.get("$ref")?.as_str()?.strip_prefix(DEFINITIONS)
+}
+
+/// Calls `visit` with each direct subschema and the keyword that holds it. A property that is named
+/// like a keyword is not mistaken for one, nor is an example for a schema.
+fn each_subschema(schema: &mut Value, visit: &mut dyn FnMut(&str, &mut Value)) {
+    for (keyword, value) in schema.as_object_mut().into_iter().flatten() {
+        match (keyword.as_str(), value) {
+            ("anyOf" | "oneOf" | "allOf" | "prefixItems", Value::Array(all)) => {
+                all.iter_mut().for_each(|one| visit(keyword, one));
+            }
+            ("properties" | "patternProperties" | "$defs", Value::Object(all)) => {
+                all.values_mut().for_each(|one| visit(keyword, one));
+            }
+            (
+                "items"
+                | "additionalProperties"
+                | "unevaluatedProperties"
+                | "propertyNames"
+                | "contains"
+                | "not"
+                | "if"
+                | "then"
+                | "else",
+                one,
+            ) => visit(keyword, one),
+            _ => {}
+        }
+    }
+}
+
+fn has_type(keywords: &Keywords, kind: &str) -> bool {
+    keywords.get("type").is_some_and(|own| own == kind)
+}
+
+fn append_description(keywords: &mut Keywords, text: &str) {
+    let own = keywords.get("description").and_then(Value::as_str).unwrap_or_default();
+    keywords.insert("description".to_owned(), format!("{own}\n\n{text}").trim_start().into());
+}
+
+/// Gives each array `items`, which many consumers require. For a tuple, that is the union of its
+/// elements.
+fn add_items(keywords: &mut Keywords) {
+    if !has_type(keywords, "array") || keywords.contains_key("items") {
+        return;
+    }
+    let elements = keywords.get("prefixItems").and_then(Value::as_array);
+    let is_closed = |all: &&Vec<Value>| keywords.get("maxItems") == Some(&all.len().into());
+    // Copies of nested tuples would double the size at each level.
+    let is_flat = |all: &&Vec<Value>| !all.iter().any(has_tuple);
+    let mut distinct = Vec::new();
+    for element in elements.filter(is_closed).filter(is_flat).into_iter().flatten().take(128) {
+        if !distinct.contains(&element) {
+            distinct.push(element);
+        }
+    }
+    let items = match distinct.as_slice() {
+        [] => json!({}),
+        [only] => (*only).clone(),
+        _ => json!({ "anyOf": distinct }),
+    };
+    keywords.insert("items".to_owned(), items);
+}
+
+fn has_tuple(schema: &Value) -> bool {
+    match schema {
+        Value::Array(all) => all.iter().any(has_tuple),
+        Value::Object(all) => all.contains_key("prefixItems") || all.values().any(has_tuple),
+        _ => false,
+    }
+}

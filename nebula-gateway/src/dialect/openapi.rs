@@ -1,0 +1,66 @@
+//! The schemas of the OpenAPI document, in forms that client generators turn into working code.
+
+use serde_json::{Map, Value, json};
+
+use super::{
+    ALIASES, Keywords, SERIALIZED, add_items, append_description, each_subschema, has_type,
+};
+
+/// Converts the schemas of the operations in `paths`, and the named `schemas`.
+pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
+    for operation in paths.values_mut().flat_map(values_of) {
+        let Value::Object(operation) = operation else { continue };
+        for (part, value) in operation {
+            let bodies = match part.as_str() {
+                "requestBody" => vec![value],
+                "responses" => values_of(value).collect(),
+                _ => continue,
+            };
+            let contents = bodies.into_iter().filter_map(|body| body.get_mut("content"));
+            let schemas = contents.flat_map(values_of).filter_map(|it| it.get_mut("schema"));
+            schemas.for_each(|schema| convert(schema, false));
+        }
+    }
+    schemas.values_mut().for_each(|schema| convert(schema, false));
+}
+
+fn values_of(object: &mut Value) -> impl Iterator<Item = &mut Value> {
+    object.as_object_mut().into_iter().flat_map(Map::values_mut)
+}
+
+fn convert(schema: &mut Value, is_variant: bool) {
+    each_subschema(schema, &mut |keyword, part| {
+        convert(part, ["anyOf", "oneOf"].contains(&keyword))
+    });
+    let Value::Object(keywords) = schema else { return };
+    keywords.remove(ALIASES);
+    require_serialized(keywords);
+    if has_type(keywords, "integer") {
+        set_integer_format(keywords);
+    } else if has_type(keywords, "null") && !is_variant {
+        // Generators know `null` only as an alternative to another type.
+        keywords.insert("type".to_owned(), json!(["string", "null"]));
+        keywords.insert("maxLength".to_owned(), 0.into());
+        append_description(keywords, "Always `null`");
+    }
+    add_items(keywords);
+}
+
+/// Requires the fields with a default of a struct that only responses contain.
+fn require_serialized(keywords: &mut Keywords) {
+    if let Some(Value::Array(always)) = keywords.remove(SERIALIZED)
+        && let Value::Array(required) = keywords.entry("required").or_insert_with(|| json!([]))
+    {
+        required.extend(always);
+    }
+}
+
+/// OpenAPI defines only `int32` and `int64`. Generators take any other format, or none, for 32 bits.
+fn set_integer_format(keywords: &mut Keywords) {
+    let own = keywords.get("format").and_then(Value::as_str).unwrap_or_default();
+    let is_small = ["int8", "uint8", "int16", "uint16", "int32"].contains(&own);
+    if own.ends_with("128") {
+        append_description(keywords, "Has 128 bits, so it can exceed `int64`");
+    }
+    keywords.insert("format".to_owned(), if is_small { "int32" } else { "int64" }.into());
+}
