@@ -43,6 +43,7 @@ async def use_tools(client: Client) -> None:
         assert tool.description and tool.output_schema, tool
         Draft202012Validator.check_schema(tool.input_schema)
         Draft202012Validator.check_schema(tool.output_schema)
+    assert [bool(tool.annotations and tool.annotations.read_only_hint) for tool in tools.values()] == [True, False, True]
     wrong = {"order": ORDER | {"payment": {"type": "cheque"}}}
     arguments = Draft202012Validator(tools["Orders_place"].input_schema)
     assert arguments.is_valid({"order": ORDER}) and not arguments.is_valid(wrong)

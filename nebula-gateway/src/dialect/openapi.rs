@@ -4,7 +4,12 @@ use serde_json::{Map, Value, json};
 
 use super::{
     ALIASES, Keywords, SERIALIZED, add_items, append_description, each_subschema, has_type,
+    referred,
 };
+use crate::openapi::COMPONENTS;
+
+/// The number of constant fields that are tried as the tag of an enum.
+const MAX_TAGS: usize = 4;
 
 /// Converts the schemas of the operations in `paths`, and the named `schemas`.
 pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
@@ -21,7 +26,31 @@ pub(crate) fn adapt(paths: &mut Map<String, Value>, schemas: &mut Map<String, Va
             schemas.for_each(|schema| convert(schema, false));
         }
     }
+    let unions =
+        schemas.iter().filter_map(|(name, it)| Some((name.clone(), discriminator(it, schemas)?)));
+    for (name, discriminator) in Vec::from_iter(unions) {
+        if let Some(Value::Object(union)) = schemas.get_mut(&name) {
+            union.insert("discriminator".to_owned(), discriminator);
+        }
+    }
     schemas.values_mut().for_each(|schema| convert(schema, false));
+}
+
+/// Names the tag of a tagged enum. Some generators ignore `const`, and could not tell two variants
+/// with the same fields apart.
+fn discriminator(union: &Value, schemas: &Map<String, Value>) -> Option<Value> {
+    let names: Vec<_> =
+        union.get("oneOf")?.as_array()?.iter().map(referred).collect::<Option<_>>()?;
+    let fields = |name: &str| schemas.get(name)?.get("properties")?.as_object();
+    let tags = fields(names.first()?)?.iter().filter(|(_, field)| field.get("const").is_some());
+    tags.take(MAX_TAGS).find_map(|(tag, _)| {
+        let entry = |name: &&str| {
+            let value = fields(name)?.get(tag)?.get("const")?.as_str()?;
+            Some((value.to_owned(), format!("{COMPONENTS}{name}").into()))
+        };
+        let mapping: Map<_, _> = names.iter().map(entry).collect::<Option<_>>()?;
+        (mapping.len() == names.len()).then(|| json!({ "propertyName": tag, "mapping": mapping }))
+    })
 }
 
 fn values_of(object: &mut Value) -> impl Iterator<Item = &mut Value> {

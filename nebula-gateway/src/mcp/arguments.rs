@@ -197,6 +197,7 @@ impl<'s> Walk<'s> {
                 || text.is_some_and(|text| text.contains(GAP))
                 || variant.get("properties").is_none()
                 || variant.get("patternProperties").is_some()
+                || variant.get("additionalProperties") == Some(&Value::Bool(true))
         };
         // The service rejects an unknown field of a closed object, and lists the known ones.
         let is_closed = |it: &&Value| it.get("additionalProperties") == Some(&Value::Bool(false));

@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 
 use nebula_schema::DeriveFn;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::Value;
 
 use super::borrowed::SerdeCopy;

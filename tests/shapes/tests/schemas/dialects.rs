@@ -28,6 +28,10 @@ async fn openapi_keeps_names_and_whole_sentences() {
     let failure = &count["responses"]["default"]["content"]["application/json"]["schema"];
     assert_eq!(failure["$ref"], "#/components/schemas/NebulaStatus");
     assert_eq!(schemas["NebulaStatus"]["required"], json!(["code", "http", "message"]));
+    assert_eq!(
+        schemas["Figure"]["discriminator"]["mapping"]["Dot"],
+        "#/components/schemas/FigureDot"
+    );
     assert_eq!(count["summary"], "Counts up to a number.");
     let arguments = &count["requestBody"]["content"]["application/json"]["schema"];
     assert_eq!(arguments["properties"]["value"]["description"], "The number of items.");
