@@ -69,7 +69,7 @@ fn convert(schema: &mut Value, is_variant: bool) {
     } else if has_type(keywords, "null") && !is_variant {
         // Generators know `null` only as an alternative to another type.
         keywords.insert("type".to_owned(), json!(["string", "null"]));
-        keywords.insert("maxLength".to_owned(), 0.into());
+        keywords.insert("enum".to_owned(), json!([null]));
         append_description(keywords, "Always `null`");
     }
     add_items(keywords);
