@@ -86,6 +86,7 @@
 //! | feature | adds |
 //! |---|---|
 //! | `json` | calls and events by name, with JSON, and [schemas](guide::schemas) of types; the CLI and the gateway can call a service only if its node has this feature |
+//! | `schemars` | `json`, and schemas with descriptions and constraints for the types that derive `JsonSchema` |
 //! | `testing` | the module `testing`: clusters in one process, with faults and virtual time, and checks of contracts |
 //! | `metrics` | the plugin `Metrics`, the interceptor `ClientMetrics` and the metrics of a node, for the crate `metrics` |
 //! | `axum` | [`Status`] as a response of axum's handlers |
@@ -125,6 +126,7 @@ pub mod prelude;
 pub mod pubsub;
 pub mod registry;
 pub mod remote_error;
+mod schema_macros;
 mod service;
 pub mod shared;
 pub mod status;

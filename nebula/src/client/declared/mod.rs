@@ -8,7 +8,6 @@ pub(crate) mod arguments;
 pub(crate) mod borrowed;
 pub(crate) mod probe;
 pub(crate) mod reply;
-mod schema_macros;
 #[cfg(feature = "schemars")]
 pub(crate) mod schema_probe;
 pub(crate) mod transparent;
