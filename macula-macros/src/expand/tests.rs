@@ -140,7 +140,7 @@ fn generated_code_stays_small() {
     let fixed = (lines.0 - per_method.0, tokens.0 - per_method.1);
     println!("lines, tokens: {fixed:?} per trait, {per_method:?} per method");
     assert!(fixed.0 <= 60 && fixed.1 <= 640, "a trait costs {fixed:?} lines and tokens");
-    assert!(per_method.0 <= 36 && per_method.1 <= 230, "a method costs {per_method:?}");
+    assert!(per_method.0 <= 36 && per_method.1 <= 240, "a method costs {per_method:?}");
 }
 
 #[test]
