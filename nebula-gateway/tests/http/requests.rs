@@ -285,7 +285,7 @@ async fn document_says_what_is_optional_and_what_a_result_contains() {
         document.pointer(&path).unwrap().clone()
     };
     assert_eq!(schema("label", "requestBody")["required"], serde_json::json!(["value"]));
-    assert_eq!(schema("refuse", "responses/200")["enum"], json!([null]));
+    assert_eq!(schema("refuse", "responses/200")["enum"], serde_json::json!([null]));
     assert_eq!(schema("signed", "responses/200")["format"], "int64");
 }
 
