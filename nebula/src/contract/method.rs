@@ -15,6 +15,7 @@ pub(crate) struct MethodSource {
     /// The names and the types of all arguments.
     pub(crate) arguments: &'static [(&'static str, &'static str)],
     /// The names and the doc comments of the arguments that have one.
+    #[cfg_attr(not(feature = "json"), allow(dead_code, reason = "only schemas show them"))]
     pub(crate) argument_docs: &'static [(&'static str, &'static str)],
     pub(crate) returns: &'static str,
     /// The error type of a `Result`.
