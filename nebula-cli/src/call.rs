@@ -64,6 +64,13 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
             "cannot call a method that returns a stream on many nodes; select one with `--on`";
         return Err(CommandError::Usage(advice.to_owned()));
     }
+    let nodes = request.available_nodes();
+    let is_remote = !nodes.is_empty() && nodes.iter().all(|node| node.cluster().is_some());
+    if call.multicast.is_multicast() && is_remote && !name.contains('@') {
+        return Err(CommandError::NotRun(format!(
+            "`{name}` is available only in other clusters; to call each of them, name `{name}@*`"
+        )));
+    }
     if call.multicast.dry_run {
         return multicast::dry_run(&request, &call.multicast, output);
     }

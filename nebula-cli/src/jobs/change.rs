@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use nebula::{CallError, Executed};
+use macula::text::Safe;
+use nebula::{CallError, Executed, Node};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
@@ -64,6 +65,17 @@ pub(super) const CANCEL: Operation = Operation {
     participle: "cancelled",
     json_key: "cancelled",
 };
+
+/// A method may be paused before it is deployed, so a misspelled name is not an error.
+pub(super) fn warn_if_not_served(node: &Node, method: &str) {
+    let (service, name) = method.rsplit_once('.').unwrap_or_default();
+    if !node.cluster().instances(service).iter().any(|instance| instance.method(name).is_some()) {
+        eprintln!(
+            "nebula: warning: no node serves `{}`; check the name with `nebula jobs`",
+            Safe(method)
+        );
+    }
+}
 
 pub(super) async fn set_paused(
     runners: &JobAdminClient,

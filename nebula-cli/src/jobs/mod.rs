@@ -159,7 +159,10 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
         Action::Hold(jobs) => change::run(&runners, HOLD, jobs, output).await,
         Action::Delete(jobs) => change::run(&runners, DELETE, jobs, output).await,
         Action::Cancel(jobs) => change::run(&runners, CANCEL, jobs, output).await,
-        Action::Pause(it) => change::set_paused(&runners, &it.method, true, output).await,
+        Action::Pause(it) => {
+            change::warn_if_not_served(node, &it.method);
+            change::set_paused(&runners, &it.method, true, output).await
+        }
         Action::Resume(it) => change::set_paused(&runners, &it.method, false, output).await,
         Action::Migration => print_migration(),
     }

@@ -148,6 +148,7 @@ async fn till() {
     assert_eq!(stock.count(41).wait_for_provider().timeout(WAIT_TIMEOUT).await.unwrap(), 42);
     expect("a", "shop", &["doctor"], &["cluster `hq` is reachable", "event PriceChanged@hq"]).await;
     expect("wan", "hq", &["call", "Till@*.revenue", "--all"], &["→ shop-7", "4711"]).await;
+    expect("wan", "hq", &["call", "Till.revenue", "--all"], &["name `Till@*`"]).await;
     // Both bridges have had the office's events for a while.
     expect("wan", "hq", &["doctor"], &["`shop-7` is reachable through bridge-1, bridge-2"]).await;
 

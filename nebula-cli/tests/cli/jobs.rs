@@ -170,6 +170,7 @@ async fn doctor_reports_late_and_failing_jobs_unless_their_method_is_paused() {
     assert_output(&cli("jobs cancel 1").await, 0, r#"{"cancelled":[1]}"#);
     assert_output(&cli("jobs cancel 2").await, 1, "cannot cancel 1 job");
     assert_output(&cli("jobs pause Mail.send --table").await, 0, "Mail.send is paused");
+    assert_output(&cli("jobs pause Mail.sned").await, 0, "warning: no node serves `Mail.sned`");
     assert_output(&cli("jobs --table").await, 0, "paused: Mail.send");
     let doctor = cli("doctor").await;
     assert_output(&doctor, 1, "nebula jobs resume Mail.send");

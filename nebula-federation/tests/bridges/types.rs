@@ -78,7 +78,7 @@ async fn remote_service_is_described_and_called_by_name() {
     let mut shop = Shop::start(1).await;
     let tool = shop.world.start("shop", "tool").await;
     offered(&tool, "Stock@hq", 1).await;
-    for name in ["Stock", "Stock@hq"] {
+    for name in ["Stock", "Stock@hq", "Stock@*"] {
         assert_eq!(tool.cluster().describe(name).await.unwrap().methods.len(), 6);
         assert_eq!(tool.call_raw(name, "left", json!([0])).await.unwrap(), "far");
         let pieces = tool.call_raw(name, "pieces", json!([1, 0, true]));

@@ -12,6 +12,7 @@ pub(crate) mod logic;
 mod scheduler;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,11 +146,32 @@ impl Runner {
         self.release.cancel();
     }
 
+    /// Warns once of each limit whose service is served, but lacks the method.
+    fn warn_of_unknown_methods<'r>(&'r self, warned: &mut BTreeSet<&'r str>) {
+        let Queue { node, name: queue, settings, .. } = &*self.queue;
+        for method in settings.method_limits.keys().chain(settings.cluster_limits.keys()) {
+            let (service, name) = method.rsplit_once('.').unwrap_or_default();
+            let instances = node.cluster().instances(service);
+            let is_unknown =
+                !instances.is_empty() && instances.iter().all(|it| it.method(name).is_none());
+            if is_unknown && warned.insert(method) {
+                tracing::warn!(
+                    target: "nebula_jobs::runner",
+                    queue,
+                    method,
+                    "concurrency limit names a method that its service does not have"
+                );
+            }
+        }
+    }
+
     /// Never returns.
     async fn upkeep(&self) {
         let Queue { name, store, health, .. } = &*self.queue;
+        let mut unknown = BTreeSet::new();
         loop {
             health.record(name, "count jobs", &metrics::report_counts(&self.queue).await);
+            self.warn_of_unknown_methods(&mut unknown);
             sleep(UPKEEP_INTERVAL).await;
             let mut has_more = Ok(true);
             while has_more == Ok(true) {

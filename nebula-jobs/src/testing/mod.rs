@@ -53,6 +53,7 @@ use crate::error::JobsError;
 use crate::store::{Inserted, NewJob, TransactionId};
 use crate::transaction::{Driver, Transaction};
 
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A job table in memory. Clones share the table, so it outlives the nodes that use it.
@@ -150,9 +151,23 @@ impl MemoryStore {
     }
 
     /// Waits until no job is running, retrying, or due and not paused. Scheduled jobs, including
-    /// snoozed ones, are not waited for. Without a runner, this does not return while jobs are due.
+    /// snoozed ones, are not waited for.
+    ///
+    /// # Panics
+    ///
+    /// Panics if jobs are due for five minutes while none is running or retrying, as without a
+    /// runner or a provider.
     pub async fn until_idle(&self) {
+        let mut progress = tokio::time::Instant::now();
         while self.table().has_job_in(&[JobState::Due, JobState::Running, JobState::Retrying]) {
+            if self.table().has_job_in(&[JobState::Running, JobState::Retrying]) {
+                progress = tokio::time::Instant::now();
+            }
+            assert!(
+                progress.elapsed() < STALL_TIMEOUT,
+                "jobs are due, but none has started for {STALL_TIMEOUT:?}; call `jobs.run()`, and \
+                 serve their services"
+            );
             tokio::time::sleep(IDLE_POLL_INTERVAL).await;
         }
     }

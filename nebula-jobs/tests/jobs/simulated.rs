@@ -265,3 +265,13 @@ async fn transaction_in_memory_stores_its_jobs_and_unique_keys_only_on_commit() 
     store.until_idle().await;
     assert_eq!(timer.starts("committed"), 1);
 }
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "call `jobs.run()`")]
+async fn waiting_for_jobs_without_a_runner_panics_instead_of_hanging() {
+    let (mut cluster, store) = (Cluster::new(1), MemoryStore::new());
+    let node = cluster.node("web").start().await;
+    let jobs = store.connect(&node).await.unwrap();
+    jobs.add(WorkClient::new(&node).other("a".into())).await.unwrap();
+    store.until_idle().await;
+}

@@ -16,6 +16,7 @@ use crate::client::raw::RawCall;
 use crate::cluster::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
+use crate::contract::bridges::{any_cluster, without_wildcard};
 #[cfg(feature = "json")]
 use crate::contract::description::ServiceDescription;
 use crate::contract::limits::TIMEOUT_MAX;
@@ -176,7 +177,7 @@ impl ClusterHandle<'_> {
             drop(served);
             return Ok(described.await.description.clone());
         }
-        let bridged = self.instances(&crate::contract::bridges::any_cluster(service));
+        let bridged = self.instances(&any_cluster(without_wildcard(service)));
         let instances = [self.instances(service), bridged].concat();
         let method = instances.iter().flat_map(|instance| &instance.methods).next();
         // Without a method, the call fails with an error that lists the known services.
