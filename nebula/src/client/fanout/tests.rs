@@ -38,6 +38,7 @@ fn call(
     let deadlines =
         deadlines.into_iter().map(|at| AttemptDeadline::Remote(at, DeadlineExtension::default()));
     FanoutCall {
+        bridged_ids: Vec::new(),
         targets: vec![node(1), node(2)],
         configured: 2,
         is_certain: true,
