@@ -117,7 +117,10 @@ async fn simulate(seed: u64, faults: Faults) {
     let till = world.start("shop", "till").await;
     let sales = till.subscribe::<Sale>().buffer(100_000).await.unwrap();
     let (sender, handled) = std::sync::mpsc::channel();
-    let work = move |sale: Received<Sale>| std::future::ready(sender.send(sale.0).unwrap());
+    let work = move |sale: Received<Sale>| {
+        sender.send(sale.0).unwrap();
+        async {}
+    };
     till.subscribe::<Sale>().group("books").each(work).await.unwrap();
     let mut run = Run {
         world,
