@@ -1,5 +1,5 @@
-//! Naming conventions shared by callers and bridges. You need them only to implement a bridge,
-//! which the `nebula-federation` crate already does.
+//! Naming conventions shared by callers and bridges, and types for forwarding events. You need them
+//! only to implement a bridge, which the `nebula-federation` crate already does.
 //!
 //! A bridge exposes the service `Stock` of the cluster `hq` as `Stock@hq`, and `Stock` in any of
 //! its clusters as `nebula.bridged.Stock`. Neither name has the wire ids of `Stock`, so fan-outs,

@@ -39,6 +39,7 @@
 //! See the guide page [Events](crate::guide::events) for more.
 
 mod announce;
+pub(crate) mod bridging;
 mod contract;
 mod error;
 mod event;
@@ -76,11 +77,6 @@ pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
-pub(crate) mod bridging {
-    pub use super::logic::cursor::EventCursor;
-    pub use super::logic::outbox::Delivery;
-    pub use super::opaque::{ObserverGuard, OpaqueBatch};
-}
 pub use opaque::{OpaqueEvent, OpaqueEvents};
 pub use publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]

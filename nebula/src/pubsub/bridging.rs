@@ -1,0 +1,5 @@
+//! The types that only bridges need, which [`crate::bridging`] exports.
+
+pub use super::logic::cursor::EventCursor;
+pub use super::logic::outbox::Delivery;
+pub use super::opaque::{ObserverGuard, OpaqueBatch};
