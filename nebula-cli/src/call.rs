@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use nebula::bridging::any_cluster;
 use nebula::call::KEY_HEADER;
 use nebula::nodes::MethodDescription;
 use nebula::{CallError, Node};
@@ -64,9 +65,9 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
             "cannot call a method that returns a stream on many nodes; select one with `--on`";
         return Err(CommandError::Usage(advice.to_owned()));
     }
-    let nodes = request.available_nodes();
-    let is_remote = !nodes.is_empty() && nodes.iter().all(|node| node.cluster().is_some());
-    if call.multicast.is_multicast() && is_remote && !name.contains('@') {
+    let is_remote_only = node.cluster().instances(name).is_empty()
+        && !node.cluster().instances(&any_cluster(name)).is_empty();
+    if call.multicast.is_multicast() && is_remote_only {
         return Err(CommandError::NotRun(format!(
             "`{name}` is available only in other clusters; to call each of them, name `{name}@*`"
         )));

@@ -303,7 +303,7 @@ impl Reader {
                 event.time = time;
                 self.skip_to(run, event.number).await?;
                 let is_replay = self.change(|it, _| it.published.is_past(run, event.number));
-                let delivery = if is_replay { Delivery::Replay } else { Delivery::First };
+                let delivery = if is_replay { Delivery::Replay } else { Delivery::New };
                 self.republish(&event, delivery).await?;
                 self.advance(run, end);
                 Ok(())

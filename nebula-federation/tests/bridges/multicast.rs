@@ -49,6 +49,7 @@ async fn all_has_one_entry_per_cluster_and_runs_once_in_each() {
         replies.iter().map(|it| (it.node.cluster().unwrap(), &**it.result.as_ref().unwrap()));
     assert_eq!(Vec::from_iter(entries), SHOPS.map(|shop| (shop, shop)));
     assert_eq!(chain.runs(), 3);
+    assert_eq!(chain.stock.left(0).available_nodes().len(), 3);
     let rolled = chain.stock.take(0, false).all().rolling(1).await.unwrap();
     assert_eq!(Vec::from_iter(rolled.ok()), SHOPS);
     let first = chain.stock.left(0).first().await.unwrap();

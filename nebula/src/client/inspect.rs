@@ -2,6 +2,7 @@
 
 use crate::client::call::Call;
 use crate::client::call_spec::CallSpec;
+use crate::client::candidates::Candidates;
 use crate::client::candidates::add_join_attempts;
 use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
@@ -67,6 +68,11 @@ impl CallSpec<'_> {
     pub(crate) fn available_nodes(&self) -> Vec<NodeRef> {
         self.inspect(|query, topology| match unknown(query.plan, topology) {
             Some(_) => Vec::new(),
+            None if self.method.names().0.ends_with("@*") => {
+                let (ProviderQuery { own_node, plan }, view) = (query, query.own_node.mesh.view());
+                let bridges = Candidates::far(own_node, plan, &view).unwrap_or_default();
+                bridges.per_cluster(own_node, plan, &view).nodes
+            }
             None => query.find(&query.own_node.mesh.view()).nodes,
         })
         .unwrap_or_else(|| vec![NodeRef::in_process()])

@@ -16,6 +16,7 @@ use crate::client::raw::RawCall;
 use crate::cluster::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
+#[cfg(feature = "json")]
 use crate::contract::bridges::{any_cluster, without_wildcard};
 #[cfg(feature = "json")]
 use crate::contract::description::ServiceDescription;

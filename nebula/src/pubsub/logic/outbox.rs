@@ -111,7 +111,7 @@ pub(crate) enum EventDestination {
 #[non_exhaustive]
 pub enum Delivery {
     /// No node of this cluster has published the event. All receivers get it.
-    First,
+    New,
     /// Another node may have published the event. Subscribers get it unless they have it already.
     /// Receivers that cannot deduplicate do not get it: queue groups skip it, and nodes that run
     /// 0.1.0 or earlier count it as missed.
@@ -233,7 +233,7 @@ impl Outbox {
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(&key)) {
             match (peer.subscribing_node.knows_origins, delivery) {
                 (true, _) => queued.dropped += peer.queue.push(number, with_origin.clone(), None),
-                (_, Delivery::First) => {
+                (_, Delivery::New) => {
                     queued.dropped += peer.queue.push(number, event.clone(), None)
                 }
                 (_, Delivery::Replay) => peer.queue.add_lost(number, 1),
@@ -243,7 +243,7 @@ impl Outbox {
                 peer.wake.notify_one();
             }
         }
-        if delivery == Delivery::First {
+        if delivery == Delivery::New {
             for group in self.groups.values_mut() {
                 queued.dropped += group.queue.push(GroupJob::new(number, event.clone(), None));
                 group.wake.notify_one();
