@@ -149,7 +149,7 @@ async fn till() {
     expect("a", "shop", &["doctor"], &["cluster `hq` is reachable", "event PriceChanged@hq"]).await;
     expect("wan", "hq", &["call", "Till@*.revenue", "--all"], &["→ shop-7", "4711"]).await;
     expect("wan", "hq", &["call", "Till.revenue", "--all"], &["name `Till@*`"]).await;
-    // Both bridges have had the office's events for a while.
+    // The bridge that survives must have joined both realms.
     expect("wan", "hq", &["doctor"], &["`shop-7` is reachable through bridge-1, bridge-2"]).await;
 
     let mut next = async || timeout(WAIT_TIMEOUT, prices.next()).await.unwrap().unwrap();
@@ -160,7 +160,9 @@ async fn till() {
             break price.0;
         }
     };
-    processes[0].kill().unwrap();
+    // The bridge may be a child of its shell.
+    let killed = Command::new("sh").args(["-c", "kill -KILL $(ip netns pids r)"]).status();
+    assert!(killed.unwrap().success());
     for cents in first + 1..first + 250 {
         assert_eq!(next().await.unwrap().0, cents);
     }
