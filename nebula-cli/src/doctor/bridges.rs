@@ -21,7 +21,8 @@ pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {
         }
     }
     let findings = clusters.into_iter().map(|(cluster, (services, bridges))| {
-        let names = Vec::from_iter(bridges.into_values());
+        let mut names = Vec::from_iter(bridges.into_values());
+        names.sort();
         let (through, services) =
             (join_limited(&names, 4), join_limited(&Vec::from_iter(services), 8));
         let text = format!("cluster `{cluster}` is reachable through {through}: {services}");
