@@ -5,6 +5,7 @@ use crate::directory::RecordError;
 use crate::identity::{CookieError, KeyError, RealmNameError};
 use crate::join::{LocalError, SeedError};
 use crate::text::Safe;
+use crate::trust::TrustError;
 
 /// An error starting a node. No part of the node is left running.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +73,9 @@ pub enum StartError {
     /// The seeds cannot be read or are invalid.
     #[error(transparent)]
     Seed(#[from] SeedError),
+    /// The certificates or revocations cannot be used.
+    #[error(transparent)]
+    Trust(#[from] TrustError),
 }
 
 fn tcp_remedy(error: &io::Error) -> &'static str {
@@ -96,7 +100,7 @@ pub enum ServeError {
     /// The node is [hidden](crate::MeshBuilder::hidden).
     #[error(
         "cannot serve on a hidden node: other nodes cannot discover it; remove \
-         `.hidden(true)`"
+         `.hidden(true)`, or use a certificate whose role is not `leaf`"
     )]
     Hidden,
     /// There is no service of this name.

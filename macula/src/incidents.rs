@@ -130,6 +130,17 @@ incident_kinds! {
     UnpublishedExport = "unpublished_export",
     /// This HTTP proxy cannot be used, or a relay was reachable only without it.
     ProxyFailed = "proxy_failed",
+    /// The certificate of a node at this address was rejected, for another reason than revocation.
+    CertificateRejected = "certificate_rejected",
+    /// This node's certificate, which has this name, is in the last quarter of its validity. The
+    /// detail is the time of expiry.
+    CertificateExpiring = "certificate_expiring",
+    /// The named node has disconnected this node, because it no longer accepts this node's
+    /// certificate or cluster secret.
+    Distrusted = "distrusted",
+    /// The changed files with this node's `cluster secret`, `certificates` or `revocations` are
+    /// invalid, so the node keeps the previous ones.
+    ReloadFailed = "reload_failed",
 }
 
 impl IncidentKind {

@@ -2,9 +2,9 @@
 //! needs no broker, database or control plane.
 //!
 //! A [`Mesh`] is one node, identified by its Ed25519 key. It admits only peers that prove knowledge
-//! of the realm's cluster secret (`cookie` in the API). It learns which nodes are alive by gossip
-//! (SWIM), and what each node serves from a replicated directory. Every call has a deadline, and
-//! its error says whether the method ran.
+//! of the realm's cluster secret (`cookie` in the API), or present a [certificate](trust). It learns
+//! which nodes are alive by gossip (SWIM), and what each node serves from a replicated directory.
+//! Every call has a deadline, and its error says whether the method ran.
 //!
 //! **Goals**: a cluster that assembles itself from one seed address, or from none on a single
 //! machine; every byte that leaves the machine encrypted, every peer authenticated;
@@ -38,6 +38,7 @@ mod sim;
 #[doc(hidden)]
 pub mod sorted;
 mod transport;
+pub mod trust;
 mod util;
 mod wire;
 

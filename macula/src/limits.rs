@@ -128,6 +128,8 @@ pub const MAX_DENIED_BYTES: usize = 4 << 10;
 pub(crate) const MAX_TIME_LEFT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of hidden nodes connected to one node: 256.
 pub(crate) const HIDDEN_PEERS: usize = 256;
+/// Maximum number of leaves connected to one node, in addition to other hidden nodes: 1024.
+pub(crate) const LEAF_PEERS: usize = 1024;
 /// Maximum number of seeds per node: 1024.
 pub(crate) const SEEDS: usize = 1024;
 /// Maximum size of a seed file: 256 KiB.

@@ -26,14 +26,15 @@ mod shutdown;
 mod stalls;
 mod start;
 mod troubles;
+mod trust;
 pub(crate) mod verify;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::fs::File;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -56,7 +57,7 @@ use crate::directory::facts::LoadReportTable;
 use crate::directory::record::SignedRecord;
 use crate::directory::replica::DirectoryReplica;
 use crate::directory::{NodeRecord, RecordError, View};
-use crate::identity::{NodeId, Realm, SecretKey};
+use crate::identity::{NodeId, SecretKey};
 use crate::incidents::IncidentLog;
 use crate::io::IoThread;
 use crate::join::Joining;
@@ -68,7 +69,10 @@ use crate::rpc::channel::Channel;
 use crate::rpc::server::RpcServer;
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::endpoint::Endpoint;
+use crate::transport::link::PeerLink;
 use crate::transport::socket::handshake::SocketConfig;
+use crate::trust::Certificate;
+use crate::trust::store::TrustStore;
 use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
@@ -87,9 +91,14 @@ pub(crate) struct MeshInner {
     neighbours: Option<Mutex<Neighbours>>,
     /// Permits for hidden nodes that connect to this node.
     hidden_peers: Arc<Semaphore>,
+    /// Separate permits for leaves, so that they cannot lock out the CLI.
+    leaf_peers: Arc<Semaphore>,
+    /// The connections of each hidden node that has a certificate, oldest first.
+    hidden_links: Mutex<BTreeMap<NodeId, Vec<Weak<PeerLink>>>>,
     /// The key file lock, held while the node runs.
     key_lock: Mutex<Option<File>>,
-    pub(crate) realm: Realm,
+    realm_tag: [u8; 8],
+    pub(crate) trust: Arc<TrustStore>,
     pub(crate) limits: Limits,
     /// None if the I/O runs on the caller's runtime.
     pub(crate) io: Option<IoThread>,
@@ -168,7 +177,12 @@ impl Mesh {
 
     /// Whether `other`, a node in this process, has the same realm name or cluster secret.
     pub fn shares_realm_or_cookie(&self, other: &Self) -> bool {
-        self.0.realm.shares_name_or_cookie(&other.0.realm)
+        let [ours, theirs] = [self, other].map(|mesh| mesh.0.trust.policy.load_full());
+        ours.realm == theirs.realm
+            || ours
+                .cookies
+                .iter()
+                .any(|it| theirs.cookies.iter().any(|other| it.has_same_cookie(other)))
     }
 
     /// Returns the address at which other nodes reach this node.
@@ -324,6 +338,8 @@ impl MeshInner {
 pub(crate) struct ClusterState {
     pub(crate) own: SignedRecord,
     pub(crate) replica: DirectoryReplica,
+    /// The certificates that prove the records of other nodes.
+    pub(crate) certificates: BTreeMap<NodeId, Arc<Certificate>>,
     pub(crate) facts: LoadReportTable,
     pub(crate) broadcasts: LoadReportTable,
     /// The live members other than this node.
@@ -349,8 +365,17 @@ impl ClusterState {
         let facts = LoadReportTable::new(me, own.record().incarnation);
         let broadcasts = LoadReportTable::new(me, own.record().incarnation)
             .with_max_bytes(fact_broadcast::MAX_BROADCAST_BYTES);
-        let (alive, stale) = (BTreeMap::new(), BTreeSet::from([me]));
-        let (events, is_diverged) = (Vec::new(), false);
-        Self { own, replica, facts, broadcasts, alive, stale, events, changed: now, is_diverged }
+        Self {
+            own,
+            replica,
+            certificates: BTreeMap::new(),
+            facts,
+            broadcasts,
+            alive: BTreeMap::new(),
+            stale: BTreeSet::from([me]),
+            events: Vec::new(),
+            changed: now,
+            is_diverged: false,
+        }
     }
 }

@@ -8,12 +8,13 @@ use nebula::{Node, NodeBuilder};
 use nebula_federation::{Bridge, BridgeError, Quota};
 
 use crate::cli::{self, ClusterOptions, NodeOptions};
-use crate::connect::{address_for_cluster, member};
+use crate::connect::{address_for_cluster, member, variable};
 use crate::error::{CommandError, CommandResult};
-use crate::locate::TargetCluster;
+use crate::locate::{OwnCertificate, TargetCluster};
 use crate::serve::log_to_stderr;
 
 const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
+const ACCEPTED_COOKIE_VARIABLE: &str = "NEBULA_OUTER_ACCEPTED_COOKIE";
 
 #[derive(Args, Debug)]
 pub(crate) struct BridgeCommand {
@@ -22,12 +23,18 @@ pub(crate) struct BridgeCommand {
     /// Service that other clusters may call, such as `Stock`
     #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
     export: Vec<String>,
+    /// Service that only some clusters may call: `hq=Till`, or `shop-*=Stock` for a prefix
+    #[arg(long, value_name = "CLUSTER=SERVICE", value_delimiter = ',', value_parser = scoped_export)]
+    export_to: Vec<(String, String)>,
     /// Remote service that this cluster may call: `Stock@hq`, or `Stock@*` for any cluster
     #[arg(long, value_name = "SERVICE@CLUSTER", value_delimiter = ',')]
     import: Vec<String>,
     /// Event type that other clusters may receive, such as `PriceChanged`
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     export_events: Vec<String>,
+    /// Event type that only some clusters may receive, as for `--export-to`
+    #[arg(long, value_name = "CLUSTER=NAME", value_delimiter = ',', value_parser = scoped_export)]
+    export_events_to: Vec<(String, String)>,
     /// Remote event type to republish in this cluster, such as `PriceChanged@hq`
     #[arg(long, value_name = "NAME@CLUSTER", value_delimiter = ',')]
     import_events: Vec<String>,
@@ -37,6 +44,12 @@ pub(crate) struct BridgeCommand {
     /// Read the secret of the outer realm from this file instead of NEBULA_OUTER_COOKIE
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     outer_cookie_file: Option<PathBuf>,
+    /// Directory with a certificate for the outer realm, which must have the tag `cluster.CLUSTER`
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    outer_certs: Option<PathBuf>,
+    /// Accept the secret of the outer realm as well as certificates, during a migration
+    #[arg(long, requires = "outer_certs")]
+    outer_allow_cookie: bool,
     /// Address of a bridge or relay in the outer realm (repeatable)
     #[arg(long, value_name = "HOST:PORT", value_parser = cli::seed)]
     outer_seed: Vec<String>,
@@ -66,19 +79,21 @@ pub(crate) struct BridgeCommand {
 
 pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> CommandResult {
     let lists = [&command.export, &command.import, &command.export_events, &command.import_events];
-    if lists.iter().all(|list| list.is_empty()) {
+    let scoped = [&command.export_to, &command.export_events_to];
+    if lists.iter().all(|list| list.is_empty()) && scoped.iter().all(|list| list.is_empty()) {
         return Err(usage(
             "nothing to forward; add an option such as `--export Stock` or `--import Stock@hq`",
         ));
     }
     let (target, cookie) = (TargetCluster::find(options)?, outer_cookie(command)?);
     let own_cookie = target.cookie.clone().or_else(|| std::env::var("MACULA_COOKIE").ok());
-    if command.outer_realm == target.realm || own_cookie.as_ref() == Some(&cookie) {
+    if command.outer_realm == target.realm || (cookie.is_some() && own_cookie == cookie) {
         return Err(usage(
             "the name and secret of the outer realm must differ from this cluster's, \
              because other clusters know both",
         ));
     }
+    let outer = outer_node(command, cookie)?;
     log_to_stderr();
     let listen = match command.listen {
         None => address_for_cluster(&target).await,
@@ -86,17 +101,15 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     };
     let inner = member("bridge", &target, &command.node);
     let inner = listen.into_iter().fold(inner, NodeBuilder::listen);
-    let name = command.node.name.as_deref().unwrap_or("bridge").replace('@', "-");
-    let outer = Node::builder(format!("{name}@{}", command.cluster));
-    let outer = outer.realm(&command.outer_realm).cookie(cookie).listen(command.outer_listen);
-    let outer = command.outer_seed.iter().fold(outer, NodeBuilder::seed);
-    let outer = command.outer_advertise.into_iter().fold(outer, NodeBuilder::advertise);
     let mut quota = Quota::default();
     (quota.calls, quota.bytes_per_second) = (command.max_calls, command.max_bytes_per_second);
     let bridge = Bridge::builder(&command.cluster, inner, outer).quota(quota);
     let bridge = bridge.full_mesh(command.full_mesh);
     let bridge = bridge.export(&command.export).import(&command.import);
     let bridge = bridge.export_events(&command.export_events).import_events(&command.import_events);
+    let bridge = command.export_to.iter().fold(bridge, |it, (to, name)| it.export_to(to, [name]));
+    let events = command.export_events_to.iter();
+    let bridge = events.fold(bridge, |it, (to, name)| it.export_events_to(to, [name]));
     let bridge = bridge.start().await.map_err(|error| match error {
         BridgeError::Node(text) => CommandError::NoNodeFound(text),
         error => usage(error),
@@ -109,19 +122,51 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
     result.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
-fn outer_cookie(command: &BridgeCommand) -> Result<String, CommandError> {
+fn outer_node(
+    command: &BridgeCommand,
+    cookie: Option<String>,
+) -> Result<NodeBuilder, CommandError> {
+    let name = command.node.name.as_deref().unwrap_or("bridge").replace('@', "-");
+    let mut outer = match &command.outer_certs {
+        Some(dir) => {
+            let certs = OwnCertificate::read(dir)?;
+            let outer = certs.apply(Node::builder(certs.node_name(&name)));
+            outer.allow_cookie(command.outer_allow_cookie)
+        }
+        None => Node::builder(format!("{name}@{}", command.cluster)),
+    };
+    outer = cookie.into_iter().fold(outer, NodeBuilder::cookie);
+    outer = variable(ACCEPTED_COOKIE_VARIABLE).into_iter().fold(outer, NodeBuilder::accept_cookie);
+    outer = command.outer_seed.iter().fold(outer, NodeBuilder::seed);
+    outer = command.outer_advertise.into_iter().fold(outer, NodeBuilder::advertise);
+    Ok(outer.realm(&command.outer_realm).listen(command.outer_listen))
+}
+
+fn outer_cookie(command: &BridgeCommand) -> Result<Option<String>, CommandError> {
     let text = match &command.outer_cookie_file {
         Some(file) => std::fs::read_to_string(file)
             .map_err(|error| usage(format!("cannot read {}: {error}", file.display())))?,
         None => std::env::var(COOKIE_VARIABLE).unwrap_or_default(),
     };
+    let is_needed = command.outer_certs.is_none() || command.outer_allow_cookie;
     match text.trim_end_matches(['\r', '\n']) {
+        "" if !is_needed => Ok(None),
         "" => Err(usage(format!(
             "missing secret for the outer realm; set {COOKIE_VARIABLE} or \
              `--outer-cookie-file`"
         ))),
-        cookie => Ok(cookie.to_owned()),
+        _ if !is_needed => Err(usage(
+            "the outer realm has both certificates and a secret; remove the secret, or add \
+             `--outer-allow-cookie` during a migration",
+        )),
+        cookie => Ok(Some(cookie.to_owned())),
     }
+}
+
+fn scoped_export(text: &str) -> Result<(String, String), &'static str> {
+    let (clusters, name) =
+        text.split_once('=').ok_or("expected CLUSTER=NAME, such as `hq=Till`")?;
+    Ok((clusters.to_owned(), name.to_owned()))
 }
 
 fn usage(text: impl ToString) -> CommandError {

@@ -21,7 +21,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Connects as a hidden node, which is invisible to the cluster.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
     let until = Instant::now().checked_add(target.wait);
-    let node = builder(target, name).hidden(true).start().await;
+    let mut builder = builder(target, name).hidden(true);
+    // The CLI must reach all nodes during a migration.
+    if std::env::var_os("MACULA_ALLOW_COOKIE").is_none() {
+        builder = builder.allow_cookie(true);
+    }
+    let node = builder.start().await;
     let node = node.map_err(|error| no_node(target, &error.to_string()))?;
     let left = until.map_or(target.wait, |until| until.saturating_duration_since(Instant::now()));
     let is_found = || !node.mesh().view().nodes().is_empty();
@@ -49,6 +54,11 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
 }
 
 fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
+    // The seed is right if a node has answered.
+    if reason.contains("certificate") {
+        let hint = if target.certs.is_none() { "; give the CLI one with `--certs`" } else { "" };
+        return CommandError::NoNodeFound(format!("{reason}{hint}"));
+    }
     let seeds = join_limited(&target.seeds, 3);
     CommandError::NoNodeFound(match (&target.context, target.is_named, target.has_seeds()) {
         (Some(name), _, true) => {
@@ -99,7 +109,9 @@ pub(crate) async fn join(
 
 /// Returns the builder for a visible member.
 pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptions) -> NodeBuilder {
-    let builder = builder(target, own.name.as_deref().unwrap_or(default_name));
+    let certified = || Some(target.certs.as_ref()?.node_name(default_name));
+    let name = own.name.clone().or_else(certified);
+    let builder = builder(target, name.as_deref().unwrap_or(default_name));
     own.identity.iter().fold(builder, NodeBuilder::identity)
 }
 
@@ -124,7 +136,19 @@ fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {
     let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.wait);
     if let Some(cookie) = &target.cookie {
         builder = builder.cookie(cookie);
+        builder = variable("MACULA_ACCEPTED_COOKIE")
+            .into_iter()
+            .fold(builder, NodeBuilder::accept_cookie);
     }
+    builder = match &target.certs {
+        Some(certs) => certs.apply(builder),
+        None => builder.certs_from_env(false),
+    };
     builder = builder.local_discovery(!target.only_seeds).seeds_from_env(!target.only_seeds);
     target.seeds.iter().fold(builder, NodeBuilder::seed)
+}
+
+/// The value of an environment variable, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -1,5 +1,6 @@
 //! Command errors and their exit statuses.
 
+use nebula::trust::TrustError;
 use nebula::{CallError, Executed};
 use serde_json::value::RawValue;
 
@@ -60,6 +61,12 @@ impl CommandError {
             | Self::MayHaveRun(text) => Some(text),
             Self::Status(_) | Self::BrokenPipe => None,
         }
+    }
+}
+
+impl From<TrustError> for CommandError {
+    fn from(error: TrustError) -> Self {
+        Self::NotRun(error.to_string())
     }
 }
 

@@ -8,6 +8,7 @@ mod call;
 mod calls;
 mod cli;
 mod complete;
+mod confirm;
 mod connect;
 mod dashboard;
 mod doctor;
@@ -22,11 +23,13 @@ mod locate;
 mod lock;
 mod multicast;
 mod output;
+mod private_file;
 mod routes;
 mod rows;
 mod serve;
 mod survey;
 mod top;
+mod trust;
 mod tui;
 mod types;
 mod voters;
@@ -39,7 +42,7 @@ use std::process::ExitCode;
 use clap::FromArgMatches as _;
 use nebula::Node;
 
-use self::cli::{Cli, CliCommand, CookieCommand};
+use self::cli::{Cli, CliCommand};
 use self::connect::connect;
 use self::error::{CommandError, CommandResult};
 use self::inspect::ListScope;
@@ -62,7 +65,9 @@ fn main() -> ExitCode {
 async fn run(cli: &Cli) -> CommandResult {
     let output = Output::new(cli.json, cli.table);
     match &cli.command {
-        CliCommand::Cookie { command: CookieCommand::New } => return new_cookie(),
+        CliCommand::Cookie { command } => return trust::cookie(command),
+        CliCommand::Ca { command } => return trust::issue::ca(command, &cli.cluster),
+        CliCommand::Cert { command } => return trust::issue::cert(command, &cli.cluster, output),
         CliCommand::Completions { shell } => return complete::print_script(*shell),
         CliCommand::Context { command } => {
             return locate::context::run(command.as_ref(), &cli.cluster, output);
@@ -144,6 +149,7 @@ async fn dispatch(
         CliCommand::Drain(options) => drain::drain(node, options, output).await,
         CliCommand::Resume(nodes) => drain::resume(node, nodes, output).await,
         CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
+        CliCommand::Revoke(options) => trust::revoke::revoke(node, options, output).await,
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // A single snapshot, for scripts.
         CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
@@ -158,6 +164,8 @@ async fn dispatch(
         | CliCommand::Bridge(_)
         | CliCommand::Gateway(_)
         | CliCommand::Cookie { .. }
+        | CliCommand::Ca { .. }
+        | CliCommand::Cert { .. }
         | CliCommand::Completions { .. } => Ok(()),
     }
 }
@@ -174,6 +182,7 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         CliCommand::Voters { command: Some(_) }
         | CliCommand::Drain(_)
         | CliCommand::Resume(_)
+        | CliCommand::Revoke(cli::RevokeCommand { name: Some(_), .. })
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "interrupted; the change may still take effect".to_owned(),
         )),
@@ -182,11 +191,6 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         }
         _ => Err(CommandError::NotRun("interrupted".to_owned())),
     }
-}
-
-fn new_cookie() -> CommandResult {
-    let random: [u8; 32] = rand::random();
-    output::line(&random.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
 #[cfg(test)]

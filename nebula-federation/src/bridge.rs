@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::directory::DirectoryWatcher;
 use crate::error::BridgeError;
-use crate::names::{AllowList, is_cluster_name};
+use crate::names::{AllowList, cluster_tag, is_cluster_name};
 use crate::peering::{Exports, IMPORTS_METADATA, announced_imports};
 use crate::quota::{Quota, Usages};
 use crate::state::{BridgeState, bridge_marker};
@@ -40,7 +40,27 @@ impl BridgeBuilder {
     /// Exports services, such as `Stock`. Every cluster in the outer realm may call all of their
     /// methods.
     pub fn export(mut self, services: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.services.exports.extend(services.into_iter().map(Into::into));
+        self.services.export("*", services);
+        self
+    }
+
+    /// Exports services only to one cluster, or to all clusters with a prefix: `shop-*`. Exports of
+    /// the same service add up.
+    ///
+    /// Unless the outer realm has [certificates](NodeBuilder::certs), any of its members can claim
+    /// to be one of these clusters.
+    ///
+    /// ```
+    /// # fn example(bridge: nebula_federation::BridgeBuilder) -> nebula_federation::BridgeBuilder {
+    /// bridge.export_to("shop-*", ["Stock"]).export_to("auditor", ["Stock", "Ledger"])
+    /// # }
+    /// ```
+    pub fn export_to(
+        mut self,
+        clusters: &str,
+        services: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        self.services.export(clusters, services);
         self
     }
 
@@ -54,7 +74,17 @@ impl BridgeBuilder {
     /// Exports events by name to every cluster in the outer realm. From version 2 on, the name ends
     /// with the version: `PriceChanged:2`.
     pub fn export_events(mut self, events: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.events.exports.extend(events.into_iter().map(Into::into));
+        self.events.export("*", events);
+        self
+    }
+
+    /// Like [`export_to`](Self::export_to), for events.
+    pub fn export_events_to(
+        mut self,
+        clusters: &str,
+        events: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        self.events.export(clusters, events);
         self
     }
 
@@ -90,8 +120,8 @@ impl BridgeBuilder {
     ///
     /// # Errors
     ///
-    /// Fails if a name is invalid, if both nodes have the same realm or cluster secret, or if a
-    /// node does not start. Nothing is left running on failure.
+    /// Fails if a name is invalid, if both nodes have the same realm or cluster secret, if the outer
+    /// node's certificate lacks the tag `cluster.<name>`, or if a node does not start. Nothing is left running on failure.
     pub async fn start(self) -> Result<Bridge, BridgeError> {
         self.start_boxed().await
     }
@@ -106,8 +136,8 @@ impl BridgeBuilder {
             events.check(&cluster)?;
             let events = events.without_first_versions();
             let inner = start_node("inner", inner, &cluster, None).await?;
-            // The seeds in the environment belong to the inner cluster.
-            let outer = outer.seeds_from_env(false).partial_mesh(!full_mesh);
+            // The seeds and certificates in the environment belong to the inner cluster.
+            let outer = outer.seeds_from_env(false).certs_from_env(false).partial_mesh(!full_mesh);
             let imports = (!full_mesh).then(|| announced_imports([&services, &events]));
             let outer = match start_node("outer", outer, &cluster, imports).await {
                 Ok(outer) => outer,
@@ -116,9 +146,9 @@ impl BridgeBuilder {
                     return Err(error);
                 }
             };
-            if inner.mesh().shares_realm_or_cookie(outer.mesh()) {
+            if let Err(error) = check_trust(&inner, &outer, &cluster) {
                 let _ = tokio::join!(inner.shutdown(), outer.shutdown());
-                return Err(BridgeError::SameRealm);
+                return Err(error);
             }
             let (usages, [closing, stopping]) = (Usages::new(quota), Default::default());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
@@ -136,6 +166,19 @@ impl BridgeBuilder {
                 }
             }
         })
+    }
+}
+
+fn check_trust(inner: &Node, outer: &Node, cluster: &str) -> Result<(), BridgeError> {
+    if inner.mesh().shares_realm_or_cookie(outer.mesh()) {
+        return Err(BridgeError::SameRealm);
+    }
+    let tag = cluster_tag(cluster);
+    match outer.mesh().certificate(&outer.id()) {
+        Some(certificate) if !certificate.id.tags.contains(&tag) => {
+            Err(BridgeError::MissingTag(tag))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -179,7 +222,8 @@ impl Bridge {
     ///
     /// `inner` becomes the bridge's node in the cluster. `outer` becomes its node in the realm of
     /// the bridges, and needs a different realm and a different [cluster
-    /// secret](NodeBuilder::cookie). The bridge owns both nodes: services on `inner` are not
+    /// secret](NodeBuilder::cookie), or [certificates](NodeBuilder::certs) and the tag
+    /// `cluster.<name>`, which proves the name to other clusters. The bridge owns both nodes: services on `inner` are not
     /// exported, and calls made by `inner` do not cross this bridge.
     pub fn builder(
         cluster: impl Into<String>,

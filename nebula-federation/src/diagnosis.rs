@@ -10,8 +10,9 @@ use macula::text::is_hidden;
 use nebula::bridging::BRIDGE_METHOD;
 use tokio::time::Instant;
 
+use crate::audience::is_offered_to;
 use crate::events::event_name;
-use crate::names::{AllowList, cluster_of};
+use crate::names::AllowList;
 use crate::offers::{self, Source};
 use crate::state::{BridgeState, bridge_marker};
 
@@ -52,7 +53,7 @@ impl Diagnosis {
         }
         let served = BTreeSet::from_iter(sources.iter().map(|source| source.name));
         self.unserved.retain(|name| !served.contains(name.as_str()));
-        for name in services.exports.iter().filter(|name| !served.contains(name.as_str())) {
+        for name in services.exports.keys().filter(|name| !served.contains(name.as_str())) {
             if self.unserved.insert(name.clone()) {
                 tracing::warn!(
                     target: "nebula_federation::directory",
@@ -120,12 +121,16 @@ impl Diagnosis {
         let from = import.split_once('@').map_or("", |(_, cluster)| cluster);
         let (mut clusters, mut exports) = (BTreeSet::new(), BTreeSet::new());
         for record in offers::serving(view).filter(|it| !outer.peer(&it.node).suspect) {
-            let Some(cluster) = cluster_of(record).filter(|it| *it != self.bridge.cluster) else {
+            let Some(cluster) =
+                self.bridge.cluster_of(record).filter(|it| *it != self.bridge.cluster)
+            else {
                 continue;
             };
             clusters.insert(cluster);
             if from == "*" || from == cluster {
-                exports.extend(record.services.iter().filter_map(|it| name_of(&it.name, cluster)));
+                let offered =
+                    record.services.iter().filter(|it| is_offered_to(it, &self.bridge.cluster));
+                exports.extend(offered.filter_map(|it| name_of(&it.name, cluster)));
             }
         }
         if from == "*" {

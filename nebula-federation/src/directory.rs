@@ -140,9 +140,10 @@ impl DirectoryWatcher {
         let bridge = Arc::clone(&self.bridge);
         let (inner, outer, own) = (bridge.inner.mesh(), bridge.outer.mesh(), &*bridge.cluster);
         let (near, far) = (inner.view(), outer.view());
+        let far = (&*far, outer.requires_certificates());
         let mut exported = offers::exported(&near, inner.id(), own, &self.services);
-        let mut imported = offers::imported(&far, own, &self.services, offers::service_name);
-        let mut feeds = offers::imported(&far, own, &self.events, event_name);
+        let mut imported = offers::imported(far, own, &self.services, offers::service_name);
+        let mut feeds = offers::imported(far, own, &self.events, event_name);
         if is_tick {
             while self.pings.try_join_next().is_some() {}
             self.ping(inner, &exported);
@@ -158,7 +159,7 @@ impl DirectoryWatcher {
         // the outer node.
         let (exports, mut imports) = match bridge.inner.is_drained() {
             true => Default::default(),
-            false => (offers::offers(&exported, false), offers::offers(&imported, true)),
+            false => (offers::exports(&exported, &self.services), offers::offers(&imported, true)),
         };
         self.known_clusters.count(&mut imports);
         offers::remove_colliding_ids(&mut imports, &near);

@@ -42,6 +42,12 @@ pub enum BridgeError {
          increase the grace period"
     )]
     CallsCutOff(Duration),
+    /// The outer node has a certificate without this tag, which proves the cluster name.
+    #[error(
+        "the certificate of the outer node must have the tag `{0}`, which proves the cluster name; \
+         issue one with that tag, and give the node the same tag"
+    )]
+    MissingTag(String),
 }
 
 impl BridgeError {

@@ -23,6 +23,7 @@ use nebula::{Status, VersionRequirement};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use crate::audience::{self, AUDIENCE_METADATA};
 use crate::names::{Via, routing_loop_message};
 use crate::node_types::parse_keys;
 use crate::offers::Offer;
@@ -54,6 +55,9 @@ pub(crate) fn service(
     let mut service = Service::new(name, methods, Arc::new(forwarder));
     if let Some(versions) = offer.mixed_versions() {
         service = service.metadata(VERSIONS_METADATA, versions);
+    }
+    if let Some(audience) = offer.audience.metadata() {
+        service = service.metadata(AUDIENCE_METADATA, audience);
     }
     if let Some(known) = offer.known_clusters {
         service = service.metadata(KNOWN_CLUSTERS_METADATA, known.to_string());
@@ -89,6 +93,9 @@ impl Route {
                 let now = Instant::now();
                 // The record of a new bridge may not have arrived yet.
                 let used = self.bridge.with_cluster_of(caller.node, |from| {
+                    if !self.audience.includes(from) && !cfg!(mutant = "service_exported_to_all") {
+                        return Err(audience::denial(from));
+                    }
                     via.enter(from, own).map(|()| self.bridge.usages.for_cluster(from, now))
                 });
                 let used = used.ok_or(HandlerError::Draining)?.map_err(denied)?;

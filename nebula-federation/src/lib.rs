@@ -29,6 +29,7 @@
 #[doc = include_str!("../../docs/guide/bridges.md")]
 struct Guide;
 
+mod audience;
 mod bridge;
 mod diagnosis;
 mod directory;

@@ -4,13 +4,14 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::NodeRecord;
 use macula::text::is_hidden;
 use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
 use nebula::diagnostics::is_internal_service;
 
+use crate::audience::Audience;
 use crate::error::BridgeError;
 
 /// Length limits in bytes, chosen so that every combined name fits into a node record.
@@ -32,6 +33,17 @@ pub(crate) fn cluster_of(record: &NodeRecord) -> Option<&str> {
     service.metadata.get(CLUSTERS_METADATA).filter(|name| is_cluster_name(name))
 }
 
+/// The tag by which a certificate proves that its holder bridges this cluster.
+pub(crate) fn cluster_tag(cluster: &str) -> String {
+    format!("cluster.{cluster}")
+}
+
+/// The cluster of a bridge in the outer realm. With `needs_proof`, the bridge must have its tag.
+pub(crate) fn outer_cluster_of(record: &NodeRecord, needs_proof: bool) -> Option<&str> {
+    let needs_proof = needs_proof && !cfg!(mutant = "cluster_name_needs_no_tag");
+    cluster_of(record).filter(|cluster| !needs_proof || record.tags.contains(&cluster_tag(cluster)))
+}
+
 /// Whether a service or event may cross a bridge. Imported names contain an `@` or are internal, so
 /// they are never re-exported.
 fn may_cross(name: &str) -> bool {
@@ -45,15 +57,24 @@ fn may_cross(name: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AllowList {
     /// Such as `Stock`.
-    pub(crate) exports: BTreeSet<String>,
+    pub(crate) exports: BTreeMap<String, Audience>,
     /// Such as `Stock@hq` and `Stock@*`.
     pub(crate) imports: BTreeSet<String>,
 }
 
 impl AllowList {
+    pub(crate) fn export(&mut self, to: &str, names: impl IntoIterator<Item = impl Into<String>>) {
+        for name in names {
+            self.exports.entry(name.into()).or_default().add(to);
+        }
+    }
+
     pub(crate) fn check(&self, own_cluster: &str) -> Result<(), BridgeError> {
-        if let Some(name) = self.exports.iter().find(|name| !may_cross(name)) {
+        if let Some(name) = self.exports.keys().find(|name| !may_cross(name)) {
             return Err(BridgeError::Export(name.clone()));
+        }
+        if let Some(pattern) = self.exports.values().find_map(Audience::invalid_pattern) {
+            return Err(BridgeError::Cluster(pattern.clone()));
         }
         let is_valid = |(name, cluster): (&str, &str)| {
             may_cross(name)
@@ -73,9 +94,11 @@ impl AllowList {
             let name = name.strip_suffix(":1").or(name.strip_suffix(":0")).unwrap_or(name);
             format!("{name}{cluster}")
         };
-        let [exports, imports] =
-            [self.exports, self.imports].map(|it| it.into_iter().map(strip).collect());
-        Self { exports, imports }
+        let mut exports = BTreeMap::<_, Audience>::new();
+        for (name, audience) in self.exports {
+            exports.entry(strip(name)).or_default().extend(audience);
+        }
+        Self { exports, imports: self.imports.into_iter().map(strip).collect() }
     }
 
     /// The allowlist entry that permits this import.
@@ -147,8 +170,10 @@ mod tests {
     use super::*;
 
     fn list(exports: &[&str], imports: &[&str]) -> AllowList {
-        let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-        AllowList { exports: set(exports), imports: set(imports) }
+        let imports = imports.iter().map(|name| (*name).to_owned()).collect();
+        let mut list = AllowList { imports, ..AllowList::default() };
+        list.export(ANY, exports.iter().copied());
+        list
     }
 
     #[test]

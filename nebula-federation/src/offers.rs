@@ -12,7 +12,8 @@ use macula::directory::{
 use nebula::NodeId;
 use nebula::bridging::{any_cluster, in_cluster, method_id, versions_of};
 
-use crate::names::{AllowList, cluster_of, is_cluster_name};
+use crate::audience::{Audience, is_offered_to};
+use crate::names::{AllowList, is_cluster_name, outer_cluster_of};
 
 /// Maximum number of signatures offered per method.
 const MAX_KEYS: usize = 16;
@@ -42,7 +43,7 @@ pub(crate) fn exported<'v>(
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
     for record in serving(inner).filter(|record| record.node != own_node) {
-        for service in record.services.iter().filter(|it| list.exports.contains(&it.name)) {
+        for service in record.services.iter().filter(|it| list.exports.contains_key(&it.name)) {
             sources.push(Source { node: record.node, cluster, name: &service.name, service });
         }
     }
@@ -52,15 +53,16 @@ pub(crate) fn exported<'v>(
 /// The imported instances on the bridges of other clusters. `name_of` maps a remote service name
 /// and its cluster to the name in the allowlist.
 pub(crate) fn imported<'v>(
-    outer: &'v View,
+    (outer, needs_proof): (&'v View, bool),
     own_cluster: &str,
     list: &AllowList,
     name_of: impl Fn(&'v str, &str) -> Option<&'v str>,
 ) -> Vec<Source<'v>> {
     let mut sources = Vec::new();
     for record in serving(outer) {
-        let Some(cluster) = cluster_of(record).filter(|it| *it != own_cluster) else { continue };
-        for service in &record.services {
+        let cluster = outer_cluster_of(record, needs_proof);
+        let Some(cluster) = cluster.filter(|it| *it != own_cluster) else { continue };
+        for service in record.services.iter().filter(|it| is_offered_to(it, own_cluster)) {
             let name = name_of(&service.name, cluster);
             if let Some(name) = name.filter(|name| list.import_of(name, cluster).is_some()) {
                 sources.push(Source { node: record.node, cluster, name, service });
@@ -84,6 +86,8 @@ pub(crate) struct Offer {
     pub(crate) known_clusters: Option<usize>,
     /// The service name on the target nodes, by cluster.
     pub(crate) targets: BTreeMap<String, String>,
+    /// For an export, the clusters that may call it.
+    pub(crate) audience: Audience,
     /// The signature keys of each method.
     pub(crate) methods: BTreeMap<String, Vec<[u8; 8]>>,
 }
@@ -181,6 +185,16 @@ pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap
         if with_any_cluster {
             offers.entry(any_cluster(source.name)).or_default().add(source);
         }
+    }
+    offers
+}
+
+/// The offers for the exported `sources`, by name.
+pub(crate) fn exports(sources: &[Source<'_>], list: &AllowList) -> BTreeMap<String, Offer> {
+    let mut offers = offers(sources, false);
+    for offer in offers.values_mut() {
+        let audience = offer.targets.values().find_map(|name| list.exports.get(name));
+        offer.audience = audience.cloned().unwrap_or_default();
     }
     offers
 }

@@ -10,7 +10,7 @@ use macula::Mesh;
 use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord};
 use nebula::bridging::BRIDGE_METHOD;
 
-use crate::names::{AllowList, cluster_of};
+use crate::names::{AllowList, outer_cluster_of};
 
 /// The metadata entry of the bridge's marker service that lists its imports.
 pub(crate) const IMPORTS_METADATA: &str = "nebula.imports";
@@ -39,7 +39,7 @@ pub(crate) struct Exports {
 
 impl Exports {
     pub(crate) fn new(cluster: &str, lists: [&AllowList; 2]) -> Self {
-        let names = lists.iter().flat_map(|list| &list.exports).cloned().collect();
+        let names = lists.iter().flat_map(|list| list.exports.keys()).cloned().collect();
         Self { cluster: cluster.to_owned(), names }
     }
 
@@ -57,7 +57,10 @@ impl Exports {
         while !self.names.is_empty() && !outer.is_draining() {
             let view = outer.view();
             let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-            let bridges = records.filter(|it| cluster_of(it).is_some_and(|it| it != self.cluster));
+            let bridges = records.filter(|it| {
+                outer_cluster_of(it, outer.requires_certificates())
+                    .is_some_and(|it| it != self.cluster)
+            });
             let (mut importers, mut unknown) = (Vec::new(), Vec::new());
             for record in bridges {
                 match imports_of(record) {

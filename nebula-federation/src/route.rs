@@ -10,6 +10,7 @@ use nebula::bridging::{DrainGuard, VIA_HEADER, method_id, versions_of};
 use nebula::call::KEY_HEADER;
 use nebula::{NodeId, VersionRequirement};
 
+use crate::audience::Audience;
 use crate::forward::ForwardedCall;
 use crate::keyed;
 use crate::names::Via;
@@ -25,6 +26,7 @@ pub(crate) struct Route {
     pub(crate) bridge: Arc<BridgeState>,
     pub(crate) direction: Direction,
     pub(crate) clusters: Vec<String>,
+    pub(crate) audience: Audience,
     pub(crate) types: NodeTypes,
     /// For each method, its wire id in each of the clusters.
     ids: Vec<Vec<u64>>,
@@ -57,6 +59,7 @@ impl Route {
             bridge: Arc::clone(bridge),
             direction,
             clusters: offer.targets.keys().cloned().collect(),
+            audience: offer.audience.clone(),
             types: NodeTypes::default(),
             ids: offer.methods.keys().map(ids).collect(),
             turn: AtomicUsize::new(0),

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use macula::IncidentKind;
+use macula::directory::NodeRecord;
 use macula::rpc::admission::Gate;
 use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
 use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
 use nebula::{Node, NodeId};
 use tokio_util::sync::CancellationToken;
 
-use crate::names::cluster_of;
+use crate::names::outer_cluster_of;
 use crate::quota::Usages;
 
 /// The direction in which a call crosses the bridge.
@@ -57,7 +58,13 @@ impl BridgeState {
         node: NodeId,
         look: impl FnOnce(&str) -> T,
     ) -> Option<T> {
-        self.outer.mesh().with_view(|view| cluster_of(view.node(&node)?.record.as_ref()?).map(look))
+        let mesh = self.outer.mesh();
+        mesh.with_view(|view| self.cluster_of(view.node(&node)?.record.as_ref()?).map(look))
+    }
+
+    /// The cluster of a bridge in the outer realm, which must be proved if that is possible.
+    pub(crate) fn cluster_of<'r>(&self, record: &'r NodeRecord) -> Option<&'r str> {
+        outer_cluster_of(record, self.outer.mesh().requires_certificates())
     }
 
     /// Records an incident in this cluster that explains why an import or export is missing.

@@ -137,6 +137,8 @@ pub mod testing;
 pub use macula::identity::NodeId;
 pub use macula::rpc::admission::Priority;
 pub use macula::rpc::{HeaderError, Headers};
+#[doc(inline)]
+pub use macula::trust;
 pub use macula::{Io, Limits, Reach, RelayLimits};
 
 pub use bootstrap::roles::Roles;

@@ -137,6 +137,29 @@ impl DirectoryReplica {
         Some(row.sealed)
     }
 
+    /// Whether a record is newer than the known one, and neither removed nor rejected.
+    pub(crate) fn wants(&self, record: &NodeRecord) -> bool {
+        let known = self.get(&record.node).map(|known| known.record().stamp());
+        known.max(self.tombstones.get(&record.node)).is_none_or(|known| record.stamp() > known)
+    }
+
+    /// Leaves a tombstone for a record that is not proved, so that it is not requested again.
+    pub(crate) fn reject(&mut self, record: &NodeRecord, now: Instant) {
+        let stamp = self.tombstones.get(&record.node).unwrap_or_default().max(record.stamp());
+        self.tombstones.insert_stamp(record.node, stamp, now);
+        if let Some(tombstone) = self.tombstones.by_node.get_mut(&record.node) {
+            tombstone.is_rejection = true;
+        }
+    }
+
+    /// Lets the rejected records be requested again, because the trusted CAs have changed.
+    pub(crate) fn forget_rejections(&mut self) {
+        let rejected = self.tombstones.by_node.iter().filter(|(_, it)| it.is_rejection);
+        for node in Vec::from_iter(rejected.map(|(node, _)| *node)) {
+            self.tombstones.remove_stamp(&node);
+        }
+    }
+
     /// Removes the tombstone of a node that has become a member again. It was unreachable, and its
     /// unchanged record is still valid.
     pub(crate) fn readmit(&mut self, node: &NodeId) {
@@ -226,9 +249,10 @@ impl DirectoryReplica {
         let mut comparison = ReplicaDiff::default();
         for (node, there) in &newest {
             match self.get(node).map(|here| here.record().stamp().cmp(there)) {
+                _ if self.tombstones.get(node).is_some_and(|at| *there <= at) => {}
                 Some(Ordering::Less) => comparison.wanted.push(*node),
                 Some(_) => {}
-                None if room == 0 || self.tombstones.get(node).is_some_and(|at| *there <= at) => {}
+                None if room == 0 => {}
                 None => {
                     room -= 1;
                     comparison.wanted.push(*node);
@@ -283,6 +307,7 @@ struct Tombstones {
 struct Tombstone {
     stamp: (u64, u64),
     end: Instant,
+    is_rejection: bool,
 }
 
 impl Tombstones {
@@ -297,7 +322,7 @@ impl Tombstones {
         }
         let end = now + TOMBSTONE_TIME;
         self.by_end.insert((end, node));
-        self.by_node.insert(node, Tombstone { stamp, end });
+        self.by_node.insert(node, Tombstone { stamp, end, is_rejection: false });
     }
 
     fn remove_stamp(&mut self, node: &NodeId) {

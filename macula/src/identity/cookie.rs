@@ -136,23 +136,13 @@ impl Cookie {
         Self::from_file_line(path, line)
     }
 
-    /// Like [`resolve`](Self::resolve), but never generates a secret.
-    pub(crate) fn find(
-        explicit: Option<Cookie>,
-        realm: &str,
-        dir: Option<&Path>,
-    ) -> Result<Self, CookieError> {
-        if let Some(cookie) = explicit {
-            return Ok(cookie);
-        }
-        let path = Self::path(realm, dir)?;
-        match PrivateFile::new(&path).read(Self::FILE_LIMIT).transpose() {
-            Some(line) => Self::from_file_line(path, line),
-            None => Err(CookieError::Missing { realm: realm.to_owned(), path }),
-        }
+    /// Reads a cookie file. Returns `None` if it does not exist.
+    pub(crate) fn read(path: &Path) -> Result<Option<Self>, CookieError> {
+        let line = PrivateFile::new(path).read(Self::FILE_LIMIT).transpose();
+        line.map(|line| Self::from_file_line(path.to_owned(), line)).transpose()
     }
 
-    fn path(realm: &str, dir: Option<&Path>) -> Result<PathBuf, CookieError> {
+    pub(crate) fn path(realm: &str, dir: Option<&Path>) -> Result<PathBuf, CookieError> {
         check_name(realm)?;
         Ok(dir.ok_or(CookieError::NoDirectory)?.join(format!("{realm}.cookie")))
     }
@@ -181,6 +171,18 @@ impl Cookie {
             CookieError::Empty => CookieError::EmptyFile { path },
             other => other,
         })
+    }
+
+    /// Returns eight hexadecimal digits of a hash, by which operators can tell secrets apart.
+    ///
+    /// ```
+    /// let cookie = macula::identity::Cookie::new("not a real secret")?;
+    /// assert_eq!(cookie.fingerprint().len(), 8);
+    /// # Ok::<(), macula::identity::CookieError>(())
+    /// ```
+    pub fn fingerprint(&self) -> String {
+        let hash = blake3::derive_key("macula 2026-12 secret fingerprint, version 1", &self.0);
+        hash.iter().take(4).map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Returns whether the secret is shorter than 16 bytes, and so easy to guess.
@@ -283,17 +285,6 @@ mod tests {
         assert_eq!(kept, [made.as_bytes(), b"\n"].concat());
         let other = Cookie::resolve(None, "other", None, Some(&dir)).unwrap();
         assert_ne!(other.as_bytes(), made.as_bytes());
-    }
-
-    #[test]
-    fn hidden_node_finds_a_cookie_but_creates_none() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join("macula");
-        let missing = Cookie::find(None, "r", Some(&dir)).unwrap_err();
-        assert!(matches!(missing, CookieError::Missing { .. }) && !dir.exists(), "{missing}");
-        let made = Cookie::resolve(None, "r", None, Some(&dir)).unwrap();
-        let found = Cookie::find(None, "r", Some(&dir)).unwrap();
-        assert_eq!(found.as_bytes(), made.as_bytes());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Node identity: the key, the TLS identity and the proof of realm membership.
 
 pub(crate) mod cookie;
-mod crypto;
+pub(crate) mod crypto;
 pub(crate) mod file;
 mod id;
 pub(crate) mod key;

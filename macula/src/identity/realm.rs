@@ -67,25 +67,22 @@ impl Realm {
         &self.name
     }
 
-    pub(crate) fn shares_name_or_cookie(&self, other: &Self) -> bool {
-        self.name == other.name || self.cookie.as_bytes() == other.cookie.as_bytes()
+    pub(crate) fn has_same_cookie(&self, other: &Self) -> bool {
+        self.cookie.as_bytes() == other.cookie.as_bytes()
     }
 
-    /// Returns an eight-byte tag that identifies the realm name to peers before admission. The tag
-    /// is neither a secret nor a proof.
-    pub(crate) fn tag(&self) -> [u8; 8] {
-        let [a, b, c, d, e, f, g, h, ..] = blake3::derive_key(TAG_CONTEXT, self.name.as_bytes());
-        [a, b, c, d, e, f, g, h]
+    pub(crate) fn has_short_cookie(&self) -> bool {
+        self.cookie.is_short()
     }
 
-    /// Returns the marker that identifies the realm on the LAN on `day` (days since 1970).
-    /// Outsiders cannot tell which realm it belongs to, but can test guesses of the cluster secret
-    /// against it.
+    pub(crate) fn cookie_fingerprint(&self) -> String {
+        self.cookie.fingerprint()
+    }
+
+    /// See [`lan_mark`].
     #[cfg(feature = "lan")]
     pub(crate) fn lan_mark(&self, day: u64) -> String {
-        let key = Zeroizing::new(blake3::derive_key(LAN_CONTEXT, self.cookie.as_bytes()));
-        let text = [self.name.as_bytes(), b"/", &day.to_le_bytes()].concat();
-        blake3::keyed_hash(&key, &text).to_hex()[..16].to_owned()
+        lan_mark(&self.name, self.cookie.as_bytes(), day)
     }
 
     /// Returns the proof that `prover`, in `role`, sends to `verifier` on the connection whose TLS
@@ -137,6 +134,22 @@ impl Realm {
     }
 }
 
+/// Returns an eight-byte tag that identifies a realm name to peers before admission. The tag is
+/// neither a secret nor a proof.
+pub(crate) fn tag(name: &str) -> [u8; 8] {
+    let [a, b, c, d, e, f, g, h, ..] = blake3::derive_key(TAG_CONTEXT, name.as_bytes());
+    [a, b, c, d, e, f, g, h]
+}
+
+/// Returns the marker that identifies a realm on the LAN on `day` (days since 1970). Outsiders
+/// cannot tell which realm it belongs to, but can test guesses of the name and secret against it.
+#[cfg(feature = "lan")]
+pub(crate) fn lan_mark(name: &str, secret: &[u8], day: u64) -> String {
+    let key = Zeroizing::new(blake3::derive_key(LAN_CONTEXT, secret));
+    let text = [name.as_bytes(), b"/", &day.to_le_bytes()].concat();
+    blake3::keyed_hash(&key, &text).to_hex()[..16].to_owned()
+}
+
 /// Validates a realm name, which also makes it safe to use in a file name.
 pub(crate) fn check_name(name: &str) -> Result<(), RealmNameError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -171,12 +184,6 @@ mod tests {
     }
 
     #[test]
-    fn realm_tag_depends_on_the_name_and_not_on_the_cookie() {
-        assert_eq!(realm("a", "c").tag(), realm("a", "d").tag());
-        assert_ne!(realm("a", "c").tag(), realm("b", "c").tag());
-    }
-
-    #[test]
     fn proof_is_valid_for_one_connection_direction_and_realm() {
         let (a, b, exporter) = (id(1), id(2), [3; 32]);
         let ours = realm("r", "cookie");
@@ -204,7 +211,7 @@ mod tests {
             NodeId::from_bytes(proof).to_string(),
             "b13cd2dddfd593af21bd470db548f17609167b35419ce24e33da477a529ac53b"
         );
-        assert_eq!(u64::from_be_bytes(realm.tag()), 6_582_038_365_685_531_938);
+        assert_eq!(u64::from_be_bytes(tag(realm.name())), 6_582_038_365_685_531_938);
     }
 
     proptest! {

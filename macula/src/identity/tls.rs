@@ -34,6 +34,9 @@ use super::{NodeId, SecretKey};
 const ALPN: &[u8] = b"macula/1";
 /// The ALPN protocol between a member and a hidden node. Nodes of 0.1.0-alpha do not support it.
 const HIDDEN_ALPN: &[u8] = b"macula-hidden/1";
+/// The variants of these two for nodes with certificates, which exchange credentials at admission.
+const CREDENTIAL_ALPN: &[u8] = b"macula/2";
+const HIDDEN_CREDENTIAL_ALPN: &[u8] = b"macula-hidden/2";
 /// The ALPN protocol of a TCP link.
 const LINK_ALPN: &[u8] = b"macula-link/1";
 /// The domain suffix of every server name, and the wildcard label that matches any node.
@@ -44,6 +47,7 @@ const ANY: &str = "any";
 pub(crate) struct TlsIdentity {
     certified: Arc<CertifiedKey>,
     is_hidden: bool,
+    has_credential: bool,
 }
 
 /// The TLS library lacks a required feature, so startup failed.
@@ -62,7 +66,7 @@ impl TlsIdentity {
     pub(crate) fn new(key: &SecretKey) -> Self {
         let public = vec![CertificateDer::from(spki(&key.id()))];
         let certified = Arc::new(CertifiedKey::new(public, key.signing()));
-        Self { certified, is_hidden: false }
+        Self { certified, is_hidden: false, has_credential: false }
     }
 
     /// Sets whether the node is hidden: it connects to members without becoming a member.
@@ -70,9 +74,19 @@ impl TlsIdentity {
         Self { is_hidden, ..self }
     }
 
+    /// Sets whether the node has a certificate, and so offers to exchange credentials.
+    pub(crate) fn with_credential(self, has_credential: bool) -> Self {
+        Self { has_credential, ..self }
+    }
+
     /// Returns the configuration for incoming connections, which requires client authentication.
     pub(crate) fn server(&self) -> Result<QuicServerConfig, TlsError> {
-        Ok(self.server_for(&[ALPN, HIDDEN_ALPN])?.try_into()?)
+        let protocols: &[_] = if self.has_credential {
+            &[CREDENTIAL_ALPN, HIDDEN_CREDENTIAL_ALPN, ALPN, HIDDEN_ALPN]
+        } else {
+            &[ALPN, HIDDEN_ALPN]
+        };
+        Ok(self.server_for(protocols)?.try_into()?)
     }
 
     /// Like [`server`](Self::server), for a TCP link.
@@ -97,15 +111,21 @@ impl TlsIdentity {
     /// Returns the configuration for outgoing connections, which must use a name from
     /// [`server_name`].
     pub(crate) fn client(&self) -> Result<QuicClientConfig, TlsError> {
-        Ok(self.client_for(if self.is_hidden { HIDDEN_ALPN } else { ALPN })?.try_into()?)
+        let protocols: &[_] = match (self.is_hidden, self.has_credential) {
+            (false, false) => &[ALPN],
+            (false, true) => &[CREDENTIAL_ALPN, ALPN],
+            (true, false) => &[HIDDEN_ALPN],
+            (true, true) => &[HIDDEN_CREDENTIAL_ALPN, HIDDEN_ALPN],
+        };
+        Ok(self.client_for(protocols)?.try_into()?)
     }
 
     /// Like [`client`](Self::client), for a TCP link.
     pub(crate) fn link_client(&self) -> Result<rustls::ClientConfig, rustls::Error> {
-        self.client_for(LINK_ALPN)
+        self.client_for(&[LINK_ALPN])
     }
 
-    fn client_for(&self, protocol: &[u8]) -> Result<rustls::ClientConfig, rustls::Error> {
+    fn client_for(&self, protocols: &[&[u8]]) -> Result<rustls::ClientConfig, rustls::Error> {
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -113,7 +133,7 @@ impl TlsIdentity {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
                 self.certified.clone(),
             )));
-        config.alpn_protocols = vec![protocol.to_vec()];
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         config.enable_sni = false;
         config.enable_early_data = false;
         config.resumption = Resumption::disabled();
@@ -144,9 +164,18 @@ pub(crate) fn server_name(expected: Option<NodeId>) -> String {
 
 /// Whether one end of a connection is a hidden node.
 pub(crate) fn has_hidden_node(connection: &quinn::Connection) -> bool {
+    has_protocol(connection, [HIDDEN_ALPN, HIDDEN_CREDENTIAL_ALPN])
+}
+
+/// Whether both ends of a connection have certificates.
+pub(crate) fn has_credentials(connection: &quinn::Connection) -> bool {
+    has_protocol(connection, [CREDENTIAL_ALPN, HIDDEN_CREDENTIAL_ALPN])
+}
+
+fn has_protocol(connection: &quinn::Connection, protocols: [&[u8]; 2]) -> bool {
     let data = connection.handshake_data();
     let data = data.and_then(|data| data.downcast::<HandshakeData>().ok());
-    data.is_some_and(|data| data.protocol.as_deref() == Some(HIDDEN_ALPN))
+    data.and_then(|data| data.protocol).is_some_and(|it| protocols.contains(&&it[..]))
 }
 
 /// Returns the id of the peer, or `None` before the handshake is complete. The handshake checks the

@@ -1,8 +1,8 @@
 //! LAN discovery of the realm's nodes over multicast DNS (RFC 6762 and 6763): [`LanDiscovery`].
 //!
 //! A node announces its listening port and a realm marker: a keyed hash that only holders of the
-//! cluster secret can verify. The marker rotates daily. A discovered node is only a seed, and must
-//! still pass admission.
+//! cluster secret can verify, or a hash of the realm name if the node has only certificates. The
+//! marker rotates daily. A discovered node is only a seed, and must still pass admission.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,8 +11,8 @@ use std::time::SystemTime;
 
 use mdns_sd::{ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
-use crate::identity::Realm;
 use crate::sync::Mutex;
+use crate::trust::store::TrustStore;
 
 const SERVICE: &str = "_macula._udp.local.";
 /// The TXT record key of the realm marker.
@@ -28,11 +28,12 @@ type FoundNodes = Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>;
 /// Announces this node on the LAN and discovers others, until dropped.
 pub(crate) struct LanDiscovery {
     daemon: ServiceDaemon,
-    realm: Realm,
+    trust: Arc<TrustStore>,
     port: u16,
     /// This node's random mDNS instance name.
     name: String,
-    announced_on: Option<u64>,
+    /// The marker that is being announced.
+    announced: Option<String>,
     found: FoundNodes,
 }
 
@@ -41,12 +42,12 @@ impl LanDiscovery {
     ///
     /// # Errors
     /// The reason why multicast DNS cannot be used here.
-    pub(crate) fn start(realm: Realm, port: u16) -> Result<Self, String> {
+    pub(crate) fn start(trust: Arc<TrustStore>, port: u16) -> Result<Self, String> {
         let daemon = ServiceDaemon::new().map_err(|error| error.to_string())?;
         let events = daemon.browse(SERVICE).map_err(|error| error.to_string())?;
         let found = FoundNodes::default();
         let name = format!("{:016x}", rand::random::<u64>());
-        let (nodes, own, of_realm) = (Arc::clone(&found), name.clone(), realm.clone());
+        let (nodes, own, of_realm) = (Arc::clone(&found), name.clone(), Arc::clone(&trust));
         // The task exits with the daemon.
         tokio::spawn(async move {
             while let Ok(event) = events.recv_async().await {
@@ -65,15 +66,15 @@ impl LanDiscovery {
                 }
             }
         });
-        Ok(Self { daemon, realm, port, name, announced_on: None, found })
+        Ok(Self { daemon, trust, port, name, announced: None, found })
     }
 
-    /// Returns the addresses of the discovered nodes. Re-announces this node once a day.
+    /// Returns the addresses of the discovered nodes. Re-announces this node when its marker changes.
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
-        let today = today();
-        if self.announced_on != Some(today) {
-            self.announced_on = Some(today);
-            if let Err(error) = self.announce(today) {
+        let mark = self.trust.policy.load().lan_marks(today()).into_iter().next();
+        if self.announced != mark {
+            self.announced = mark;
+            if let Err(error) = self.announce() {
                 tracing::warn!(
                     target: "macula::join::lan",
                     %error,
@@ -84,11 +85,11 @@ impl LanDiscovery {
         self.found.lock().values().flatten().copied().collect()
     }
 
-    fn announce(&self, day: u64) -> Result<(), mdns_sd::Error> {
+    fn announce(&self) -> Result<(), mdns_sd::Error> {
         let host = format!("{}.local.", self.name);
-        let mark = self.realm.lan_mark(day);
+        let mark = self.announced.as_deref().unwrap_or_default();
         let info =
-            ServiceInfo::new(SERVICE, &self.name, &host, (), self.port, &[(MARK, &*mark)][..])?;
+            ServiceInfo::new(SERVICE, &self.name, &host, (), self.port, &[(MARK, mark)][..])?;
         self.daemon.register(info.enable_addr_auto())
     }
 }
@@ -113,12 +114,13 @@ fn today() -> u64 {
 }
 
 /// Returns the addresses of an announced node, if it belongs to the realm.
-fn addrs_of(node: &ResolvedService, realm: &Realm) -> Vec<SocketAddr> {
+fn addrs_of(node: &ResolvedService, trust: &TrustStore) -> Vec<SocketAddr> {
     let mark = node.txt_properties.get_property_val_str(MARK).unwrap_or_default();
     // Allow for clock skew.
     let today = today();
-    let is_of_realm = (today.saturating_sub(1)..=today + 1).any(|day| realm.lan_mark(day) == mark);
-    if !is_of_realm {
+    let policy = trust.policy.load();
+    let mut marks = (today.saturating_sub(1)..=today + 1).flat_map(|day| policy.lan_marks(day));
+    if !marks.any(|own| own == mark) {
         return Vec::new();
     }
     let is_usable = |ip: &IpAddr| match ip {

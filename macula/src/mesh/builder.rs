@@ -1,3 +1,5 @@
+mod trust;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -5,13 +7,14 @@ use std::time::Duration;
 
 use super::{Mesh, Reach, RelayLimits};
 use crate::error::StartError;
+use crate::identity::SecretKey;
 use crate::identity::realm::DEFAULT_REALM;
-use crate::identity::{Cookie, SecretKey};
 use crate::io::Io;
 use crate::join::resolve::{NameResolver, SystemResolver};
 use crate::limits::Limits;
 use crate::rpc::Service;
 use crate::transport::MemoryNetwork;
+use crate::trust::sources::TrustSettings;
 
 /// Configures a node before it starts.
 #[derive(Debug)]
@@ -19,7 +22,7 @@ pub struct MeshBuilder {
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
     pub(crate) realm: String,
-    pub(crate) cookie: Option<Cookie>,
+    pub(crate) trust: TrustSettings,
     pub(crate) config_dir: Option<PathBuf>,
     pub(crate) identity: KeySource,
     pub(crate) listen: Option<SocketAddr>,
@@ -64,7 +67,7 @@ impl MeshBuilder {
             name,
             tags: Vec::new(),
             realm: DEFAULT_REALM.into(),
-            cookie: None,
+            trust: TrustSettings::default(),
             config_dir: None,
             identity: KeySource::Ephemeral,
             listen: None,
@@ -102,14 +105,6 @@ impl MeshBuilder {
     /// Sets the realm. Nodes of different realms never connect. The default is `default`.
     pub fn realm(mut self, realm: impl Into<String>) -> Self {
         self.realm = realm.into();
-        self
-    }
-
-    /// Sets the cluster secret, which the nodes of the realm share. By default it is read from the
-    /// environment variable `MACULA_COOKIE`, else from the file `<realm>.cookie` in the
-    /// configuration directory. A missing file is created with a random secret.
-    pub fn cookie(mut self, cookie: Cookie) -> Self {
-        self.cookie = Some(cookie);
         self
     }
 

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quinn::{Connection, VarInt};
+use quinn::Connection;
 use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -66,7 +66,7 @@ impl MeshInner {
                     }
                     Err(reason) => reason,
                 };
-                close(connection, CLOSE_REFUSED);
+                connection.inspect(|connection| reason.close(connection));
                 match reason {
                     AdmissionError::OwnKey(at) if at == inner.me().addr => {}
                     AdmissionError::Leaving
@@ -99,7 +99,7 @@ impl MeshInner {
         if !has_hidden_node(connection) {
             self.settle_addr(connection.remote_address(), false).await;
         }
-        let admitted = admission::listen(connection, &self.realm, &self.introduction()).await?;
+        let admitted = admission::listen(connection, &self.trust, &self.introduction()).await?;
         Ok((connection.clone(), admitted))
     }
 
@@ -131,7 +131,7 @@ impl MeshInner {
             // A peer that is dialled without a known id is a seed.
             self.settle_addr(addr, expected.is_none()).await;
             self.settle_reach(addr, own_addr, (expected.is_none(), made.rtt())).await;
-            match admission::dial(made, &self.realm, &self.introduction()).await {
+            match admission::dial(made, &self.trust, &self.introduction()).await {
                 Err(AdmissionError::OwnKey(at)) if at == self.me().addr => {
                     Err(DialError::OwnAddress)
                 }
@@ -148,12 +148,17 @@ impl MeshInner {
                 }
             }
         };
-        let (error, code) = match timeout(time, dialled).await {
+        let error = match timeout(time, dialled).await {
             Ok(Ok((made, admitted))) => return Ok(self.open_channel(made, admitted, true).await),
-            Ok(Err(error)) => (error, CLOSE_REFUSED),
-            Err(_) => (DialError::Timeout(time), CLOSE_GAVE_UP),
+            Ok(Err(error)) => error,
+            Err(_) => DialError::Timeout(time),
         };
-        close(connection, code);
+        match (connection, &error) {
+            (Some(connection), DialError::Refused(reason)) => reason.close(&connection),
+            (Some(connection), DialError::Timeout(_)) => connection.close(CLOSE_GAVE_UP, b""),
+            (Some(connection), _) => connection.close(CLOSE_REFUSED, b""),
+            (None, _) => {}
+        }
         Err(error)
     }
 
@@ -353,12 +358,6 @@ impl MeshInner {
 pub(super) async fn outcome_of(mut dial: PendingDial) -> Result<Arc<Channel>, DialError> {
     let outcome = dial.wait_for(Option::is_some).await;
     outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(Err(DialError::Closed))
-}
-
-fn close(connection: Option<Connection>, code: VarInt) {
-    if let Some(connection) = connection {
-        connection.close(code, b"");
-    }
 }
 
 #[cfg(test)]

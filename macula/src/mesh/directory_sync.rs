@@ -76,14 +76,14 @@ impl MeshInner {
         link.send(message)
     }
 
-    pub(crate) fn on_record(&self, link: &Arc<PeerLink>, bytes: Bytes) {
+    pub(crate) fn on_record(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: Bytes) {
         if self.state().replica.has(&bytes) {
             return;
         }
         // The bytes are copied, so that a small record does not keep the large receive buffer
         // alive.
         let bytes = Bytes::copy_from_slice(&bytes);
-        let sealed = match SignedRecord::open(bytes, self.realm.tag(), NodeId::verify) {
+        let sealed = match SignedRecord::open(bytes, self.realm_tag, NodeId::verify) {
             Ok(sealed) => sealed,
             Err(error) => {
                 if let Some(left_out) =
@@ -104,10 +104,19 @@ impl MeshInner {
             return self.raise_incarnation(sealed.record());
         }
         let (node, record) = (sealed.record().node, Arc::clone(sealed.record()));
+        let certificate = match self.check_record(&record) {
+            Ok(certificate) => certificate,
+            Err(_) if !self.state().replica.wants(&record) => return,
+            Err(error) => return self.reject_record(&record, &error),
+        };
         self.reach.note_record(sealed.record());
         let mut state = self.state();
         match state.replica.insert(sealed, Instant::now().into_std()) {
             inserted @ (RecordInsertResult::New | RecordInsertResult::Updated) => {
+                match certificate {
+                    Some(certificate) => state.certificates.insert(node, certificate),
+                    None => state.certificates.remove(&node),
+                };
                 state.changed = Instant::now();
                 self.mark_changed(&mut state, node);
                 let came = inserted == RecordInsertResult::New && state.alive.contains_key(&node);
@@ -180,7 +189,7 @@ impl MeshInner {
         } else if has_settled && !self.is_hidden {
             self.check_members_missing_in(&theirs);
         }
-        self.send_records(link, newer);
+        self.send_batch(link, newer, Message::Record);
         self.pull(link, wanted);
     }
 
@@ -190,7 +199,7 @@ impl MeshInner {
             let wanted = nodes.iter().take(MAX_PULL);
             wanted.filter_map(|node| self.record_to_send(&state, node)).collect()
         };
-        self.send_records(link, records);
+        self.send_batch(link, records, Message::Record);
     }
 
     /// In a partial mesh, the record of a dead node is withheld, because the receiver would take
@@ -204,14 +213,20 @@ impl MeshInner {
         (!is_withheld).then(|| sealed.bytes().clone())
     }
 
-    /// Sends records subject to the lane's backpressure, so that calls are not delayed. The first
-    /// records are sent immediately, ahead of the reply to any ping that followed the request.
-    fn send_records(&self, link: &Arc<PeerLink>, records: Vec<Bytes>) {
+    /// Sends records or revocations subject to the lane's backpressure, so that calls are not
+    /// delayed. The first are sent immediately, ahead of the reply to any ping that followed the
+    /// request.
+    pub(super) fn send_batch(
+        &self,
+        link: &Arc<PeerLink>,
+        records: Vec<Bytes>,
+        message: fn(Bytes) -> Message,
+    ) {
         let mut records = records.into_iter();
         while link.lane.has_room() {
             let Some(record) = records.next() else { return };
             // If the link closes in the meantime, the next round compares with another peer.
-            let _ = self.send_counted(link, Message::Record(record));
+            let _ = self.send_counted(link, message(record));
         }
         let records: Vec<_> = records.collect();
         if records.is_empty() {
@@ -226,7 +241,7 @@ impl MeshInner {
         self.spawn(async move {
             for record in records {
                 // If the link closes in the meantime, the next round compares with another peer.
-                if link.lane.ready().await.is_err() || link.send(Message::Record(record)).is_err() {
+                if link.lane.ready().await.is_err() || link.send(message(record)).is_err() {
                     return;
                 }
             }

@@ -6,6 +6,7 @@
 //! responds on such a connection.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -148,6 +149,7 @@ impl ControlMessageHandler for MemberMessageHandler {
                 ),
             },
             Message::Goodbye => node.note_down(link.peer),
+            Message::Trust(message) => node.on_trust_message(link, message),
             // A hidden node has nothing to report. The channel handles call messages.
             _ => {}
         }
@@ -170,11 +172,20 @@ const MAX_REPORTS_BYTES: usize = MAX_BATCH_ENTRIES * (MAX_FACT_BYTES + 64);
 impl MeshInner {
     /// Serves the connection of a hidden node, if a permit is available.
     pub(super) fn serve_hidden_node(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) {
-        let Ok(place) = self.hidden_peers.clone().try_acquire_owned() else {
-            self.refused(link.0.remote_addr(), "too many hidden nodes are connected".into());
+        let (permits, kind) = if link.0.is_leaf {
+            (&self.leaf_peers, "leaves")
+        } else {
+            (&self.hidden_peers, "hidden nodes")
+        };
+        let Ok(place) = Arc::clone(permits).try_acquire_owned() else {
+            self.refused(link.0.remote_addr(), format!("too many {kind} are connected"));
             self.unlink(&link.0);
             return link.0.close();
         };
+        if link.0.trust.lock().proofs.certificate.is_some() {
+            let mut links = self.hidden_links.lock();
+            links.entry(link.0.peer.id).or_default().push(Arc::downgrade(&link.0));
+        }
         let messages = HiddenPeerHandler { node: Arc::clone(self), _place: place };
         let channel = Channel::start(link, self.server.clone(), messages);
         tracing::debug!(
@@ -220,6 +231,7 @@ impl ControlMessageHandler for HiddenPeerHandler {
             Message::Summary(theirs) => node.on_summary(link, theirs),
             Message::Pull(nodes) => node.on_pull(link, &nodes),
             Message::Goodbye => node.close_after_replies(channel.clone()),
+            Message::Trust(message) => node.on_trust_message(link, message),
             _ => {}
         }
     }
@@ -227,6 +239,13 @@ impl ControlMessageHandler for HiddenPeerHandler {
     fn datagram(&self, _: &Arc<Channel>, _: Bytes) {}
 
     fn closed(&self, channel: &Arc<Channel>) {
+        let link = &channel.link;
+        if let Entry::Occupied(mut links) = self.node.hidden_links.lock().entry(link.peer.id) {
+            links.get_mut().retain(|other| other.as_ptr() != Arc::as_ptr(link));
+            if links.get().is_empty() {
+                links.remove();
+            }
+        }
         self.node.remove_channel(channel);
     }
 }

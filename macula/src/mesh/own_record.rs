@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::shared_key::SharedKeyVerdict;
 use super::{Mesh, MeshInner};
 use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
-use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES};
+use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, credential};
 use crate::error::ServeError;
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::rpc::Service;
@@ -62,9 +62,9 @@ impl MeshInner {
             let old = state.own.record();
             let mut record = old.with_services(services.unwrap_or_else(|| old.services.clone()));
             change(&mut record);
+            credential::embed(&self.trust.policy.load().credential, &mut record.services);
             record.version += 1;
-            let sealed =
-                SignedRecord::seal(record, self.realm.tag(), |bytes| self.key.sign(bytes))?;
+            let sealed = SignedRecord::seal(record, self.realm_tag, |bytes| self.key.sign(bytes))?;
             state.own = sealed.clone();
             let own = sealed.bytes().clone();
             state.replica.insert(sealed, Instant::now().into_std());
@@ -210,7 +210,7 @@ impl MeshInner {
             return Ok(());
         }
         let records = next.records();
-        if self.state().own.record().services == records {
+        if self.lists(&records) {
             replace();
             return Ok(());
         }
@@ -219,16 +219,23 @@ impl MeshInner {
         Ok(())
     }
 
+    /// Whether the record has exactly these services, apart from the credential.
+    fn lists(&self, records: &[ServiceRecord]) -> bool {
+        let state = self.state();
+        state.own.record().services.iter().filter(|it| !credential::is_part(it)).eq(records)
+    }
+
     /// Checks that all these services fit into the record, advertised or not, so that each can be
     /// advertised later.
     fn has_room(&self, table: &ServiceTable) -> Result<(), ServeError> {
         let services = table.services();
-        if services.len() <= MAX_SERVICES
-            && table.size() <= MAX_RECORD_BYTES - MAX_BYTES_WITHOUT_SERVICES
+        if services.len() <= MAX_SERVICES - credential::MAX_SERVICES
+            && table.size() <= MAX_RECORD_BYTES - MAX_BYTES_WITHOUT_SERVICES - credential::MAX_BYTES
         {
             return Ok(());
         }
-        let records = services.iter().map(|service| service.record()).collect();
+        let mut records = services.iter().map(|service| service.record()).collect();
+        credential::embed(&self.trust.policy.load().credential, &mut records);
         let mut record = self.state().own.record().with_services(records);
         // Assume the worst case: the version with the longest encoding.
         record.version = u64::MAX;
@@ -251,7 +258,7 @@ impl Drop for HeldServices {
             return;
         }
         let records = inner.server.services.load().records();
-        if inner.state().own.record().services != records {
+        if !inner.lists(&records) {
             inner.update_record(|record| record.services = records);
         }
     }

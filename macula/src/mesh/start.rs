@@ -19,25 +19,24 @@ use super::connections::pool::ConnectionPool;
 use super::join::{DiscoverySources, join};
 use super::own_record::{now_ms, set_start_time};
 use super::reach::{Reach, Reachability, default_listen, is_guess, reachable, without_ipv6};
+use super::trust::LoadedTrust;
 use super::{ClusterState, MeshInner};
-use crate::directory::NodeStatus;
 use crate::directory::record::{NodeRecord, SignedRecord};
+use crate::directory::{NodeStatus, credential};
 use crate::error::{ServeError, StartError};
-use crate::identity::cookie::default_config_dir;
 use crate::identity::tls::TlsIdentity;
-use crate::identity::{Cookie, Realm, SecretKey, lock_key_file, next_generation};
+use crate::identity::{SecretKey, lock_key_file, next_generation};
 use crate::io::{CallSpawner, Io, IoThread};
 use crate::join::Joining;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
 use crate::join::local_peers::LocalDiscovery;
-use crate::limits::HIDDEN_PEERS;
+use crate::limits::{HIDDEN_PEERS, LEAF_PEERS};
 use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipMachine};
 use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::server::RpcServer;
 use crate::sync::Mutex;
-use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::socket::handshake::SocketConfig;
@@ -45,12 +44,9 @@ use crate::transport::tunnel::TunnelListener;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;
 
-/// The environment variable that holds the cluster secret.
-const COOKIE_VARIABLE: &str = "MACULA_COOKIE";
-
 // Each crate that awaits an `async fn` compiles its body again. A boxed future is compiled once.
 pub(crate) fn start(
-    builder: MeshBuilder,
+    mut builder: MeshBuilder,
 ) -> BoxFuture<'static, Result<Arc<MeshInner>, StartError>> {
     Box::pin(async move {
         if let Some(addr) = builder.advertise.filter(|addr| !can_be_reached(*addr)) {
@@ -60,28 +56,13 @@ pub(crate) fn start(
         let env = (builder.memory.is_none() && builder.seeds_from_env)
             .then(|| std::env::var_os(SEEDS_VARIABLE))
             .flatten();
-        let lists = SeedLists::read(&builder.seeds, env, builder.seed_files)?;
+        let lists = SeedLists::read(&builder.seeds, env, std::mem::take(&mut builder.seed_files))?;
         let seeds = lists.seeds();
-        let config_dir = builder.config_dir.clone().or_else(default_config_dir);
-        let given = match (builder.cookie, std::env::var_os(COOKIE_VARIABLE)) {
-            // The secret may contain arbitrary bytes.
-            (None, Some(value)) => Some(Cookie::new(value.into_encoded_bytes())?),
-            (given, _) => given,
-        };
-        let cookie = match builder.hidden {
-            true => Cookie::find(given, &builder.realm, config_dir.as_deref())?,
-            false => Cookie::resolve(given, &builder.realm, None, config_dir.as_deref())?,
-        };
-        if cookie.is_short() {
-            tracing::warn!(
-                target: "macula::mesh::start",
-                realm = %Safe(&builder.realm),
-                "cluster secret is shorter than 16 bytes, so a peer that this node dials can \
-                 guess it; use a random secret, or omit it to generate one"
-            );
-        }
-        let realm = Realm::new(builder.realm, cookie)?;
-        let (key, generation, key_lock) = identity(builder.identity).await?;
+        let trust = LoadedTrust::read(&mut builder)?;
+        let source = std::mem::replace(&mut builder.identity, KeySource::Ephemeral);
+        let (key, generation, key_lock) = identity(source).await?;
+        let (trust, trust_files) = trust.into_store(key.id(), &builder)?;
+        let policy = trust.policy.load_full();
         if builder.hidden && !builder.services.is_empty() {
             return Err(ServeError::Hidden.into());
         }
@@ -90,7 +71,8 @@ pub(crate) fn start(
         let services: Vec<_> = services.into_iter().map(Arc::new).collect();
         let services = ServiceTable::new(&services)?;
 
-        let tls = TlsIdentity::new(&key).hidden(builder.hidden);
+        let tls =
+            TlsIdentity::new(&key).hidden(builder.hidden).with_credential(policy.certs.is_some());
         let local = builder.memory.is_none() && builder.local_discovery;
         #[cfg(feature = "lan")]
         let is_in_lan = builder.lan;
@@ -137,7 +119,7 @@ pub(crate) fn start(
         let addr =
             builder.advertise.unwrap_or_else(|| reachable(bound, &seeds, builder.listen.is_some()));
         let me = Member { id: key.id(), addr, generation };
-        let record = NodeRecord {
+        let mut record = NodeRecord {
             node: me.id,
             incarnation: generation,
             version: 1,
@@ -148,7 +130,8 @@ pub(crate) fn start(
             services: services.records(),
             topology: builder.topology,
         };
-        let own = SignedRecord::seal(record, realm.tag(), |bytes| key.sign(bytes))?;
+        credential::embed(&policy.credential, &mut record.services);
+        let own = SignedRecord::seal(record, policy.tag, |bytes| key.sign(bytes))?;
         let log = Arc::<LogThrottle>::default();
         let executor = CallSpawner::new(io.as_ref());
         let server = RpcServer::new(builder.limits.clone(), services, executor, log.clone());
@@ -159,8 +142,11 @@ pub(crate) fn start(
             is_hidden: builder.hidden,
             neighbours: (builder.partial_mesh && !builder.hidden).then(Mutex::default),
             hidden_peers: Arc::new(Semaphore::new(HIDDEN_PEERS)),
+            leaf_peers: Arc::new(Semaphore::new(LEAF_PEERS)),
+            hidden_links: Mutex::default(),
             key_lock: Mutex::new(key_lock),
-            realm,
+            realm_tag: policy.tag,
+            trust: Arc::new(trust),
             admissions: Arc::new(Semaphore::new(builder.limits.max_admissions)),
             limits: builder.limits,
             io,
@@ -204,6 +190,7 @@ pub(crate) fn start(
             published: Arc::default(),
         });
         launch(&inner, inputs);
+        inner.start_trust_tasks(trust_files);
         if let Some(listener) = listener {
             inner.spawn(inner.clone().accept_tunnels(listener));
         }
@@ -212,7 +199,7 @@ pub(crate) fn start(
         let local_peers = local.then(|| {
             let place = Arc::clone(&inner.published);
             let itself = (!builder.hidden).then_some((me.id, me.addr));
-            LocalDiscovery::new(builder.runtime_dir, inner.realm.name(), itself, place)
+            LocalDiscovery::new(builder.runtime_dir, &policy.realm, itself, place)
         });
         let sources = DiscoverySources {
             seeds: lists,
@@ -236,7 +223,7 @@ fn can_be_reached(addr: SocketAddr) -> bool {
 /// Starts LAN discovery. The node still starts if this fails.
 #[cfg(feature = "lan")]
 fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
-    let started = LanDiscovery::start(inner.realm.clone(), port);
+    let started = LanDiscovery::start(Arc::clone(&inner.trust), port);
     started
         .inspect_err(|error| {
             tracing::warn!(

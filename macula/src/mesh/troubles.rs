@@ -16,6 +16,7 @@ use crate::text::Safe;
 use crate::transport::DialError;
 use crate::transport::admission::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::trust::CertificateError;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// How many rejected peers are remembered, and for how long.
@@ -71,7 +72,7 @@ impl MeshInner {
     /// Records a peer that failed admission. `is_tool` marks a hidden node, such as the CLI, which
     /// tries once, whereas a member keeps retrying.
     pub(super) fn not_admitted(&self, addr: SocketAddr, error: &AdmissionError, is_tool: bool) {
-        use AdmissionError::{IdMismatch, OtherRealm, OwnKey, Version, WrongCookie};
+        use AdmissionError::{Certificate, IdMismatch, OtherRealm, OwnKey, Version, WrongCookie};
         let reason = error.to_string();
         match error {
             OwnKey(at) => {
@@ -88,6 +89,10 @@ impl MeshInner {
             }
             OtherRealm | WrongCookie | Version(..) | IdMismatch(_) => {
                 self.note_incident(IncidentKind::Refused, &self.host_at(addr), &reason);
+            }
+            // A revoked node is expected to keep trying.
+            Certificate(error) if !matches!(error, CertificateError::Revoked { .. }) => {
+                self.note_incident(IncidentKind::CertificateRejected, &self.host_at(addr), &reason);
             }
             _ => return self.refused(addr, reason),
         }

@@ -40,8 +40,8 @@ pub use response_future::ResponseFuture;
 pub use rpc_error::{Executed, Phase, RpcError};
 pub use server::polls::run_blocking;
 pub use service::{
-    Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, REASON_HEADER,
-    Service,
+    Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, LEAF_DENIAL, Method,
+    REASON_HEADER, Service,
 };
 pub use streaming_call::{CallInput, ReplyItems, StartInput};
 

@@ -21,8 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::call::IncomingCall;
 use self::error_reply::status_of;
-use super::Method;
 use super::logic::service_table::ServiceTable;
+use super::{LEAF_DENIAL, Method};
 use crate::io::CallSpawner;
 use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
 use crate::rpc::admission::{Admission, Flow, Priority};
@@ -151,6 +151,13 @@ impl Channel {
             return reject(ReplyStatus::UnknownMethod);
         };
         let reject = |status| self.reject(id, Some(method), status, Answer::default());
+        if self.link.is_leaf
+            && !service.handler.is_open_to_leaves()
+            && !cfg!(mutant = "leaf_calls_any_service")
+        {
+            let reason = Bytes::from_static(LEAF_DENIAL).into();
+            return self.reject(id, Some(method), ReplyStatus::Denied, reason);
+        }
         if method.key != key && !method.more_keys.contains(&key) {
             let types = types_key(service, position);
             if types != Some(key) && !service.handler.passes_calls_on() {

@@ -203,6 +203,10 @@ impl std::fmt::Debug for Handled {
 /// It is the only header that is sent with an error.
 pub const REASON_HEADER: &str = "nebula-reason";
 
+/// The reason with which a leaf is denied a service that is not
+/// [open to leaves](Handler::is_open_to_leaves).
+pub const LEAF_DENIAL: &[u8] = b"not open to leaves";
+
 /// Runs the calls of one service.
 pub trait Handler: Send + Sync + 'static {
     /// Starts a call. The future is dropped when the caller abandons the call.
@@ -270,6 +274,12 @@ pub trait Handler: Send + Sync + 'static {
     /// application. Users cannot fix such a service, so no warning is logged when it blocks its
     /// thread.
     fn is_internal(&self) -> bool {
+        false
+    }
+
+    /// Whether [leaves](crate::trust::Role::Leaf) may call the service. If not, their calls are
+    /// [denied](HandlerError::Denied) with [`LEAF_DENIAL`]. Must not block or panic.
+    fn is_open_to_leaves(&self) -> bool {
         false
     }
 

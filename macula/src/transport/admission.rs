@@ -6,109 +6,31 @@
 //! session, so they cannot be relayed. If the dialler's proof is invalid, the listener sends
 //! nothing: it closes the connection with a bare error code, and only logs the reason.
 //!
+//! If both nodes have certificates, `Hello` and `Welcome` are each followed by the sender's
+//! credential, and a node without a cluster secret sends zeros as its proof.
+//!
 //! A peer may present this node's own key. It is then either this node, dialled at another of its
 //! addresses, or another node with a copy of the key. The addresses in the introductions
 //! distinguish the two cases.
 
-use std::net::SocketAddr;
+mod error;
 
 use bytes::Bytes;
-use quinn::{Connection, ConnectionError, RecvStream, SendStream, TransportErrorCode, VarInt};
+use quinn::{Connection, RecvStream, SendStream, VarInt};
 
-use super::{CLOSE_DONE, CLOSE_GAVE_UP};
+pub(crate) use self::error::AdmissionError;
+pub(super) use self::error::close_distrusted;
 use crate::identity::NodeId;
-use crate::identity::realm::{ConnectionRole, Realm};
-use crate::identity::tls::peer_id;
+use crate::identity::tls::{has_credentials, has_hidden_node, peer_id};
 use crate::limits;
+use crate::trust::CertificateError;
+use crate::trust::policy::{PeerProofs, Session, TrustPolicy};
+use crate::trust::signed::MAX_SIGNED_BYTES;
+use crate::trust::store::TrustStore;
 use crate::wire::{Hello, Introduction, VERSIONS, Welcome, WireError, common_version, put_frame};
 
-/// The QUIC error codes sent by a node that is shutting down, and by a node that accepts no
-/// connections.
-const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ERROR;
-const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_REFUSED;
-/// The TLS alert `no_application_protocol`. Only a hidden node can receive it, because all members
-/// support the member protocol.
-const NO_PROTOCOL: u8 = 120;
-/// The TLS alert `bad_certificate`, sent by a dialler that expected a different key.
-const BAD_CERTIFICATE: u8 = 42;
-/// quinn's reason phrase for an Initial packet that it cannot decrypt.
-const UNDECRYPTABLE_INITIAL: &str = "authentication failed";
 /// The TLS exporter label for the value that the proofs are bound to.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
-
-/// The reason why a peer was not admitted, or did not admit this node.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum AdmissionError {
-    #[error("connection failed: {}", without_code(.0))]
-    Connection(ConnectionError),
-    #[error(
-        "peer closed the connection during admission; check that it has the same realm \
-         and cluster secret"
-    )]
-    ClosedByPeer,
-    #[error("peer is not accepting connections: it is shutting down or has too many")]
-    Leaving,
-    #[error("this node is shutting down")]
-    Ending,
-    #[error("peer timed out waiting for this node to authenticate: one of the two is overloaded")]
-    PeerTimedOut,
-    #[error("peer expected a node with another key, which may have had this address before")]
-    WantsOtherKey,
-    #[error("peer presented no identity key")]
-    NoIdentity,
-    #[error(
-        "node at {0} has the same identity key as this node; give each node its own \
-         identity file or key"
-    )]
-    OwnKey(SocketAddr),
-    #[error("peer does not accept hidden nodes: its release predates them, or it is not a node")]
-    NoHiddenNodes,
-    #[error("peer belongs to another realm")]
-    OtherRealm,
-    #[error("peer has a different cluster secret")]
-    WrongCookie,
-    #[error("peer supports protocol versions {0} to {1}, but this node supports {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
-    Version(u16, u16),
-    #[error("peer claimed the node id {0}, which does not match its key")]
-    IdMismatch(NodeId),
-    #[error("peer sent an invalid handshake: {0}")]
-    Wire(#[from] WireError),
-    #[error("peer did not authenticate in time")]
-    AuthenticationTimeout,
-    #[error(
-        "peer did not complete the QUIC handshake in time: packets were lost, or one of the two \
-         nodes stalled"
-    )]
-    HandshakeTimeout,
-    #[error("packet is corrupt, or belongs to an abandoned connection attempt")]
-    StalePacket,
-}
-
-impl AdmissionError {
-    /// Classifies an error in accepting the first packet of a connection.
-    ///
-    /// The keys of an Initial packet derive from the first connection id (RFC 9001, section 5.2),
-    /// so a late packet of a handshake that this node has forgotten cannot be decrypted. A process
-    /// that resumes after a stall finds such packets in its socket. They say nothing about the
-    /// sender's cluster secret.
-    pub(crate) fn from_first_packet(error: ConnectionError) -> Self {
-        match error {
-            ConnectionError::TransportError(error) if error.reason == UNDECRYPTABLE_INITIAL => {
-                Self::StalePacket
-            }
-            ConnectionError::TimedOut => Self::StalePacket,
-            error => error.into(),
-        }
-    }
-}
-
-/// Omits the description of a QUIC error code, which is less informative than the reason phrase.
-fn without_code(error: &ConnectionError) -> String {
-    match error {
-        ConnectionError::TransportError(error) if !error.reason.is_empty() => error.reason.clone(),
-        _ => error.to_string(),
-    }
-}
 
 /// An admitted peer: its introduction, and the stream that becomes the lane.
 #[derive(Debug)]
@@ -122,47 +44,71 @@ pub(crate) struct AdmittedPeer {
     /// sent.
     pub(crate) first: Vec<u8>,
     pub(crate) lane: (SendStream, RecvStream),
+    pub(crate) trust: LinkTrust,
+}
+
+/// What the two ends of a connection have proved to each other.
+#[derive(Debug)]
+pub(crate) struct LinkTrust {
+    pub(crate) proofs: PeerProofs,
+    /// The version of the policy whose proofs the peer has received in full, or 0.
+    pub(crate) sent_version: u64,
+    /// The last summary of revocations that the peer has received.
+    pub(crate) sent_summary: u64,
+}
+
+impl LinkTrust {
+    fn new(policy: &TrustPolicy, proofs: PeerProofs) -> Self {
+        // The handshake proves only one cluster secret.
+        let sent_version = if policy.cookies.len() > 1 { 0 } else { policy.version };
+        Self { proofs, sent_version, sent_summary: 0 }
+    }
 }
 
 /// Runs the dialler's side of the handshake: proves this node's membership, then verifies the
 /// peer's.
 pub(crate) async fn dial(
     connection: &Connection,
-    realm: &Realm,
+    trust: &TrustStore,
     me: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, dialler_handshake(connection, realm, me)).await
+    discarding_datagrams(connection, dialler_handshake(connection, trust, me)).await
 }
 
 /// Runs the listener's side of the handshake: verifies the peer's membership, then proves this
 /// node's.
 pub(crate) async fn listen(
     connection: &Connection,
-    realm: &Realm,
+    trust: &TrustStore,
     me: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    discarding_datagrams(connection, listener_handshake(connection, realm, me)).await
+    discarding_datagrams(connection, listener_handshake(connection, trust, me)).await
 }
 
 async fn dialler_handshake(
     connection: &Connection,
-    realm: &Realm,
+    trust: &TrustStore,
     me: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    let peer = peer_id(connection).ok_or(AdmissionError::NoIdentity)?;
-    let exporter = exporter(connection)?;
-    let ours = me.member.id;
+    let policy = trust.policy.load_full();
+    let session = session(connection, me.member.id, true)?;
+    let Session { local: ours, peer, .. } = session;
+    if policy.requires_certificates() && !has_credentials(connection) {
+        return Err(AdmissionError::Certificate(CertificateError::Missing));
+    }
     let (mut send, mut recv) = connection.open_bi().await?;
-    let proof = realm.prove(ConnectionRole::Dialler, &exporter, ours, peer);
-    let hello = Hello { versions: VERSIONS, realm: realm.tag(), proof };
-    let mut frame = Vec::new();
-    put_frame(&mut frame, |out| hello.encode(out));
-    write(connection, &mut send, &frame).await?;
+    let proof = policy.cookies.first().map_or([0; 32], |cookie| session.prove(cookie));
+    let hello = Hello { versions: VERSIONS, realm: policy.tag, proof };
+    let mut frames = Vec::new();
+    put_frame(&mut frames, |out| hello.encode(out));
+    put_credential(connection, &policy, &mut frames);
+    write(connection, &mut send, &frames).await?;
     let welcome = Welcome::decode(read(connection, &mut recv, Welcome::LENGTH).await?)?;
     let version = negotiate_version((welcome.version, welcome.version))?;
-    if !realm.verify(ConnectionRole::Listener, &exporter, peer, ours, &welcome.proof) {
-        return Err(AdmissionError::WrongCookie);
-    }
+    let credential = read_credential(connection, &mut recv).await?;
+    let mut proofs = PeerProofs::new(session, welcome.proof, credential);
+    trust.check_peer(&policy, &mut proofs)?;
+    check_member_role(&proofs)?;
     let introduction = introduced(connection, &mut recv, peer).await?;
     // The introduction is sent together with the next messages: a greeting, and usually a request.
     let mut first = Vec::new();
@@ -180,29 +126,37 @@ async fn dialler_handshake(
         requested_members: me.joining,
         first,
         lane: (send, recv),
+        trust: LinkTrust::new(&policy, proofs),
     })
 }
 
 async fn listener_handshake(
     connection: &Connection,
-    realm: &Realm,
+    trust: &TrustStore,
     me: &Introduction,
 ) -> Result<AdmittedPeer, AdmissionError> {
-    let peer = peer_id(connection).ok_or(AdmissionError::NoIdentity)?;
-    let exporter = exporter(connection)?;
-    let ours = me.member.id;
+    let session = session(connection, me.member.id, false)?;
+    let Session { local: ours, peer, .. } = session;
     let (mut send, mut recv) = connection.accept_bi().await?;
     let hello = Hello::decode(read(connection, &mut recv, Hello::LENGTH).await?)?;
-    if hello.realm != realm.tag() {
-        return Err(AdmissionError::OtherRealm);
+    let credential = read_credential(connection, &mut recv).await?;
+    let policy = trust.policy.load_full();
+    let mut proofs = PeerProofs::new(session, hello.proof, credential);
+    // The error of a certificate comes first, so that it does not reveal whether the realm is right.
+    match trust.check_peer(&policy, &mut proofs).map_err(AdmissionError::from) {
+        Err(error @ AdmissionError::Certificate(_)) => return Err(error),
+        _ if hello.realm != policy.tag => return Err(AdmissionError::OtherRealm),
+        checked => checked?,
     }
-    if !realm.verify(ConnectionRole::Dialler, &exporter, peer, ours, &hello.proof) {
-        return Err(AdmissionError::WrongCookie);
+    if !has_hidden_node(connection) {
+        check_member_role(&proofs)?;
     }
     let version = negotiate_version(hello.versions)?;
-    let proof = realm.prove(ConnectionRole::Listener, &exporter, ours, peer);
+    let matched = proofs.cookie.and_then(|position| policy.cookies.get(position));
+    let proof = matched.map_or([0; 32], |cookie| session.prove(cookie));
     let mut frames = Vec::new();
     put_frame(&mut frames, |out| Welcome { version, proof }.encode(out));
+    put_credential(connection, &policy, &mut frames);
     put_frame(&mut frames, |out| me.encode(out));
     write(connection, &mut send, &frames).await?;
     let introduction = introduced(connection, &mut recv, peer).await?;
@@ -216,7 +170,29 @@ async fn listener_handshake(
         requested_members: me.joining,
         first: Vec::new(),
         lane: (send, recv),
+        trust: LinkTrust::new(&policy, proofs),
     })
+}
+
+fn check_member_role(proofs: &PeerProofs) -> Result<(), AdmissionError> {
+    let checked = proofs.certificate.as_ref().map_or(Ok(()), |it| it.check_role());
+    checked.map_err(AdmissionError::Certificate)
+}
+
+fn put_credential(connection: &Connection, policy: &TrustPolicy, frames: &mut Vec<u8>) {
+    if has_credentials(connection) {
+        put_frame(frames, |out| out.extend_from_slice(&policy.credential));
+    }
+}
+
+async fn read_credential(
+    connection: &Connection,
+    recv: &mut RecvStream,
+) -> Result<Bytes, AdmissionError> {
+    if !has_credentials(connection) {
+        return Ok(Bytes::new());
+    }
+    read(connection, recv, MAX_SIGNED_BYTES).await
 }
 
 /// Negotiates the protocol version, given the peer's supported range.
@@ -260,12 +236,17 @@ fn raise_limits(connection: &Connection) {
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(limits::FIRST_BODY_STREAMS));
 }
 
-fn exporter(connection: &Connection) -> Result<[u8; 32], AdmissionError> {
-    let mut value = [0; 32];
+fn session(
+    connection: &Connection,
+    local: NodeId,
+    dialled: bool,
+) -> Result<Session, AdmissionError> {
+    let peer = peer_id(connection).ok_or(AdmissionError::NoIdentity)?;
+    let mut exporter = [0; 32];
     connection
-        .export_keying_material(&mut value, EXPORTER_LABEL, b"")
+        .export_keying_material(&mut exporter, EXPORTER_LABEL, b"")
         .map_err(|_| AdmissionError::NoIdentity)?;
-    Ok(value)
+    Ok(Session { exporter, local, peer, dialled })
 }
 
 async fn write(
@@ -296,35 +277,4 @@ async fn read(
 /// The reason why the connection closed.
 fn ended(connection: &Connection) -> AdmissionError {
     connection.close_reason().map_or(AdmissionError::ClosedByPeer, AdmissionError::from)
-}
-
-impl From<ConnectionError> for AdmissionError {
-    fn from(error: ConnectionError) -> Self {
-        match error {
-            ConnectionError::ApplicationClosed(close) => match close.error_code {
-                CLOSE_DONE => Self::Leaving,
-                CLOSE_GAVE_UP => Self::PeerTimedOut,
-                _ => Self::ClosedByPeer,
-            },
-            // During the handshake, QUIC reports only this code. No peer is rejected before the end
-            // of the handshake.
-            ConnectionError::ConnectionClosed(close)
-                if [APPLICATION_ERROR, CONNECTION_REFUSED].contains(&close.error_code) =>
-            {
-                Self::Leaving
-            }
-            ConnectionError::ConnectionClosed(close)
-                if close.error_code == TransportErrorCode::crypto(NO_PROTOCOL) =>
-            {
-                Self::NoHiddenNodes
-            }
-            ConnectionError::ConnectionClosed(close)
-                if close.error_code == TransportErrorCode::crypto(BAD_CERTIFICATE) =>
-            {
-                Self::WantsOtherKey
-            }
-            ConnectionError::LocallyClosed => Self::Ending,
-            error => Self::Connection(error),
-        }
-    }
 }

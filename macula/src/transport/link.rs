@@ -9,11 +9,12 @@ mod lane_budget;
 mod liveness;
 mod migration;
 mod streams;
+mod trust;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use tokio_util::task::TaskTracker;
 use self::lane_budget::LaneBudget;
 use self::liveness::PendingPings;
 pub(crate) use self::migration::Turns;
-use super::admission::AdmittedPeer;
+use super::admission::{AdmittedPeer, LinkTrust};
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
@@ -39,6 +40,7 @@ use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
+use crate::sync::Mutex;
 use crate::wire::{
     FrameDecoder, Headers, LINKS_VERSION, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION,
     WireError,
@@ -83,6 +85,11 @@ pub(crate) struct PeerLink {
     pub(crate) is_tunnelled: bool,
     /// One of the two nodes is hidden.
     pub(crate) has_hidden_node: bool,
+    /// The peer may only call the services that are open to leaves.
+    pub(crate) is_leaf: bool,
+    pub(crate) trust: Mutex<LinkTrust>,
+    /// Why the peer has closed the connection, if it no longer trusts this node.
+    pub(crate) distrust: OnceLock<String>,
     /// The negotiated protocol version.
     version: u16,
     /// Whether anything was received from the peer since the last check.
@@ -166,6 +173,9 @@ impl PeerLink {
             is_relayed: NodeIdPrefix::at(&connection.remote_address()).is_some(),
             is_tunnelled: is_tunnel(&connection.remote_address()),
             has_hidden_node: has_hidden_node(&connection),
+            is_leaf: admitted.trust.proofs.is_leaf(),
+            trust: Mutex::new(admitted.trust),
+            distrust: OnceLock::new(),
             version: admitted.version,
             connection,
             is_udp,
@@ -191,6 +201,7 @@ impl PeerLink {
             () = self.accept_items(&streams) => None,
             read = self.run_lane(lane, &**receiver) => read.err(),
         };
+        self.note_distrust();
         if violation.is_some() {
             self.connection.close(CLOSE_VIOLATION, b"");
         }
@@ -353,6 +364,9 @@ impl PeerLink {
     fn decode(&self, frame: Bytes) -> Result<Message, WireError> {
         match Message::decode(frame)? {
             Message::Link(message) if !self.supports_links() => {
+                Err(WireError::UnknownKind(message.kind()))
+            }
+            Message::Trust(message) if !self.supports_trust_messages() => {
                 Err(WireError::UnknownKind(message.kind()))
             }
             message if message.headers().is_some_and(|headers| !self.takes(headers)) => {

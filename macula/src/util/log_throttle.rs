@@ -49,6 +49,8 @@ pub(crate) enum LogTopic {
     Stalled,
     NoTcpLink,
     Proxy,
+    Distrusted,
+    BadRevocation,
 }
 
 impl LogTopic {

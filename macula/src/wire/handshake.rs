@@ -6,7 +6,7 @@ use super::frame::FieldReader;
 use crate::identity::Member;
 
 /// The oldest and newest supported protocol versions.
-pub(crate) const VERSIONS: (u16, u16) = (1, LINKS_VERSION);
+pub(crate) const VERSIONS: (u16, u16) = (1, TRUST_VERSION);
 /// The first version that supports [long](super::Headers::is_long) headers.
 pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
 /// The first version that supports the [unknown outcome](super::ReplyStatus::OutcomeUnknown)
@@ -14,6 +14,8 @@ pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
 pub(crate) const UNKNOWN_OUTCOME_VERSION: u16 = 3;
 /// The first version that supports [link messages](super::LinkMessage).
 pub(crate) const LINKS_VERSION: u16 = 4;
+/// The first version that supports [trust messages](super::TrustMessage).
+pub(crate) const TRUST_VERSION: u16 = 5;
 const MAGIC: [u8; 6] = *b"macula";
 
 /// The newest version supported by both this node and a peer with the given range.
@@ -142,10 +144,10 @@ mod tests {
 
     #[test]
     fn common_version_is_the_newest_that_both_speak() {
-        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 3), 3), ((2, 9), 4)] {
+        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((1, 3), 3), ((2, 9), 5)] {
             assert_eq!(common_version(theirs), Some(common), "{theirs:?}");
         }
-        for theirs in [(0, 0), (5, 5), (2, 1)] {
+        for theirs in [(0, 0), (6, 6), (2, 1)] {
             assert_eq!(common_version(theirs), None, "{theirs:?}");
         }
     }

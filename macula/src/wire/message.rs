@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes};
 
 use super::frame::{FieldReader, put_micros, put_varint};
-use super::{Headers, LinkMessage, ReplyStatus, WireError};
+use super::{Headers, LinkMessage, ReplyStatus, TrustMessage, WireError, trust_message};
 use crate::identity::NodeId;
 
 /// A message between two admitted peers.
@@ -78,6 +78,8 @@ pub(crate) enum Message {
     },
     /// Concerns a TCP or Unix link.
     Link(LinkMessage),
+    /// Concerns the proofs of the connection, or revocations.
+    Trust(TrustMessage),
 }
 
 /// Whether more items follow those in a [`Message::StreamReply`].
@@ -208,6 +210,7 @@ impl Message {
                 put_varint(out, *bytes);
             }
             Self::Link(message) => message.encode(out),
+            Self::Trust(message) => message.encode(out),
         }
     }
 
@@ -241,6 +244,7 @@ impl Message {
             | Self::Members(bytes)
             | Self::LoadReports(bytes) => bytes.len(),
             Self::Pull(nodes) => nodes.len() * 32,
+            Self::Trust(message) => message.body_len(),
             _ => 0,
         }
     }
@@ -330,6 +334,9 @@ impl Message {
             }
             kind::ITEMS => Self::Items(read_stream(&mut fields)?),
             kind::CREDIT => Self::Credit { id: read_stream(&mut fields)?, bytes: fields.varint()? },
+            trust_message::FIRST_KIND..=trust_message::LAST_KIND => {
+                return TrustMessage::decode(kind, fields).map(Self::Trust);
+            }
             other => return LinkMessage::decode(other, fields).map(Self::Link),
         };
         fields.end()?;

@@ -18,16 +18,18 @@ pub(crate) mod headers;
 mod link_message;
 mod message;
 mod reply_status;
+mod trust_message;
 
 pub(crate) use frame::{FrameDecoder, put_frame};
 pub(crate) use handshake::{
-    Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS,
-    Welcome, common_version,
+    Hello, Introduction, LINKS_VERSION, LONG_HEADERS_VERSION, TRUST_VERSION,
+    UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
 };
 pub(crate) use headers::Headers;
 pub(crate) use link_message::{ITEMS_MOVED, LinkMessage, SocketOffer};
 pub(crate) use message::{ItemStreamId, Message, StreamReplyState};
 pub(crate) use reply_status::ReplyStatus;
+pub(crate) use trust_message::TrustMessage;
 
 /// An error decoding data from a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]

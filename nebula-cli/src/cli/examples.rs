@@ -184,6 +184,28 @@ pub(super) fn examples(path: &str) -> &'static [Example] {
         ],
         "nebula cookie" => &[("Generate a cluster secret", "nebula cookie new")],
         "nebula cookie new" => &[("Generate a cluster secret", "nebula cookie new")],
+        "nebula cookie fingerprint" => &[(
+            "Check which secret `doctor` means",
+            "nebula cookie fingerprint shop.accepted-cookie",
+        )],
+        "nebula ca" | "nebula ca new" => &[
+            ("Create the CA of a realm", "nebula ca new --realm shop"),
+            ("Create its successor", "nebula ca new --realm shop --ca next-ca"),
+        ],
+        "nebula cert" | "nebula cert new" => &[
+            ("Issue a certificate for a node with a tag", "nebula cert new db-1 --tag db"),
+            ("Issue one for an operator", "nebula cert new ops --role admin"),
+            ("Issue one for a device", "nebula cert new till-7 --role leaf --valid 365d"),
+        ],
+        "nebula cert renew" => &[
+            ("Renew a certificate", "nebula cert renew db-1"),
+            ("Move a node to another CA", "nebula cert renew db-1 --ca next-ca"),
+        ],
+        "nebula cert show" => &[("Check the files of a node", "nebula cert show /etc/shop/certs")],
+        "nebula revoke" => &[
+            ("Disconnect a stolen device", "nebula revoke till-7 --certs ops"),
+            ("Save the revocations", "nebula revoke --export --certs ops > revoked.pem"),
+        ],
         "nebula completions" => &[(
             "Install completions for fish",
             "nebula completions fish > ~/.config/fish/completions/nebula.fish",

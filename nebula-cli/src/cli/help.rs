@@ -15,11 +15,13 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Monitor and troubleshoot", &["doctor", "why", "calls", "history", "top", "dashboard"]),
     ("Operate the cluster", &["drain", "resume", "forget", "voters", "jobs"]),
     ("Run infrastructure", &["gateway", "relay", "bridge"]),
-    ("Configure the CLI", &["context", "cookie", "completions"]),
+    ("Manage trust", &["cookie", "ca", "cert", "revoke"]),
+    ("Configure the CLI", &["context", "completions"]),
 ];
 
 const ENVIRONMENT: &str = "  \
   MACULA_COOKIE  Cluster secret, unless a context, a file or a local node provides it
+  MACULA_CERTS   Certificate directory, as for `--certs`
   MACULA_SEEDS   Node addresses, as for `--seed`
   NO_COLOR       Disable colours";
 

@@ -7,6 +7,7 @@ mod multicast;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod trust;
 mod values;
 
 use std::ffi::OsString;
@@ -20,6 +21,9 @@ use clap_complete::{ArgValueCandidates as Names, Shell};
 pub(crate) use self::help::command;
 pub(crate) use self::multicast::{MulticastOptions, QuorumSize};
 pub(crate) use self::servers::{DashboardCommand, GatewayCommand, NodeOptions, RelayCommand};
+pub(crate) use self::trust::{
+    CaCommand, CaOption, CertCommand, CookieCommand, RevokeCommand, Validity,
+};
 pub(crate) use self::values::{MethodName, context_name, realm, seed};
 use self::values::{connect_timeout, duration, method, seconds};
 use crate::complete;
@@ -54,6 +58,9 @@ pub(crate) struct ClusterOptions {
     #[arg(long, global = true, env = "NEBULA_CONTEXT", value_name = "NAME")]
     #[arg(add = Names::new(complete::contexts))]
     pub(crate) context: Option<String>,
+    /// Directory with the certificate to connect with, if the cluster requires one
+    #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub(crate) certs: Option<PathBuf>,
     /// Maximum time to wait for a node, such as `10s` or `2m`
     #[arg(long, alias = "wait", global = true, value_name = "DURATION", default_value = "5s")]
     #[arg(value_parser = connect_timeout)]
@@ -233,14 +240,33 @@ pub(crate) enum CliCommand {
     /// Run a bridge to other clusters
     ///
     /// The bridge joins this cluster and an outer realm that only bridges join. Set the secret of
-    /// the outer realm in NEBULA_OUTER_COOKIE or with `--outer-cookie-file`. Only the services and
-    /// events that you export or import are forwarded.
+    /// the outer realm in NEBULA_OUTER_COOKIE or with `--outer-cookie-file`, or use `--outer-certs`.
+    /// Only the services and events that you export or import are forwarded.
     Bridge(Box<crate::bridge::BridgeCommand>),
     /// Manage cluster secrets (cookies)
     Cookie {
         #[command(subcommand)]
         command: CookieCommand,
     },
+    /// Manage the certificate authority (CA) of a realm
+    Ca {
+        #[command(subcommand)]
+        command: CaCommand,
+    },
+    /// Issue, renew and inspect node certificates
+    Cert {
+        #[command(subcommand)]
+        command: CertCommand,
+    },
+    /// Disconnect the holders of a certificate permanently
+    ///
+    /// Revokes all certificates with this name that were issued so far, which cannot be undone. A
+    /// certificate that is issued later works, so stop any automatic renewal first. `--certs` must
+    /// have the role `admin`.
+    ///
+    /// Exits with 6 if some members have not confirmed the revocation. They receive it when they
+    /// next connect to a member that has.
+    Revoke(RevokeCommand),
     /// Print a shell completion script
     ///
     /// The script completes commands, services, methods and nodes. To enable it in the current bash
@@ -363,7 +389,7 @@ pub(crate) struct DrainCommand {
 pub(crate) enum ContextCommand {
     /// List contexts
     List,
-    /// Save `--realm`, `--seed` and MACULA_COOKIE as a context, replacing any of that name
+    /// Save `--realm`, `--seed`, `--certs` and MACULA_COOKIE as a context, replacing any of that name
     Add {
         /// Context name, such as `production`
         #[arg(value_parser = context_name)]
@@ -384,10 +410,4 @@ pub(crate) enum ContextCommand {
         #[arg(add = Names::new(complete::contexts))]
         name: String,
     },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum CookieCommand {
-    /// Print a new random cluster secret
-    New,
 }

@@ -7,6 +7,7 @@ mod jobs;
 mod nodes;
 mod setup;
 mod symptoms;
+mod trust;
 pub(crate) mod voters;
 mod warnings;
 
@@ -77,6 +78,7 @@ pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
         setup::check_contracts(survey),
         symptoms::check_signatures(survey),
         setup::check_topology(survey),
+        trust::check_trust(survey),
         symptoms::check_stuck_calls(survey),
         warnings::check_warnings(survey),
         voters::check_voters(&survey.voters, &survey.locks, &survey.incidents),

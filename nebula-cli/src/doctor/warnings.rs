@@ -147,6 +147,30 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "calls work, but take more CPU time: open the node's port number for TCP as well as \
              UDP, or set `tcp_links = false`",
         ),
+        IncidentKind::CertificateRejected => (
+            "certificates",
+            Some(40),
+            RETENTION_SECONDS,
+            "check that node's files with `nebula cert show`, or stop it",
+        ),
+        IncidentKind::CertificateExpiring => (
+            "certificates",
+            Some(ONGOING_SECONDS),
+            ONGOING_SECONDS,
+            "run `nebula cert renew`, or check the issuer that should have renewed it",
+        ),
+        IncidentKind::Distrusted => (
+            "certificates",
+            None,
+            RETENTION_SECONDS,
+            "compare the certificates, CAs, secrets and clocks of the two nodes",
+        ),
+        IncidentKind::ReloadFailed => (
+            "files",
+            Some(ONGOING_SECONDS),
+            ONGOING_SECONDS,
+            "correct the file; the node works with its previous content, but may not restart",
+        ),
         IncidentKind::Other => ("nodes", None, RETENTION_SECONDS, "upgrade the CLI for details"),
         _ => return None,
     };

@@ -9,9 +9,9 @@ use nebula::{CallError, Executed, Node};
 use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdminClient, JobState, MAX_ROWS};
 use serde_json::json;
-use tokio::sync::oneshot;
 
 use super::{Filter, blocker_of, query_error};
+use crate::confirm::confirm;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, count_of, join_limited};
 
@@ -121,7 +121,11 @@ pub(super) async fn run(
     if is_interactive && selection.needs_confirmation(change) {
         let ids = preview(runners, change, selection).await?;
         if !ids.is_empty() {
-            confirm(&format!("{verb} {} ({})?", count_of(ids.len(), "job"), listed(&ids))).await?;
+            confirm(
+                &format!("{verb} {} ({})?", count_of(ids.len(), "job"), listed(&ids)),
+                "no jobs were changed",
+            )
+            .await?;
         }
         confirmed = Some(ids);
     }
@@ -201,25 +205,6 @@ async fn next_page(
     let is_full = jobs.len() == MAX_ROWS as usize;
     *cursor = jobs.last().map(|job| job.id).filter(|last| is_full && *last > after);
     Ok(Some(jobs))
-}
-
-/// Prompts on the terminal, and fails unless the answer is yes.
-async fn confirm(question: &str) -> CommandResult {
-    eprint!("nebula: {question} [y/N] ");
-    let (sender, answer) = oneshot::channel();
-    // Not `spawn_blocking`: after ctrl-c, the runtime would wait for the read to finish.
-    std::thread::spawn(move || sender.send(io::stdin().lines().next().and_then(Result::ok)));
-    let answer = tokio::select! {
-        answer = answer => answer.ok().flatten(),
-        Ok(()) = tokio::signal::ctrl_c() => None,
-    };
-    match answer.map(|answer| answer.trim().to_lowercase()).as_deref() {
-        Some("y" | "yes") => return Ok(()),
-        Some(_) => {}
-        // Ctrl-c and ctrl-d leave the cursor on the line of the prompt.
-        None => eprintln!(),
-    }
-    Err(CommandError::NotRun("cancelled; no jobs were changed".to_owned()))
 }
 
 async fn change_ids(

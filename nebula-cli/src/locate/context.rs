@@ -3,18 +3,18 @@
 //! Each context is a file `contexts/<name>.json` next to the stored cluster secrets, readable only
 //! by its owner. `contexts/current` holds the name of the active context.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use macula::identity::Cookie;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{COOKIE, DEFAULT_REALM, SEEDS};
+use super::{COOKIE, DEFAULT_REALM, OwnCertificate, SEEDS};
 use crate::cli::{self, ClusterOptions, ContextCommand};
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, join_limited};
+use crate::private_file::{self, access_error};
 
 const IN_USE: &str = "current";
 
@@ -25,6 +25,9 @@ pub(super) struct Context {
     #[serde(default)]
     pub(super) seeds: Vec<String>,
     pub(super) cookie: Option<String>,
+    /// The directory with the certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) certs: Option<PathBuf>,
 }
 
 /// The directory with the contexts of this user.
@@ -80,7 +83,7 @@ impl ContextDir {
                 ))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(self.unknown(name)),
-            Err(error) => Err(failed(&path, &error)),
+            Err(error) => Err(access_error(&path, &error)),
         }
     }
 
@@ -96,26 +99,8 @@ impl ContextDir {
         })
     }
 
-    /// Replaces a file atomically.
     fn write(&self, path: &Path, content: &str) -> CommandResult {
-        let (mut dirs, mut options) = (fs::DirBuilder::new(), File::options());
-        #[cfg(unix)]
-        {
-            std::os::unix::fs::DirBuilderExt::mode(&mut dirs, 0o700);
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        }
-        let new = self.0.join(format!(".{:016x}", rand::random::<u64>()));
-        let mut write = || {
-            dirs.recursive(true).create(&self.0)?;
-            let mut file = options.write(true).create_new(true).open(&new)?;
-            writeln!(file, "{content}")?;
-            file.sync_all()?;
-            macula::disk::rename(&new, path)
-        };
-        write().map_err(|error| {
-            let _ = fs::remove_file(&new);
-            failed(path, &error)
-        })
+        private_file::write(path, &format!("{content}\n"))
     }
 }
 
@@ -124,10 +109,6 @@ fn read_text(path: &Path) -> io::Result<String> {
     let not_text = |_| io::Error::other("the file must be encoded in UTF-8");
     let text = String::from_utf8(fs::read(path)?).map_err(not_text)?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
-}
-
-fn failed(path: &Path, error: &io::Error) -> CommandError {
-    CommandError::NotRun(format!("cannot access {}: {error}", path.display()))
 }
 
 /// Runs the `context` command.
@@ -143,11 +124,12 @@ pub(crate) fn run(
         Some(ContextCommand::Add { name, cookie_file }) => {
             let context = new_context(options, cookie_file.as_deref())?;
             contexts.write(&contexts.path(name)?, &format!("{:#}", json!(context)))?;
-            let cookie = if context.cookie.is_some() { "with" } else { "without" };
-            eprintln!(
-                "nebula: saved context `{name}` for realm `{}`, {cookie} a cluster secret",
-                context.realm
-            );
+            let proof = match (&context.certs, &context.cookie) {
+                (Some(_), _) => "with a certificate",
+                (None, Some(_)) => "with a cluster secret",
+                (None, None) => "without a cluster secret",
+            };
+            eprintln!("nebula: saved context `{name}` for realm `{}`, {proof}", context.realm);
             Ok(())
         }
         Some(ContextCommand::Use { name: Some(name) }) => {
@@ -162,7 +144,7 @@ pub(crate) fn run(
             let path = contexts.path(name)?;
             fs::remove_file(&path).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => contexts.unknown(name),
-                _ => failed(&path, &error),
+                _ => access_error(&path, &error),
             })
         }
     }
@@ -174,7 +156,7 @@ fn new_context(
 ) -> Result<Context, CommandError> {
     let cookie = match cookie_file {
         // A leading byte order mark is part of the cluster secret, as it is for nodes.
-        Some(path) => Some(fs::read_to_string(path).map_err(|error| failed(path, &error))?),
+        Some(path) => Some(fs::read_to_string(path).map_err(|error| access_error(path, &error))?),
         None => std::env::var(COOKIE).ok(),
     };
     if let Some(Err(error)) = cookie.clone().map(Cookie::new) {
@@ -186,8 +168,11 @@ fn new_context(
         let given = given.split_whitespace().map(cli::seed).collect::<Result<_, _>>();
         seeds = given.map_err(|error| CommandError::Usage(format!("invalid {SEEDS}: {error}")))?;
     }
+    let certs = OwnCertificate::given(options)?;
+    let realm = options.realm.clone().or_else(|| Some(certs.as_ref()?.id.realm.clone()));
     Ok(Context {
-        realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
+        realm: realm.unwrap_or_else(|| DEFAULT_REALM.to_owned()),
+        certs: certs.map(|certs| certs.dir),
         cookie: cookie.map(|cookie| cookie.trim_end_matches(['\r', '\n']).to_owned()),
         seeds,
     })
@@ -197,7 +182,7 @@ fn new_context(
 fn list(contexts: &ContextDir, output: Output) -> CommandResult {
     let (mut values, mut rows, in_use) = (Vec::new(), Vec::new(), contexts.name_in_use());
     for name in contexts.names() {
-        let Context { realm, seeds, cookie } = match contexts.read(&name) {
+        let Context { realm, seeds, cookie, certs } = match contexts.read(&name) {
             Ok(context) => context,
             Err(error) => {
                 eprintln!("nebula: {}", output::escaped(error.text().unwrap_or_default()));
@@ -206,10 +191,16 @@ fn list(contexts: &ContextDir, output: Output) -> CommandResult {
         };
         let (is_in_use, has_cookie) = (in_use.as_ref() == Some(&name), cookie.is_some());
         let yes = |is: bool| if is { "yes" } else { "" }.to_owned();
-        values.push(json!({
+        let mut value = json!({
             "name": name, "in_use": is_in_use, "realm": realm, "has_cookie": has_cookie, "seeds": seeds,
-        }));
-        rows.push(vec![name, yes(is_in_use), realm, yes(has_cookie), join_limited(&seeds, 8)]);
+        });
+        let mut secret = yes(has_cookie);
+        if let Some(dir) = certs {
+            value["certs"] = dir.to_string_lossy().into();
+            secret = "certificate".to_owned();
+        }
+        values.push(value);
+        rows.push(vec![name, yes(is_in_use), realm, secret, join_limited(&seeds, 8)]);
     }
     match output {
         Output::Json => output::json(&values.into(), output),

@@ -1,12 +1,15 @@
 //! Resolves which cluster a command targets.
 
+mod certs;
 pub(crate) mod context;
 mod processes;
 
 use std::collections::BTreeSet;
 use std::env;
+use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use self::certs::OwnCertificate;
 use self::context::{Context, ContextDir};
 use self::processes::NodeProcess;
 use crate::cli::ClusterOptions;
@@ -16,7 +19,7 @@ use crate::output::join_limited;
 /// The environment variables for the seeds and the cluster secret, which all nodes read.
 const SEEDS: &str = "MACULA_SEEDS";
 pub(crate) const COOKIE: &str = "MACULA_COOKIE";
-const DEFAULT_REALM: &str = "default";
+pub(crate) const DEFAULT_REALM: &str = "default";
 
 /// A cluster, and how to connect to it.
 #[derive(Clone)]
@@ -25,6 +28,7 @@ pub(crate) struct TargetCluster {
     pub(crate) seeds: Vec<String>,
     /// The cluster secret. `None` if it comes from the environment or from the realm's file.
     pub(crate) cookie: Option<String>,
+    pub(crate) certs: Option<OwnCertificate>,
     /// Whether only `seeds` may be dialled, because another cluster may have the same realm.
     pub(crate) only_seeds: bool,
     /// Whether the realm is known rather than guessed.
@@ -43,25 +47,31 @@ impl TargetCluster {
             realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
             seeds: options.seeds.clone(),
             cookie: None,
+            certs: OwnCertificate::given(options)?,
             only_seeds: false,
             is_named: options.realm.is_some(),
             wait: options.connect_timeout,
             context: None,
         };
         if let Some(name) = &options.context {
-            return Ok(plain.in_context(name.clone(), ContextDir::open()?.read(name)?));
+            return plain.in_context(name.clone(), ContextDir::open()?.read(name)?, options);
         }
-        let is_wanted = |realm: &str| options.realm.as_ref().is_none_or(|wanted| wanted == realm);
+        let wanted = options.realm.clone().or_else(|| Some(plain.certs.as_ref()?.id.realm.clone()));
+        let is_wanted = |realm: &str| wanted.as_ref().is_none_or(|wanted| wanted == realm);
+        let plain = match wanted.clone() {
+            Some(realm) => Self { realm, is_named: true, ..plain },
+            None => plain,
+        };
         if plain.has_seeds() {
             // In a container, the CLI shares the node's environment variables.
             let own =
                 processes::own().filter(|own| is_wanted(&own.realm) && options.seeds.is_empty());
-            return Ok(plain.with_local_nodes(own.as_slice()));
+            return plain.with_local_nodes(own.as_slice());
         }
         if let Some((name, context)) =
             ContextDir::in_use()?.filter(|(_, context)| is_wanted(&context.realm))
         {
-            return Ok(plain.in_context(name, context));
+            return plain.in_context(name, context, options);
         }
         let mut local = macula::local_realms(None);
         local.retain(|realm| is_wanted(realm));
@@ -69,45 +79,72 @@ impl TargetCluster {
         if let Some(realm) = one_realm(local)? {
             // A node may read its cluster secret from a variable that this shell lacks.
             let node = others.into_iter().find(|node| node.realm == realm && node.is_of_this_user);
+            let cookie = node.as_ref().and_then(|node| node.cookie.clone());
+            // A secret that the CLI reads from its own file is reloaded during a rotation.
             let cookie =
-                node.and_then(|node| node.cookie).filter(|_| env::var_os(COOKIE).is_none());
-            return Ok(Self { realm, cookie, is_named: true, ..plain });
+                cookie.filter(|it| env::var_os(COOKIE).is_none() && !is_in_own_file(it, &realm));
+            let target = Self { realm, cookie, is_named: true, ..plain };
+            return target.or_certs(node.and_then(|node| node.certs));
         }
         others.retain(|node| is_wanted(&node.realm));
         one_realm(others.iter().map(|node| node.realm.clone()))?;
-        Ok(plain.with_local_nodes(&others))
+        plain.with_local_nodes(&others)
     }
 
     /// Command-line options override the context.
-    fn in_context(self, name: String, context: Context) -> Self {
-        let realm = if self.is_named { self.realm } else { context.realm };
+    fn in_context(
+        self,
+        name: String,
+        context: Context,
+        options: &ClusterOptions,
+    ) -> Result<Self, CommandError> {
+        let realm = options.realm.clone().unwrap_or(context.realm);
         let seeds = if self.seeds.is_empty() { context.seeds } else { self.seeds };
-        let only_seeds = !seeds.is_empty();
-        Self {
+        let is_used = |certs: &OwnCertificate| {
+            options.certs.is_some() || (context.certs.is_none() && certs.id.realm == realm)
+        };
+        let target = Self {
+            certs: self.certs.filter(is_used),
             realm,
+            only_seeds: !seeds.is_empty(),
             seeds,
             cookie: context.cookie,
-            only_seeds,
             context: Some(name),
             is_named: true,
-            ..self
+            wait: self.wait,
+        };
+        target.or_certs(context.certs)
+    }
+
+    /// Uses the certificate in `dir`, unless the user has given one.
+    fn or_certs(mut self, dir: Option<PathBuf>) -> Result<Self, CommandError> {
+        if let (None, Some(dir)) = (&self.certs, dir) {
+            self.certs = Some(OwnCertificate::read(&dir)?);
         }
+        Ok(self)
     }
 
     /// Targets the cluster of the first of `nodes`.
-    fn with_local_nodes(self, nodes: &[NodeProcess]) -> Self {
-        let Some(first) = nodes.first() else { return self };
+    fn with_local_nodes(self, nodes: &[NodeProcess]) -> Result<Self, CommandError> {
+        let Some(first) = nodes.first() else { return Ok(self) };
         // Skip nodes with a different cluster secret, so that nothing about this secret leaks to
         // them.
         let same = nodes.iter().filter(|node| node.cookie == first.cookie);
         let seeds = BTreeSet::from_iter(same.map(|node| node.addr.to_string()));
         let (realm, cookie) = (first.realm.clone(), first.cookie.clone());
         Self { realm, seeds: seeds.into_iter().collect(), cookie, is_named: true, ..self }
+            .or_certs(first.certs.clone())
     }
 
     pub(crate) fn has_seeds(&self) -> bool {
         !self.seeds.is_empty() || env::var_os(SEEDS).is_some_and(|seeds| !seeds.is_empty())
     }
+}
+
+fn is_in_own_file(cookie: &str, realm: &str) -> bool {
+    let dir = macula::identity::config_dir(|name| env::var_os(name));
+    let own = dir.and_then(|dir| std::fs::read_to_string(dir.join(format!("{realm}.cookie"))).ok());
+    own.is_some_and(|own| own == cookie)
 }
 
 /// Returns the realm, if all `realms` are equal.

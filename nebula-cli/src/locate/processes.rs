@@ -11,6 +11,7 @@ use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use super::certs::CERTS;
 use super::{COOKIE, DEFAULT_REALM};
 
 /// Maximum number of bytes read from the environment of a process, and from its files.
@@ -24,9 +25,11 @@ type EnvVars = BTreeMap<String, String>;
 pub(super) struct NodeProcess {
     pub(super) realm: String,
     pub(super) addr: SocketAddr,
-    /// The cluster secret. `None` only for the CLI's own environment, where the secret is resolved
-    /// the same way as on a node.
+    /// The cluster secret. `None` for a node with only certificates, and for the CLI's own
+    /// environment, where the secret is resolved the same way as on a node.
     pub(super) cookie: Option<String>,
+    /// The certificate directory, if a variable names it.
+    pub(super) certs: Option<PathBuf>,
     pub(super) is_of_this_user: bool,
 }
 
@@ -34,8 +37,10 @@ pub(super) struct NodeProcess {
 pub(super) fn own() -> Option<NodeProcess> {
     let text = |text: OsString| text.into_string().ok();
     let variables = std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value)));
-    let (realm, addr) = configured_node(&variables.collect())?;
-    Some(NodeProcess { realm, addr, cookie: None, is_of_this_user: true })
+    let variables = variables.collect();
+    let (realm, addr) = configured_node(&variables)?;
+    let certs = certs_dir(&variables).map(PathBuf::from);
+    Some(NodeProcess { realm, addr, cookie: None, certs, is_of_this_user: true })
 }
 
 /// The nodes in the network namespace of this process. If `MACULA_RUNTIME_DIR` is set, only nodes
@@ -55,9 +60,16 @@ pub(super) fn find() -> Vec<NodeProcess> {
         let Some(variables) = variables(&process) else { continue };
         let node = |(realm, addr): (String, SocketAddr)| {
             let cookie = variables.get(COOKIE).cloned();
-            let cookie = cookie.or_else(|| cookie_in_file(&process, &variables, &realm))?;
+            let cookie = cookie.or_else(|| cookie_in_file(&process, &variables, &realm));
+            let certs = certs_dir(&variables).map(|dir| in_process(&process, dir.as_ref()));
             let is_of_this_user = user(&process) == user(Path::new("/proc/self"));
-            Some(NodeProcess { realm, addr, cookie: Some(cookie), is_of_this_user })
+            (cookie.is_some() || certs.is_some()).then_some(NodeProcess {
+                realm,
+                addr,
+                cookie,
+                certs,
+                is_of_this_user,
+            })
         };
         if lock_holders.contains(&id) {
             published.extend(address_files(&process, only.as_deref()).filter_map(node));
@@ -98,7 +110,9 @@ fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
         }
         let realm = variables.get(&format!("{prefix}__REALM"));
         // Other programs also use variables that end in `__LISTEN`.
-        let is_node = prefix == "NODE" || realm.is_some() || variables.contains_key(COOKIE);
+        let is_node = prefix == "NODE"
+            || realm.is_some()
+            || [COOKIE, CERTS].iter().any(|it| variables.contains_key(*it));
         is_node.then(|| (realm.map_or(DEFAULT_REALM, String::as_str).to_owned(), addr))
     })
 }
@@ -121,11 +135,19 @@ fn address_files(
 
 fn cookie_in_file(process: &Path, variables: &EnvVars, realm: &str) -> Option<String> {
     let dir = macula::identity::config_dir(|name| variables.get(name).map(OsString::from))?;
-    let dir: PathBuf = match dir.strip_prefix("/") {
+    read_own_file(process, &in_process(process, &dir).join(format!("{realm}.cookie")))
+}
+
+fn certs_dir(variables: &EnvVars) -> Option<&String> {
+    variables.get("NODE__CERTS").or_else(|| variables.get(CERTS)).filter(|dir| !dir.is_empty())
+}
+
+/// Resolves a path as the process does, which may run in a container.
+fn in_process(process: &Path, path: &Path) -> PathBuf {
+    match path.strip_prefix("/") {
         Ok(from_root) => process.join("root").join(from_root),
-        Err(_) => process.join("cwd").join(dir),
-    };
-    read_own_file(process, &dir.join(format!("{realm}.cookie")))
+        Err(_) => process.join("cwd").join(path),
+    }
 }
 
 /// The real user id of a process, even if it runs a setuid program.

@@ -114,12 +114,14 @@ fn is_part_of_start(incident: &Incident) -> bool {
 /// Whether incidents of this kind are recorded periodically while the condition persists.
 fn is_ongoing(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        LoopbackAddress, MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed,
-        Storage, UnpublishedExport, VoterStopped, VoterWaits,
+        CertificateExpiring, LoopbackAddress, MissingImport, NoRelay, NoSeed, ReloadFailed,
+        SameKey, ServiceFailed, SilentSeed, Storage, UnpublishedExport, VoterStopped, VoterWaits,
     };
     matches!(
         kind,
         NoRelay
+            | CertificateExpiring
+            | ReloadFailed
             | LoopbackAddress
             | MissingImport
             | NoSeed
@@ -185,7 +187,7 @@ impl IncidentRow {
             IncidentKind::Moved => format!("`{subject}` moved to {nodes}{times}"),
             IncidentKind::Drained => format!("{subject} was drained"),
             IncidentKind::Resumed => format!("{subject} was resumed"),
-            IncidentKind::Refused => {
+            IncidentKind::Refused | IncidentKind::CertificateRejected => {
                 format!("{nodes} rejected a node at {subject}{times}: {detail}")
             }
             IncidentKind::NotAdmitted => {
@@ -221,6 +223,11 @@ impl IncidentRow {
             IncidentKind::NoTcpLink => {
                 format!("{nodes} has no TCP link to {subject}{times}: {detail}")
             }
+            IncidentKind::CertificateExpiring => {
+                format!("certificate `{subject}` of {nodes} expires at {detail}")
+            }
+            IncidentKind::Distrusted => format!("{subject} disconnected {nodes}{times}: {detail}"),
+            IncidentKind::ReloadFailed => format!("{nodes} cannot reload its {subject}: {detail}"),
             IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::VoterStopped => format!("{nodes} has stopped voting: {detail}"),

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::checkpoint::{Checkpoint, CheckpointUpdate};
 use super::contract::{EventFeed, FEED_PREFIX, FeedState};
 use super::log::{Item, Log, LogOffset, Page};
+use crate::audience::{self, AUDIENCE_METADATA, Audience};
 use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_of};
 use crate::quota::Usage;
@@ -42,7 +43,7 @@ impl EventExports {
         list: &AllowList,
     ) -> Result<Self, BridgeError> {
         let mut exports = Self::default();
-        for name in &list.exports {
+        for (name, audience) in &list.exports {
             let log = Mutex::new(Log::new(super::random_id()));
             let feed = Arc::new(Feed { log, consumers: Mutex::default(), appended: Notify::new() });
             let (mesh, observed) = (bridge.inner.mesh().clone(), Arc::clone(&feed));
@@ -55,8 +56,15 @@ impl EventExports {
             };
             let events = OpaqueEvents::new(&bridge.inner, name).map_err(BridgeError::node)?;
             let guard = events.observe(append).await.map_err(BridgeError::node)?;
-            let service = FeedService { bridge: Arc::clone(bridge), feed: Arc::clone(&feed) };
-            let service = Service::new(service).name(format!("{FEED_PREFIX}{name}"));
+            let service = FeedService {
+                bridge: Arc::clone(bridge),
+                feed: Arc::clone(&feed),
+                audience: audience.clone(),
+            };
+            let mut service = Service::new(service).name(format!("{FEED_PREFIX}{name}"));
+            if let Some(audience) = audience.metadata() {
+                service = service.metadata(AUDIENCE_METADATA, audience);
+            }
             bridge.outer.serve(service).await.map_err(BridgeError::node)?;
             exports.0.push((name.clone(), feed, guard));
         }
@@ -142,6 +150,7 @@ impl Feed {
 struct FeedService {
     bridge: Arc<BridgeState>,
     feed: Arc<Feed>,
+    audience: Audience,
 }
 
 impl FeedService {
@@ -152,6 +161,9 @@ impl FeedService {
         }
         let cluster = cx.caller().and_then(|it| self.bridge.with_cluster_of(it.id, str::to_owned));
         let cluster = cluster.ok_or("the caller is not a known bridge")?;
+        if !self.audience.includes(&cluster) && !cfg!(mutant = "event_exported_to_all") {
+            return Err(audience::denial(&cluster));
+        }
         let usage = self.bridge.usages.for_cluster(&cluster, Instant::now());
         Ok((cluster, usage))
     }

@@ -77,7 +77,9 @@ impl Reader {
     fn new(bridge: Arc<BridgeState>, import: Arc<Import>, id: u64) -> Result<Self, String> {
         let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED_PREFIX}{}", import.event));
         Ok(Self {
-            events: OpaqueEvents::new(&bridge.inner, &import.event).map_err(|it| it.to_string())?,
+            events: OpaqueEvents::new(&bridge.inner, &import.event)
+                .map_err(|it| it.to_string())?
+                .with_cluster(&import.cluster),
             feed: feed.map_err(|error| error.to_string())?,
             importer: ImporterClient::new(&bridge.inner),
             stored: Mutex::default(),
@@ -334,7 +336,9 @@ impl Reader {
     async fn republish(&self, event: &OpaqueEvent, delivery: Delivery) -> Result<(), String> {
         let drops = Instant::now() < *self.drops_until.lock();
         let wait = if drops { Duration::ZERO } else { BACKPRESSURE.0 };
-        match self.events.republish(event, delivery, wait).await {
+        let mut event = event.clone();
+        event.run = scoped_run(&self.import.cluster, event.run);
+        match self.events.republish(&event, delivery, wait).await {
             Ok(0) => {}
             Ok(_) => *self.drops_until.lock() = Instant::now() + BACKPRESSURE.1,
             // Reading it again would not help.
@@ -345,4 +349,11 @@ impl Reader {
         }
         Ok(())
     }
+}
+
+/// Subscribers deduplicate by run, so one cluster must not be able to name a run of another.
+fn scoped_run(cluster: &str, run: u64) -> u64 {
+    let hash =
+        blake3::Hasher::new().update(&run.to_le_bytes()).update(cluster.as_bytes()).finalize();
+    hash.as_bytes().first_chunk().map_or(run, |first| u64::from_le_bytes(*first))
 }

@@ -5,6 +5,7 @@ mod settings;
 mod start;
 #[cfg(feature = "testing")]
 mod testing;
+mod trust;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ use crate::contract::policy::Policy;
 use crate::node::Node;
 use crate::service::instance::Service;
 use crate::service::serve::{Dispatch, Serve};
-use settings::{NodeSettings, Secret};
+use settings::NodeSettings;
 
 /// Builder for the configuration and services of a node:
 /// `Node::builder("server").tag("db").serve(store).start().await?`.
@@ -68,12 +69,6 @@ impl NodeBuilder {
     /// Sets the realm. Nodes of different realms never connect to each other.
     pub fn realm(mut self, realm: impl Into<String>) -> Self {
         self.settings.realm = Some(realm.into());
-        self
-    }
-
-    /// Sets the cluster secret, which all nodes of the realm share.
-    pub fn cookie(mut self, cookie: impl Into<String>) -> Self {
-        self.settings.cookie = Some(Secret(cookie.into()));
         self
     }
 
@@ -190,8 +185,9 @@ impl NodeBuilder {
     /// or logs when it joins or leaves.
     ///
     /// A hidden node exposes no services, so it cannot publish or subscribe to events, or use
-    /// shared state. Services see it as a caller without a name or tags. It does not generate a
-    /// cluster secret, so the realm must already have one. Nodes running 0.1.0-alpha reject it.
+    /// shared state. Services see it as a caller with the name and tags of its
+    /// [certificate](Self::certs), or else without any. It does not generate a cluster secret, so
+    /// the realm must already have one. Nodes running 0.1.0-alpha reject it.
     ///
     /// ```no_run
     /// # use nebula::Node;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use macula::Mesh;
 use macula::directory::NodeRecord;
 use macula::identity::NodeId;
 
@@ -18,12 +19,11 @@ pub(crate) struct CallerDirectory(Arc<CallerTables>);
 struct CallerTables {
     /// The nodes that were live at the last update.
     known: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
-    /// Looks up a node's record in the mesh on a cache miss. Set once the local node has started.
-    records: OnceLock<RecordLookup>,
+    /// Looks up a node in the mesh on a cache miss. Set once the local node has started.
+    lookup: OnceLock<CallerLookup>,
 }
 
-/// Returns a node's record (the name, tags and services that it announces), if known.
-type RecordLookup = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync>;
+type CallerLookup = Box<dyn Fn(&NodeId) -> Option<Arc<Caller>> + Send + Sync>;
 
 impl CallerDirectory {
     /// Replaces the cached callers with the currently live nodes.
@@ -31,12 +31,12 @@ impl CallerDirectory {
         self.0.known.store(Arc::new(known));
     }
 
-    /// Sets the function that looks up a node's record on a cache miss.
+    /// Sets the function that looks up a node on a cache miss.
     pub(crate) fn set_lookup(
         &self,
-        records: impl Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync + 'static,
+        lookup: impl Fn(&NodeId) -> Option<Arc<Caller>> + Send + Sync + 'static,
     ) {
-        let _ = self.0.records.set(Box::new(records));
+        let _ = self.0.lookup.set(Box::new(lookup));
     }
 
     /// Returns the caller with this id. Its name and tags are empty until its record has arrived.
@@ -44,15 +44,23 @@ impl CallerDirectory {
         self.0.known.load().get(&id).cloned().unwrap_or_else(|| self.look_up(id))
     }
 
-    /// Handles a cache miss by looking up the node's record. Misses occur because the cache lags
-    /// behind the mesh's directory, and because a call may arrive after its node was evicted.
+    /// Handles a cache miss. Misses occur for hidden nodes, because the cache lags behind the mesh's
+    /// directory, and because a call may arrive after its node was evicted.
     #[cold]
     fn look_up(&self, id: NodeId) -> Arc<Caller> {
-        match self.0.records.get().and_then(|find| find(&id)) {
-            Some(record) => caller(&record),
-            None => Arc::new(Caller { id, name: "".into(), tags: [].into() }),
-        }
+        let found = self.0.lookup.get().and_then(|find| find(&id));
+        found.unwrap_or_else(|| Arc::new(Caller { id, name: "".into(), tags: [].into() }))
     }
+}
+
+/// Finds a member by its record, or a hidden node by its certificate.
+pub(crate) fn find_caller(mesh: &Mesh, id: &NodeId) -> Option<Arc<Caller>> {
+    if let Some(record) = mesh.record(id) {
+        return Some(caller(&record));
+    }
+    let certified = &mesh.hidden_peer_certificate(id)?.id;
+    let tags = certified.tags.iter().map(|tag| tag.as_str().into()).collect();
+    Some(Arc::new(Caller { id: *id, name: certified.name.as_str().into(), tags }))
 }
 
 /// Creates a caller from a node's record.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::stream::Stream;
 use macula::Incident;
 use macula::identity::NodeId;
+use macula::trust::TrustStatus;
 use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
@@ -129,6 +130,9 @@ pub struct NodeReport {
     /// The live members that are unresponsive to this node, or that it fails to dial.
     #[serde(default)]
     pub unreachable: Vec<NodeId>,
+    /// What the node proves and accepts at admission.
+    #[serde(default)]
+    pub trust: Option<TrustStatus>,
 }
 
 /// A service of a node.

@@ -151,6 +151,7 @@ impl NodeReport {
             outgoing: Vec::new(),
             outgoing_window: Duration::ZERO,
             unreachable: Vec::new(),
+            trust: None,
         }
     }
 }
@@ -170,6 +171,7 @@ pub(super) fn report(node: &Node) -> NodeReport {
         outgoing,
         outgoing_window,
         unreachable: unreachable_peers(node),
+        trust: Some(node.mesh().trust_status()),
         refused_calls: refused_calls.map(|(reason, count)| (reason.to_owned(), count)).collect(),
         failed_calls: node.calls().failed_calls.read(),
         refused_peers: refused_peers

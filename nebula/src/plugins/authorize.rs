@@ -23,10 +23,10 @@ const MAX_RULES: usize = 256;
 /// Rules are checked in order, and the first one that matches the caller and the method decides. If
 /// none matches, the call is rejected, unless [`allow_others`](Self::allow_others) is set.
 ///
-/// **Only the node id is authenticated.** A node holds the secret key of its id, so no other node
-/// can claim that id. Its name and tags are self-reported: every node that is admitted to the realm
-/// can call itself `web-1` and carry the tag `admin`. Rules by name and tag protect against
-/// mistakes of honest nodes; against malicious nodes, use ids.
+/// **Names and tags are authenticated only with [certificates](crate::NodeBuilder::certs).** With a
+/// cluster secret they are self-reported: every node that is admitted to the realm can call itself
+/// `web-1` and carry the tag `admin`. Rules by name and tag then protect only against mistakes of
+/// honest nodes. A node id is always authenticated.
 ///
 /// The first calls of a new node may arrive before its name and tags are known. If evaluation
 /// reaches a rule that matches by name or tag, such a call is rejected without being executed, and
@@ -121,14 +121,13 @@ impl Authorize {
         self.rule(Rule::allow(Who::Node(id)))
     }
 
-    /// Allows nodes with this name to call all methods. See [`Who::Name`] for the syntax; names are
-    /// not authenticated.
+    /// Allows nodes with this name to call all methods. See [`Who::Name`] for the syntax.
     #[must_use]
     pub fn allow_name(self, name: impl Into<String>) -> Self {
         self.rule(Rule::allow(Who::name(name)))
     }
 
-    /// Allows nodes with this tag to call all methods. Tags are not authenticated.
+    /// Allows nodes with this tag to call all methods.
     #[must_use]
     pub fn allow_tag(self, tag: impl Into<String>) -> Self {
         self.rule(Rule::allow(Who::tag(tag)))
@@ -140,14 +139,13 @@ impl Authorize {
         self.rule(Rule::deny(Who::Node(id)))
     }
 
-    /// Denies all methods to nodes with this name. See [`Who::Name`] for the syntax; names are not
-    /// authenticated.
+    /// Denies all methods to nodes with this name. See [`Who::Name`] for the syntax.
     #[must_use]
     pub fn deny_name(self, name: impl Into<String>) -> Self {
         self.rule(Rule::deny(Who::name(name)))
     }
 
-    /// Denies all methods to nodes with this tag. Tags are not authenticated.
+    /// Denies all methods to nodes with this tag.
     #[must_use]
     pub fn deny_tag(self, tag: impl Into<String>) -> Self {
         self.rule(Rule::deny(Who::tag(tag)))

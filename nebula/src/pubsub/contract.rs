@@ -8,6 +8,9 @@ use super::logic::interest::{FilterUpdate, Interest};
 use super::logic::peer_queue::BatchHeader;
 use crate::context::Context;
 
+/// The header in which a worker receives the [cluster](super::Received::cluster) of an event.
+pub(crate) const CLUSTER_HEADER: &str = "nebula-cluster";
+
 /// Receives events. Served by each node with subscribers, under the event name.
 #[service(global, name = "nebula.subscriber")]
 pub(super) trait EventReceiver {

@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::contract::{EventWorkerClient, HandleReply};
+use super::contract::{CLUSTER_HEADER, EventWorkerClient, HandleReply};
 use super::group_worker::{CAPACITY_PROBE, CONCURRENCY_METADATA};
 use super::logic::balancer::{WorkerBalancer, WorkerId};
 use super::logic::group_queue::{GroupJob, UnansweredJob};
@@ -208,7 +208,11 @@ async fn dispatch(
         return JobOutcome { worker, has_room: true, length, job: None };
     }
     let (info, group) = (queue.topic.info, queue.group);
-    let call = client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
+    let mut call =
+        client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
+    if let Some(cluster) = job.event.cluster() {
+        call = call.header(CLUSTER_HEADER, cluster);
+    }
     let answer = match job.event.trace() {
         Some(trace) => call.header("traceparent", trace.to_string()).await,
         None => call.await,

@@ -13,7 +13,7 @@ use nebula_codec::Format;
 use tokio::time::sleep;
 
 use super::announce::announce_worker;
-use super::contract::{EventWorker, HandleReply};
+use super::contract::{CLUSTER_HEADER, EventWorker, HandleReply};
 use super::error::SubscribeError;
 use super::event::Event;
 use super::logic::subscribing_nodes::group_service;
@@ -23,7 +23,6 @@ use crate::builtin::{StopHook, in_runtime};
 use crate::client::reply::NodeRef;
 use crate::codec;
 use crate::context::Context;
-use crate::context::trace::TraceContext;
 use crate::node::Node;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
@@ -78,11 +77,12 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         let worker = WorkerService {
             slots: WorkerSlots::new(self.at_once),
             event: E::INFO.name,
-            handle: Box::new(move |body, publisher, trace| {
+            handle: Box::new(move |body, publisher, cx| {
                 let event =
                     codec::decode::<E>(&body, Format::Cbor).map_err(|error| error.to_string())?;
-                let event =
-                    Received::new(Arc::new(event), Arc::new(publisher), trace.map(Box::new));
+                let trace = cx.trace().map(Box::new);
+                let cluster = cx.header(CLUSTER_HEADER).map(Arc::from);
+                let event = Received::new(Arc::new(event), Arc::new(publisher), trace, cluster);
                 let handle = Arc::clone(&handle);
                 Ok(Box::pin(async move { handle(event).await.into_result() }))
             }),
@@ -174,11 +174,7 @@ impl<E> fmt::Debug for JoinGroup<'_, E> {
 }
 
 /// Decodes an event and starts its handler. Fails if the event cannot be decoded.
-type WorkerHandlerFn = dyn Fn(
-        Bytes,
-        NodeRef,
-        Option<TraceContext>,
-    ) -> Result<BoxFuture<'static, Result<(), String>>, String>
+type WorkerHandlerFn = dyn Fn(Bytes, NodeRef, &Context) -> Result<BoxFuture<'static, Result<(), String>>, String>
     + Send
     + Sync;
 
@@ -205,7 +201,7 @@ impl WorkerService {
         let Some(slot) = self.slots.take(publisher.id, is_older).await else {
             return HandleReply::Busy;
         };
-        let handled = match (self.handle)(body, publisher, cx.trace()) {
+        let handled = match (self.handle)(body, publisher, cx) {
             Ok(handled) => handled,
             Err(error) => return HandleReply::Unreadable(error),
         };

@@ -258,7 +258,8 @@ impl EventSource for PublisherService {
         let peer = peer.filter(|peer| !peer.is_older);
         let has_other_keys =
             peer.as_ref().is_some_and(|peer| peer.common_type(topic.types).is_none());
-        Some(topic.kept_events(wanted.filter(|_| !has_other_keys), peer.is_some()))
+        let knows_origins = peer.as_ref().is_some_and(|peer| peer.knows_origins);
+        Some(topic.kept_events(wanted.filter(|_| !has_other_keys), peer.is_some(), knows_origins))
     }
 }
 
@@ -305,6 +306,7 @@ impl Topic {
         &self,
         wanted: Option<Vec<Interest>>,
         knows_times: bool,
+        knows_origins: bool,
     ) -> KeptEvents {
         let mut filter = KeyFilter::default();
         filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
@@ -312,6 +314,10 @@ impl Topic {
         let (events, forgotten) = outbox.last_events(|key| filter.passes(key));
         let (run, next) = (outbox.run(), outbox.next());
         drop(outbox);
+        let mut events = events;
+        if !knows_origins {
+            events.iter_mut().for_each(|(_, event)| *event = event.without_cluster());
+        }
         KeptEvents { run, next, events: frames::write_all(&events, knows_times).into(), forgotten }
     }
 }

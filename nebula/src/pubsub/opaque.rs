@@ -149,6 +149,7 @@ impl std::fmt::Debug for ObserverGuard {
 pub struct OpaqueEvents {
     node: Node,
     topic: Arc<Topic>,
+    cluster: Option<Arc<str>>,
 }
 
 impl OpaqueEvents {
@@ -171,7 +172,14 @@ impl OpaqueEvents {
             topic.metrics = TopicMetrics::new(node.name(), name);
             topic
         })?;
-        Ok(Self { node: node.clone(), topic })
+        Ok(Self { node: node.clone(), topic, cluster: None })
+    }
+
+    /// Sets the [cluster](super::Received::cluster) that subscribers see for the events that this
+    /// handle [republishes](Self::republish). A name of more than 255 bytes is omitted.
+    #[must_use]
+    pub fn with_cluster(self, cluster: &str) -> Self {
+        Self { cluster: Some(cluster.into()), ..self }
     }
 
     /// Subscribes to the events that other nodes publish from now on, with the given
@@ -256,7 +264,9 @@ impl OpaqueEvents {
             for (waits, deadline) in [(true, now + wait), (false, now + DEFAULT_TIMEOUT)] {
                 loop {
                     let changed = self.topic.changed.notified();
-                    if let Some(dropped) = self.topic.republish(event, delivery, waits)? {
+                    if let Some(dropped) =
+                        self.topic.republish(event, self.cluster.as_deref(), delivery, waits)?
+                    {
                         return Ok(dropped);
                     }
                     if Instant::now() >= deadline || timeout_at(deadline, changed).await.is_err() {
@@ -330,6 +340,7 @@ impl Topic {
     fn republish(
         &self,
         event: &OpaqueEvent,
+        cluster: Option<&str>,
         delivery: Delivery,
         waits: bool,
     ) -> Result<Option<u64>, PublishError> {
@@ -350,7 +361,7 @@ impl Topic {
         };
         let retains = time > 0 && self.newest.lock().add(&event.key, time);
         let origin = Origin { run: event.run, number: event.number, is_retained };
-        let dropped = outbox.republish(named, (origin, delivery), retains).dropped;
+        let dropped = outbox.republish(named, (origin, cluster, delivery), retains).dropped;
         drop(outbox);
         self.metrics.published(false, dropped);
         Ok(Some(dropped))

@@ -322,7 +322,7 @@ impl SubscriptionGuard {
             all.extend(kept);
         }
         if self.topic.is_published() && !skips_own {
-            let kept = self.topic.kept_events(self.subscriber.wanted.interests(), true);
+            let kept = self.topic.kept_events(self.subscriber.wanted.interests(), true, true);
             all.push((NodeRef::clone(&self.topic.this_node), kept));
         }
         all
@@ -353,7 +353,9 @@ impl SubscriptionGuard {
                 let bytes = frame.key.len() + frame.body.len();
                 let (publisher, number) = (Arc::clone(&publisher), frame.number);
                 let trace = frame.trace.map(Box::new);
-                last.push((time, key, BufferedEvent { publisher, number, event, trace, bytes }));
+                let cluster = frame.cluster.map(Arc::from);
+                let event = BufferedEvent { publisher, number, event, trace, cluster, bytes };
+                last.push((time, key, event));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {

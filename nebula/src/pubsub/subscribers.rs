@@ -32,6 +32,7 @@ pub(super) struct DeliveredEvent<'e> {
     pub(super) key: &'e [u8],
     pub(super) event: &'e SharedEvent,
     pub(super) trace: Option<TraceContext>,
+    pub(super) cluster: Option<&'e str>,
     pub(super) bytes: usize,
 }
 
@@ -105,7 +106,7 @@ impl LocalSubscription {
         }
         let mut state = self.state.lock();
         let mut took = false;
-        for &DeliveredEvent { publisher, run, number, event, trace, bytes, .. } in events {
+        for &DeliveredEvent { publisher, run, number, event, trace, cluster, bytes, .. } in events {
             let begin = state.begins.get(&publisher.id);
             let is_before_begin =
                 begin.is_some_and(|&(known, first)| known == run && number < first);
@@ -113,8 +114,14 @@ impl LocalSubscription {
                 continue;
             }
             let (publisher, event) = (Arc::clone(publisher), Arc::clone(event));
-            let event =
-                BufferedEvent { publisher, number, event, trace: trace.map(Box::new), bytes };
+            let event = BufferedEvent {
+                publisher,
+                number,
+                event,
+                trace: trace.map(Box::new),
+                cluster: cluster.map(Arc::from),
+                bytes,
+            };
             state.buffer.push(event, &mut deferred.dropped);
             took = true;
         }

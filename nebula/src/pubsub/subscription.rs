@@ -46,10 +46,12 @@ impl<E: Event> Subscription<E> {
         loop {
             match self.taken.pop_front() {
                 Some(Ok(incoming)) => {
-                    let BufferedEvent { publisher, event, trace, .. } = incoming;
+                    let BufferedEvent { publisher, event, trace, cluster, .. } = incoming;
                     // The downcast cannot fail, because a topic has a single event type.
                     if let Ok(event) = event.downcast() {
-                        return Poll::Ready(Some(Ok(Received::new(event, publisher, trace))));
+                        return Poll::Ready(Some(Ok(Received::new(
+                            event, publisher, trace, cluster,
+                        ))));
                     }
                 }
                 Some(Err(missed)) => return Poll::Ready(Some(Err(missed))),
@@ -87,6 +89,7 @@ pub struct Received<E> {
     event: Arc<E>,
     publisher: Arc<NodeRef>,
     trace: Option<Box<TraceContext>>,
+    cluster: Option<Arc<str>>,
 }
 
 /// These are associated functions, so that they do not shadow methods of the event.
@@ -95,13 +98,28 @@ impl<E> Received<E> {
         event: Arc<E>,
         publisher: Arc<NodeRef>,
         trace: Option<Box<TraceContext>>,
+        cluster: Option<Arc<str>>,
     ) -> Self {
-        Self { event, publisher, trace }
+        Self { event, publisher, trace, cluster }
     }
 
     /// The node that published the event.
     pub fn publisher(this: &Self) -> &NodeRef {
         &this.publisher
+    }
+
+    /// The cluster from which a bridge has imported the event, or `None` for an event of this
+    /// cluster. The name is proved if the bridges' outer realm has certificates. Bridges of 0.1.0
+    /// name no cluster.
+    ///
+    /// ```
+    /// # use nebula::pubsub::Received;
+    /// fn is_from_hq<E>(event: &Received<E>) -> bool {
+    ///     Received::cluster(event) == Some("hq")
+    /// }
+    /// ```
+    pub fn cluster(this: &Self) -> Option<&str> {
+        this.cluster.as_deref()
     }
 
     /// The span in which the event was published, if it belongs to a trace. Calls continue the trace
@@ -127,7 +145,7 @@ impl<E> Deref for Received<E> {
 impl<E> Clone for Received<E> {
     fn clone(&self) -> Self {
         let (event, publisher) = (Arc::clone(&self.event), Arc::clone(&self.publisher));
-        Self { event, publisher, trace: self.trace.clone() }
+        Self { event, publisher, trace: self.trace.clone(), cluster: self.cluster.clone() }
     }
 }
 

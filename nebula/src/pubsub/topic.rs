@@ -172,7 +172,8 @@ impl Topic {
         let here = event.map_or(0, |event| {
             let (publisher, run, number) = (&self.this_node, outbox.run(), queued.number);
             let bytes = outgoing.len();
-            let delivered = DeliveredEvent { publisher, run, number, key, event, trace, bytes };
+            let delivered =
+                DeliveredEvent { publisher, run, number, key, event, trace, cluster: None, bytes };
             subscribers.deliver(&[delivered], &mut deferred)
         });
         drop((subscribers, outbox));

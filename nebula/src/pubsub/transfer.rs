@@ -155,9 +155,18 @@ impl Topic {
         let mut received = 0;
         for DecodedEvent { frame, key, event } in &decoded {
             if let (Some(event), Some(key)) = (event, key) {
-                let &EventFrame { number, trace, .. } = frame;
+                let &EventFrame { number, trace, cluster, .. } = frame;
                 let (run, bytes) = (head.run, frame.key.len() + frame.body.len());
-                events.push(DeliveredEvent { publisher, run, number, key, event, trace, bytes });
+                events.push(DeliveredEvent {
+                    publisher,
+                    run,
+                    number,
+                    key,
+                    event,
+                    trace,
+                    cluster,
+                    bytes,
+                });
             } else {
                 // Flush first, so that the loss is reported at its position.
                 received += subscribers.deliver(&events, &mut deferred);

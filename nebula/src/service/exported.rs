@@ -50,6 +50,7 @@ pub(crate) struct ExportedService {
     /// Whether the service is internal to nebula.
     is_internal: bool,
     is_keyed: bool,
+    is_open_to_leaves: bool,
 }
 
 /// The properties of an exported service that are not part of its contract.
@@ -62,6 +63,7 @@ pub(crate) struct ExportOptions<'a> {
     pub(crate) started: u64,
     /// Whether the service is advertised to other nodes from the beginning.
     pub(crate) advertised: bool,
+    pub(crate) is_open_to_leaves: bool,
 }
 
 impl ExportOptions<'static> {
@@ -69,7 +71,14 @@ impl ExportOptions<'static> {
     pub(crate) fn from_contract(info: &'static ServiceInfo) -> Self {
         static NONE: BTreeMap<String, String> = BTreeMap::new();
         let version = info.version_text().unwrap_or_default();
-        Self { version, class: "", metadata: &NONE, started: 0, advertised: true }
+        Self {
+            version,
+            class: "",
+            metadata: &NONE,
+            started: 0,
+            advertised: true,
+            is_open_to_leaves: false,
+        }
     }
 }
 
@@ -95,8 +104,9 @@ pub(crate) fn export(
         callers: callers.clone(),
         is_internal: is_internal_service(info.service_name()),
         is_keyed: info.is_keyed(),
+        is_open_to_leaves: offer.is_open_to_leaves,
     };
-    let ExportOptions { version, class, metadata, started, advertised } = offer;
+    let ExportOptions { version, class, metadata, started, advertised, .. } = offer;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
     service.metadata.clone_from(metadata);
     add_module(&mut service.metadata, info);
@@ -381,6 +391,10 @@ const ONLY_WITH_NAMES: &str = "the reply omits fields through an attribute such 
 impl rpc::Handler for ExportedService {
     fn is_internal(&self) -> bool {
         self.is_internal
+    }
+
+    fn is_open_to_leaves(&self) -> bool {
+        self.is_open_to_leaves && !self.is_internal
     }
 
     fn handle(&self, call: Incoming) -> rpc::HandlerFuture {

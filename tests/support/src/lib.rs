@@ -4,6 +4,7 @@
 //! POSIX shell has `#[ignore = "needs …"]`, and the functions here panic if the dependency is not
 //! installed.
 
+mod ca;
 mod captured_log;
 #[cfg(unix)]
 pub mod nginx;
@@ -15,6 +16,7 @@ mod profile;
 mod programs;
 mod rerun;
 
+pub use ca::{TestCa, write_private};
 pub use captured_log::CapturedLog;
 pub use profile::{by_profile, env_number};
 pub use programs::require;

@@ -64,6 +64,7 @@ impl ControlMessageHandler for PeerMessageHandler {
                 }
             }
             Message::Link(LinkMessage::Offer(offer)) => node.on_socket_offer(link, offer),
+            Message::Trust(message) => node.on_trust_message(link, message),
             // The link and the channel handle these messages.
             Message::Request { .. }
             | Message::Reply { .. }

@@ -34,6 +34,7 @@ impl MeshInner {
         if let Some(socket) = self.endpoint.tunnels.as_ref().filter(|_| link.0.is_tunnelled) {
             socket.admit(link.0.remote_addr());
         }
+        self.send_trust_changes(&self.trust.policy.load(), &link.0);
         link
     }
 
@@ -64,6 +65,7 @@ impl MeshInner {
     pub(in crate::mesh) fn remove_channel(&self, channel: &Arc<Channel>) {
         self.pool().remove(channel);
         self.unlink(&channel.link);
+        self.report_distrust(&channel.link);
         self.note_tcp_use(channel);
         tracing::debug!(
             target: "macula::mesh::connections::upkeep",

@@ -23,6 +23,8 @@ use crate::rpc::{
 };
 use crate::transport::admission;
 use crate::transport::endpoint::Endpoint;
+use crate::trust::policy::TrustPolicy;
+use crate::trust::store::TrustStore;
 use crate::util::log_throttle::LogThrottle;
 use crate::wire::{Introduction, Message};
 use crate::{Limits, MemoryNetwork};
@@ -43,7 +45,7 @@ impl Handler for Echo {
 /// A node that only sends and handles calls.
 struct Peer {
     key: SecretKey,
-    realm: Realm,
+    trust: TrustStore,
     endpoint: Endpoint,
     me: Member,
     server: Arc<RpcServer>,
@@ -79,9 +81,10 @@ impl Peer {
         let (key, limits) = (SecretKey::generate(), Limits::default());
         let addr = SocketAddr::from(([10, 0, 0, host], 7000));
         let identity = TlsIdentity::new(&key);
+        let cookies = vec![Realm::new("test", Cookie::new("of a test").unwrap()).unwrap()];
         let services = ServiceTable::new(services).unwrap();
         Self {
-            realm: Realm::new("test", Cookie::new(&b"of a test"[..]).unwrap()).unwrap(),
+            trust: TrustStore::new(TrustPolicy { cookies, ..TrustPolicy::new("test") }, true),
             endpoint: Endpoint::bind(addr, Some(network), &identity, &limits, None).unwrap(),
             me: Member { id: key.id(), addr, generation: 1 },
             server: Arc::new(RpcServer::new(
@@ -101,7 +104,7 @@ impl Peer {
     async fn accept(&self) -> Arc<Channel> {
         let incoming = self.endpoint.accept().await.unwrap();
         let connection = self.endpoint.admit(incoming).unwrap().await.unwrap();
-        let admitted = admission::listen(&connection, &self.realm, &self.introduction()).await;
+        let admitted = admission::listen(&connection, &self.trust, &self.introduction()).await;
         let link = PeerLink::new(connection, admitted.unwrap(), false, false);
         Channel::start(link, self.server.clone(), CallsOnly)
     }
@@ -109,7 +112,7 @@ impl Peer {
     async fn dial(&self, peer: &Self) -> Arc<Channel> {
         let connecting = self.endpoint.connect(peer.me.addr, Some(peer.me.id)).unwrap();
         let connection = connecting.await.unwrap();
-        let admitted = admission::dial(&connection, &self.realm, &self.introduction()).await;
+        let admitted = admission::dial(&connection, &self.trust, &self.introduction()).await;
         let link = PeerLink::new(connection, admitted.unwrap(), true, false);
         Channel::start(link, self.server.clone(), CallsOnly)
     }

@@ -26,6 +26,8 @@ struct SettingOverrides {
     tags: Option<StringList>,
     realm: Option<String>,
     identity: Option<PathBuf>,
+    certs: Option<PathBuf>,
+    allow_cookie: Option<bool>,
     #[serde(deserialize_with = "listen_addr")]
     listen: Option<SocketAddr>,
     #[serde(deserialize_with = "advertised_addr")]
@@ -161,7 +163,8 @@ impl<'de> Deserialize<'de> for HumanDuration {
 impl NodeBuilder {
     /// Reads the configuration from this TOML file, which must exist when the node starts. Its
     /// values override those set in code, regardless of the order of the builder calls. The keys
-    /// are named like the methods of this builder: `tags`, `realm`, `identity`, `listen`,
+    /// are named like the methods of this builder: `tags`, `realm`, `identity`, `certs`,
+    /// `allow_cookie`, `listen`,
     /// `advertise`, `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`,
     /// `tcp_links`, `unix_links`, `seeds`, `seed_files`, `local_discovery`, `lan` (with that feature),
     /// `runtime_dir`, `topology` (a file), `default_timeout`, `join_timeout`, `grace`,
@@ -243,6 +246,8 @@ impl NodeSettings {
         set(&mut self.tags, config.tags.map(|list| list.0));
         set(&mut self.realm, config.realm);
         set(&mut self.identity, config.identity);
+        set(&mut self.trust.certs, config.certs);
+        set(&mut self.trust.allow_cookie, config.allow_cookie);
         set(&mut self.listen, config.listen);
         set(&mut self.advertise, config.advertise);
         let reach = config.reach.map(|name| match name {

@@ -1,17 +1,17 @@
 //! Node settings, excluding services, and their validation before startup.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
-use macula::identity::{Cookie, SecretKey};
+use macula::identity::SecretKey;
 use macula::text::Safe;
 use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
 
 use super::NodeBuilder;
+use super::trust::TrustSettings;
 use crate::bootstrap::roles::{NodeStartDecision, Roles, boot};
 use crate::client::intercept::InterceptorChain;
 use crate::cluster::Topology;
@@ -34,7 +34,7 @@ pub(crate) struct NodeSettings {
     pub(crate) name: String,
     pub(crate) tags: Vec<String>,
     pub(crate) realm: Option<String>,
-    pub(crate) cookie: Option<Secret>,
+    pub(crate) trust: TrustSettings,
     pub(crate) identity: Option<PathBuf>,
     pub(crate) identity_variable: Option<String>,
     /// A secret key that replaces the key file, and the node's start count.
@@ -102,11 +102,7 @@ impl NodeSettings {
         if let Some(realm) = &self.realm {
             mesh = mesh.realm(realm);
         }
-        if let Some(Secret(cookie)) = &self.cookie {
-            let cookie =
-                Cookie::new(cookie.as_bytes()).map_err(|error| Error::msg(error.to_string()));
-            mesh = mesh.cookie(cookie?);
-        }
+        mesh = self.trust.apply(mesh).map_err(|error| Error::msg(error.to_string()))?;
         if let Some(path) = &self.identity {
             mesh = mesh.identity_file(path);
         }
@@ -150,16 +146,6 @@ impl NodeSettings {
             mesh = mesh.limits(limits.clone());
         }
         Ok(mesh.local_discovery(self.local_discovery && self.memory.is_none()))
-    }
-}
-
-/// A string that `Debug` does not print.
-#[derive(Clone)]
-pub(crate) struct Secret(pub(crate) String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
     }
 }
 

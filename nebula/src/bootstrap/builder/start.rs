@@ -21,7 +21,7 @@ use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::routing::RoutingTable;
 use crate::client::service_history::ServiceHistories;
 use crate::client::statistics::CallStatistics;
-use crate::cluster::callers::CallerDirectory;
+use crate::cluster::callers::{CallerDirectory, find_caller};
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{LiveCluster, follow};
 use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
@@ -58,6 +58,7 @@ impl NodeBuilder {
     /// - an attribute's selector that refers to a name or tag missing from the topology
     /// - an address that is in use
     /// - a key or cookie file that other users can read
+    /// - [certificates](Self::certs) that are invalid, or that do not match the node
     /// - a build that omits one of the node's [`roles`](Self::roles)
     ///
     /// Unreachable seeds are not an error: the node keeps retrying, and call errors list what it
@@ -208,7 +209,7 @@ impl NodeBuilder {
                 node: OnceLock::new(),
             });
             let weak = Arc::downgrade(&server);
-            server.callers.set_lookup(move |id| weak.upgrade()?.mesh.record(id));
+            server.callers.set_lookup(move |id| find_caller(&weak.upgrade()?.mesh, id));
             let node = Node::from_shared(SharedNodeState {
                 calls,
                 server,

@@ -137,6 +137,10 @@ fn consequences(
         Failure::Refused { refusal, executed: ran } => {
             consequences(Rpc(refusal.into_rpc_error(ran)), executed, asked)
         }
+        Rpc(RpcError::Denied(why)) if why == macula::rpc::LEAF_DENIAL => {
+            let reason = "the caller is a leaf, and the service does not have `open_to_leaves()`";
+            (Outcome::Denied(Some(Status::forbidden(reason))), if_remote, with(Denied))
+        }
         Rpc(RpcError::Denied(why)) => {
             (Outcome::Denied(Status::from_bytes(&why).ok()), if_remote, with(Denied))
         }

@@ -27,6 +27,8 @@ pub(crate) struct BufferedEvent<E> {
     pub(crate) event: E,
     /// The span in which it was published.
     pub(crate) trace: Option<Box<TraceContext>>,
+    /// The cluster from which a bridge has imported it.
+    pub(crate) cluster: Option<Arc<str>>,
     /// Its encoded length.
     pub(crate) bytes: usize,
 }
@@ -249,7 +251,7 @@ mod tests {
 
     fn event(publisher: u8, number: u64, bytes: usize) -> BufferedEvent<u64> {
         let publisher = Arc::new(node(publisher));
-        BufferedEvent { publisher, number, event: number, trace: None, bytes }
+        BufferedEvent { publisher, number, event: number, trace: None, cluster: None, bytes }
     }
 
     fn rest(buffer: &mut SubscriptionBuffer<u64>) -> Vec<Result<u64, u64>> {

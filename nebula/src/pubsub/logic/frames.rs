@@ -1,8 +1,9 @@
 //! The encoding of the events in a batch.
 //!
 //! ```text
-//! events = { number: u64, flags: u8, key length: u16, body length: u32, [ origin ], [ trace ], [ time: u64 ], key, body }
+//! events = { number: u64, flags: u8, key length: u16, body length: u32, [ origin ], [ cluster ], [ trace ], [ time: u64 ], key, body }
 //! origin = run: u64, number: u64
+//! cluster = length: u8, name
 //! trace  = trace id: 16 bytes, span id: 8 bytes
 //! ```
 //!
@@ -10,8 +11,8 @@
 //! 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
 //! bit 2 if the trace is sampled. Bit 3 is set if there is a publish time, in nanoseconds since the
 //! Unix epoch. Nodes of 0.1.0-beta reject this bit. Bit 4 is set if there is an [origin](Origin),
-//! and bit 5 if that event is a retained one; they are sent only to nodes that advertise support.
-//! The key is always in postcard.
+//! bit 5 if that event is a retained one, and bit 6 if there is the name of the cluster from which a
+//! bridge has imported it. These three are sent only to nodes that advertise support. The key is always in postcard.
 
 use std::cell::Cell;
 
@@ -35,6 +36,7 @@ const IS_SAMPLED: u8 = 4;
 const HAS_TIME: u8 = 8;
 const HAS_ORIGIN: u8 = 16;
 const IS_RETAINED: u8 = 32;
+const HAS_CLUSTER: u8 = 64;
 
 /// The maximum frame size, in bytes, for which the thread-local buffer is kept for reuse.
 const MAX_REUSED_BUFFER_BYTES: usize = 64 << 10;
@@ -107,15 +109,35 @@ impl EncodedEvent {
 
     /// A copy of this event, which must have no origin, with an origin.
     pub(crate) fn with_origin(&self, Origin { run, number, is_retained }: Origin) -> Self {
+        let flags = HAS_ORIGIN | if is_retained { IS_RETAINED } else { 0 };
+        self.with_fields(flags, [&run.to_be_bytes(), &number.to_be_bytes()])
+    }
+
+    /// A copy of this event, which must have no origin or cluster, with a cluster of up to 255 bytes.
+    pub(crate) fn with_cluster(&self, cluster: &str) -> Self {
+        let Ok(length) = u8::try_from(cluster.len()) else { return self.clone() };
+        self.with_fields(HAS_CLUSTER, [&[length], cluster.as_bytes()])
+    }
+
+    /// Sets flags, and inserts fields after the header.
+    fn with_fields(&self, added: u8, [first, second]: [&[u8]; 2]) -> Self {
         let Some(([flags, lengths @ ..], rest)) = self.0.split_first_chunk::<HEADER>() else {
             return self.clone();
         };
-        let flags = flags | HAS_ORIGIN | if is_retained { IS_RETAINED } else { 0 };
-        Self(
-            [&[flags][..], lengths, &run.to_be_bytes(), &number.to_be_bytes(), rest]
-                .concat()
-                .into(),
-        )
+        Self([&[flags | added][..], lengths, first, second, rest].concat().into())
+    }
+
+    /// A copy of this event, which must have no origin, for a node that does not support clusters.
+    pub(crate) fn without_cluster(&self) -> Self {
+        let split = self.cluster().zip(self.0.split_first_chunk::<HEADER>());
+        let Some((cluster, ([flags, lengths @ ..], rest))) = split else { return self.clone() };
+        let rest = rest.get(1 + cluster.len()..).unwrap_or_default();
+        Self([&[flags & !HAS_CLUSTER][..], lengths, rest].concat().into())
+    }
+
+    /// The cluster from which a bridge has imported the event.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.frame()?.cluster
     }
 
     /// The length of the event's frame.
@@ -181,6 +203,7 @@ pub(crate) struct EventFrame<'b> {
     pub(crate) number: u64,
     pub(crate) format: Format,
     pub(crate) origin: Option<Origin>,
+    pub(crate) cluster: Option<&'b str>,
     pub(crate) trace: Option<TraceContext>,
     /// The publish time in nanoseconds since the Unix epoch; zero if unknown.
     pub(crate) time: u64,
@@ -201,7 +224,9 @@ pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
 /// Parses the part of a frame that follows its sequence number.
 fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let flags = bytes.try_get_u8().ok()?;
-    if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME | HAS_ORIGIN | IS_RETAINED) != 0 {
+    if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME | HAS_ORIGIN | IS_RETAINED | HAS_CLUSTER)
+        != 0
+    {
         return None;
     }
     let format = if flags & CBOR == 0 { Format::Postcard } else { Format::Cbor };
@@ -215,6 +240,10 @@ fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
             is_retained: flags & IS_RETAINED != 0,
         }),
     };
+    let cluster = match flags & HAS_CLUSTER {
+        0 => None,
+        _ => Some(read_cluster(bytes)?),
+    };
     let trace = match flags & HAS_TRACE {
         0 => None,
         _ => Some(read_trace(bytes, flags & IS_SAMPLED != 0)?),
@@ -223,7 +252,14 @@ fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
     let (key, rest) = bytes.split_at_checked(key)?;
     let (body, rest) = rest.split_at_checked(body)?;
     *bytes = rest;
-    Some(EventFrame { number, format, origin, trace, time, key, body })
+    Some(EventFrame { number, format, origin, cluster, trace, time, key, body })
+}
+
+fn read_cluster<'b>(bytes: &mut &'b [u8]) -> Option<&'b str> {
+    let length = bytes.try_get_u8().ok()?;
+    let (name, rest) = bytes.split_at_checked(length.into())?;
+    *bytes = rest;
+    str::from_utf8(name).ok()
 }
 
 fn read_trace(bytes: &mut &[u8], is_sampled: bool) -> Option<TraceContext> {
@@ -260,6 +296,19 @@ pub(crate) mod tests {
         assert_eq!(write_all(&[(1, event)], true), sample);
         let [frame] = read(sample).unwrap()[..] else { panic!("expected one frame") };
         assert_eq!((frame.origin, frame.time, frame.body), (Some(origin), 4, &b"v"[..]));
+    }
+
+    #[test]
+    fn frame_with_a_cluster_keeps_its_format() {
+        let plain = encoded_at(4, Format::Cbor, None, b"k", b"v");
+        let imported = plain.with_cluster("hq");
+        assert_eq!(imported.without_cluster(), plain);
+        let event = imported.with_origin(Origin { run: 2, number: 3, is_retained: false });
+        let sample = b"\0\0\0\0\0\0\0\x01\x59\0\x01\0\0\0\x01\
+            \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\x02hq\0\0\0\0\0\0\0\x04kv";
+        assert_eq!(write_all(&[(1, event)], true), sample);
+        let [frame] = read(sample).unwrap()[..] else { panic!("expected one frame") };
+        assert_eq!((frame.cluster, frame.time, frame.body), (Some("hq"), 4, &b"v"[..]));
     }
 
     fn encoded_at(

@@ -223,13 +223,14 @@ impl Outbox {
     pub(crate) fn republish(
         &mut self,
         event: &EncodedEvent,
-        (origin, delivery): (Origin, Delivery),
+        (origin, cluster, delivery): (Origin, Option<&str>, Delivery),
         retains: bool,
     ) -> PublishSummary {
         let number = self.next;
         self.next += 1;
         let mut queued = PublishSummary { number, ..PublishSummary::default() };
-        let (key, with_origin) = (event.key(), event.with_origin(origin));
+        let imported = cluster.map_or_else(|| event.clone(), |name| event.with_cluster(name));
+        let (key, with_origin) = (event.key(), imported.with_origin(origin));
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(&key)) {
             match (peer.subscribing_node.knows_origins, delivery) {
                 (true, _) => queued.dropped += peer.queue.push(number, with_origin.clone(), None),
@@ -245,13 +246,13 @@ impl Outbox {
         }
         if delivery == Delivery::New {
             for group in self.groups.values_mut() {
-                queued.dropped += group.queue.push(GroupJob::new(number, event.clone(), None));
+                queued.dropped += group.queue.push(GroupJob::new(number, imported.clone(), None));
                 group.wake.notify_one();
             }
             self.taps.iter().for_each(|tap| tap.send(event));
         }
         if retains {
-            self.last.get_or_insert_default().insert(number, event.clone());
+            self.last.get_or_insert_default().insert(number, imported);
         }
         queued
     }

@@ -64,6 +64,7 @@ pub struct Service {
     pub(super) patch: Option<Patch>,
     pub(super) paused: bool,
     singleton: bool,
+    pub(super) is_open_to_leaves: bool,
     /// The actor settings, if the service is keyed.
     pub(crate) keyed: Option<Arc<dyn Any + Send + Sync>>,
     /// The name of an actor setting that was applied to a non-keyed service. Reported as an error
@@ -154,6 +155,7 @@ impl Service {
             patch: None,
             paused: false,
             singleton: false,
+            is_open_to_leaves: false,
             keyed: None,
             needs_keyed: None,
             grace: None,
@@ -219,6 +221,22 @@ impl Service {
     /// bytes and values of at most 256 bytes.
     pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.metadata.insert(key.into(), value.into());
+        self
+    }
+
+    /// Lets [leaves](macula::trust::Role::Leaf) call all methods of this service. By default their
+    /// calls are [denied](crate::CallError::Denied). [`Authorize`](crate::plugins::Authorize) can
+    /// narrow this by the name and tags in a leaf's certificate.
+    ///
+    /// ```
+    /// # use nebula::Service;
+    /// # use nebula::plugins::Authorize;
+    /// # fn example(sales: Service) -> Service {
+    /// sales.open_to_leaves().plugin(Authorize::new().allow_tag("till"))
+    /// # }
+    /// ```
+    pub fn open_to_leaves(mut self) -> Self {
+        self.is_open_to_leaves = true;
         self
     }
 

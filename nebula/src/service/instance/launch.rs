@@ -145,7 +145,14 @@ impl Service {
         if !already_served {
             core.close();
             if info.is_global() {
-                let offer = ExportOptions { version, class, metadata, started, advertised: false };
+                let offer = ExportOptions {
+                    version,
+                    class,
+                    metadata,
+                    started,
+                    advertised: false,
+                    is_open_to_leaves: self.is_open_to_leaves,
+                };
                 let exported = export(&instance.slot, &core, &node.callers, offer);
                 let served = node.mesh.serve(exported);
                 served.map_err(|error| ServiceError::Record(error.to_string()))?;

@@ -1,0 +1,282 @@
+//! Enforces the [trust policy](crate::trust) on open connections and on the directory.
+
+mod reload;
+mod revocations;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout};
+
+pub(super) use self::reload::LoadedTrust;
+use super::{Mesh, MeshInner};
+use crate::directory::{NodeRecord, NodeStatus, credential};
+use crate::identity::NodeId;
+use crate::incidents::IncidentKind;
+use crate::membership::{MembershipInput, MembershipOutput};
+use crate::text::Safe;
+use crate::transport::link::PeerLink;
+use crate::trust::policy::TrustPolicy;
+use crate::trust::signed::MAX_SIGNED_BYTES;
+use crate::trust::{Certificate, CertificateError, Role, TrustStatus, Utc};
+use crate::util::log_throttle::{LogSubject, LogTopic};
+use crate::wire::{Message, TrustMessage};
+
+/// The interval at which expiry is checked, and at which new proofs of peers are verified.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_LOG_INTERVAL: Duration = Duration::from_secs(3600);
+
+impl Mesh {
+    /// Returns the fingerprints of this node's cluster secrets, its certificate and its CAs.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh) {
+    /// let is_rotating = mesh.trust_status().accepted_cookie.is_some();
+    /// # }
+    /// ```
+    pub fn trust_status(&self) -> TrustStatus {
+        self.0.trust.status()
+    }
+
+    /// Whether this node accepts only certificates, so that all names and tags that it knows are
+    /// proved.
+    pub fn requires_certificates(&self) -> bool {
+        self.0.trust.policy.load().requires_certificates()
+    }
+
+    /// Returns the verified certificate of this node, of a member, or of a hidden node that is
+    /// connected to this node.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh, caller: macula::identity::NodeId) {
+    /// let role = mesh.certificate(&caller).map(|certificate| certificate.id.role);
+    /// # }
+    /// ```
+    pub fn certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
+        if *node == self.id() {
+            return Some(Arc::clone(&self.0.trust.policy.load().certs.as_ref()?.certificate));
+        }
+        let member = self.0.state().certificates.get(node).cloned();
+        member.or_else(|| self.hidden_peer_certificate(node))
+    }
+
+    /// Returns the verified certificate of a hidden node that is connected to this node.
+    #[doc(hidden)]
+    pub fn hidden_peer_certificate(&self, node: &NodeId) -> Option<Arc<Certificate>> {
+        let link = self.0.hidden_links.lock().get(node)?.last()?.upgrade()?;
+        link.trust.lock().proofs.certificate.clone()
+    }
+}
+
+impl MeshInner {
+    /// Sweeps after each change of the policy or the revocations, and periodically.
+    pub(super) async fn enforce_trust(self: Arc<Self>) {
+        let mut changed = self.trust.changed.subscribe();
+        let mut warned_at = None;
+        loop {
+            let policy = self.trust.policy.load_full();
+            for channel in self.all_channels() {
+                self.check_link(&policy, &channel.link);
+            }
+            if let Some(certs) = &policy.certs {
+                self.sweep_records(&policy);
+                self.warn_of_expiry(&certs.certificate, &mut warned_at);
+            }
+            let _ = timeout(SWEEP_INTERVAL, changed.changed()).await;
+        }
+    }
+
+    /// Closes a link whose peer is no longer trusted. The TCP or Unix socket closes with it.
+    fn check_link(&self, policy: &TrustPolicy, link: &Arc<PeerLink>) {
+        let checked = {
+            let proofs = &mut link.trust.lock().proofs;
+            self.trust.check_peer(policy, proofs).and_then(|()| match &proofs.certificate {
+                Some(it) if it.is_leaf() != link.is_leaf => {
+                    let action = "replace the role of an open connection";
+                    Err(CertificateError::Role { role: it.id.role, action }.into())
+                }
+                _ => Ok(()),
+            })
+        };
+        match checked {
+            Ok(()) => self.send_trust_changes(policy, link),
+            Err(_) if cfg!(mutant = "distrusted_link_stays_open") => {}
+            Err(reason) => {
+                link.close_distrusted(&reason.to_string());
+                self.not_admitted(link.remote_addr(), &reason.into(), link.has_hidden_node);
+            }
+        }
+    }
+
+    /// Sends the peer this node's proofs and the summary of its revocations, if they have changed.
+    pub(super) fn send_trust_changes(&self, policy: &TrustPolicy, link: &Arc<PeerLink>) {
+        if !link.supports_trust_messages() {
+            return;
+        }
+        let mut messages = Vec::new();
+        let mut trust = link.trust.lock();
+        if std::mem::replace(&mut trust.sent_version, policy.version) != policy.version {
+            // A proof allows offline guessing, so only a peer that knows a secret receives one.
+            let proofs = &trust.proofs;
+            let cookies = policy.cookies.iter().filter(|_| proofs.cookie.is_some());
+            let cookies = cookies.map(|cookie| proofs.session.prove(cookie)).collect();
+            messages.push(TrustMessage::Proofs { cookies, credential: policy.credential.clone() });
+        }
+        let summary = self.trust.revocations.lock().summary();
+        if std::mem::replace(&mut trust.sent_summary, summary) != summary {
+            messages.push(TrustMessage::RevocationSummary(summary));
+        }
+        drop(trust);
+        for message in messages {
+            // A link that closes in the meantime does not need these messages.
+            let _ = link.send(Message::Trust(message));
+        }
+    }
+
+    pub(super) fn on_trust_message(&self, link: &Arc<PeerLink>, message: TrustMessage) {
+        match message {
+            TrustMessage::Proofs { credential, .. } if credential.len() > MAX_SIGNED_BYTES => {
+                link.close_violated();
+            }
+            // Only the next sweep verifies them, which limits what a peer can make this node spend.
+            TrustMessage::Proofs { cookies, credential } => {
+                link.trust.lock().proofs.replace(cookies, Bytes::copy_from_slice(&credential));
+            }
+            _ if self.trust.policy.load().certs.is_none() => {}
+            TrustMessage::RevocationSummary(theirs) => self.on_revocation_summary(link, theirs),
+            TrustMessage::RevocationDigest(digest) => self.on_revocation_digest(link, &digest),
+            TrustMessage::Revocation(_) if link.is_leaf => {}
+            TrustMessage::Revocation(entry) => self.on_revocation(link, &entry),
+        }
+    }
+
+    /// Reports that a peer has closed its connection because it no longer trusts this node.
+    pub(super) fn report_distrust(&self, link: &PeerLink) {
+        let Some(reason) = link.distrust.get() else { return };
+        let peer = self.name_of(&link.peer.id);
+        self.note_incident(IncidentKind::Distrusted, &peer, reason);
+        if let Some(left_out) = self.may_log(LogTopic::Distrusted, LogSubject::ThisNode) {
+            let reason = Safe(reason);
+            tracing::error!(target: "macula::trust", %peer, %reason, left_out, "peer rejected this node");
+        }
+    }
+
+    /// Returns the certificate that proves the record's name and tags, or `None` if this node
+    /// accepts the record without one.
+    pub(super) fn check_record(
+        &self,
+        record: &NodeRecord,
+    ) -> Result<Option<Arc<Certificate>>, CertificateError> {
+        let policy = self.trust.policy.load();
+        if policy.certs.is_none() {
+            return Ok(None);
+        }
+        let now = self.trust.now();
+        let presented = credential::extract(record);
+        // Most new records have an unchanged credential, which need not be verified again.
+        let known = {
+            let state = self.state();
+            let previous = state.replica.get(&record.node);
+            let same = previous.filter(|it| credential::extract(it.record()) == presented);
+            same.and_then(|_| state.certificates.get(&record.node).cloned())
+        };
+        let verify = || policy.verify_credential(&presented, record.node, now);
+        let checked = known.map_or_else(verify, Ok).and_then(|certificate| {
+            policy.recheck(&certificate, &self.trust.revocations.lock(), now)?;
+            certificate.check_member(&record.name, &record.tags)?;
+            Ok(certificate)
+        });
+        match checked {
+            Ok(certificate) => Ok(Some(certificate)),
+            Err(error) if policy.tolerates(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Rejects a record, so that it is not pulled again. An earlier record of the node stays.
+    pub(super) fn reject_record(self: &Arc<Self>, record: &NodeRecord, error: &CertificateError) {
+        let has_earlier = {
+            let mut state = self.state();
+            state.replica.reject(record, Instant::now().into_std());
+            state.replica.get(&record.node).is_some()
+        };
+        if !has_earlier {
+            self.expel(record.node, error);
+        }
+        // The last records of nodes without certificates outlast a migration by half a minute.
+        if record.status == NodeStatus::Serving
+            && let Some(left_out) = self.may_log(LogTopic::BadRecord, LogSubject::Node(record.node))
+        {
+            let node = Safe(&record.name);
+            tracing::warn!(target: "macula::trust", %node, %error, left_out, "unproved record rejected");
+        }
+    }
+
+    /// Removes the nodes whose certificates have expired, were revoked or have lost their CA.
+    fn sweep_records(self: &Arc<Self>, policy: &TrustPolicy) {
+        let now = self.trust.now();
+        let mut distrusted = Vec::new();
+        {
+            let state = &mut *self.state();
+            let revocations = self.trust.revocations.lock();
+            state.certificates.retain(|node, certificate| {
+                let Some(record) = state.replica.get(node) else { return false };
+                let Err(error) = policy.recheck(certificate, &revocations, now) else {
+                    return true;
+                };
+                if !policy.tolerates(&error) && !cfg!(mutant = "distrusted_record_stays") {
+                    distrusted.push((Arc::clone(record.record()), error));
+                }
+                false
+            });
+        }
+        for (record, error) in distrusted {
+            self.expel(record.node, &error);
+            let mut state = self.state();
+            // A record with a renewed certificate may have arrived in the meantime.
+            if !state.certificates.contains_key(&record.node) {
+                let now = Instant::now().into_std();
+                state.replica.remove(&record.node, now);
+                state.replica.reject(&record, now);
+                self.mark_changed(&mut state, record.node);
+            }
+        }
+    }
+
+    /// Declares a member dead without waiting for the failure detector.
+    fn expel(self: &Arc<Self>, node: NodeId, error: &CertificateError) {
+        let Some(member) = self.state().alive.get(&node).copied() else { return };
+        self.on_membership(MembershipOutput::Down(member));
+        self.publish();
+        if !self.is_hidden {
+            // Nodes keep dialling a dead member, but not one that has left.
+            self.membership.send_detached(match error {
+                CertificateError::Revoked { .. } => MembershipInput::Left(member),
+                _ => MembershipInput::Dead(member),
+            });
+        }
+    }
+
+    fn warn_of_expiry(&self, own: &Certificate, warned_at: &mut Option<(SystemTime, Instant)>) {
+        // An admin renews by hand, and uses the certificate only for the CLI.
+        if !own.is_due_for_renewal(self.trust.time())
+            || (self.is_hidden && own.id.role == Role::Admin)
+        {
+            return;
+        }
+        let expires = Utc(own.expires);
+        self.note_incident(IncidentKind::CertificateExpiring, &own.id.name, &expires.to_string());
+        if warned_at.is_none_or(|(of, at)| of != own.expires || at.elapsed() >= EXPIRY_LOG_INTERVAL)
+        {
+            *warned_at = Some((own.expires, Instant::now()));
+            tracing::warn!(
+                target: "macula::trust",
+                name = %Safe(&own.id.name),
+                %expires,
+                "certificate is in the last quarter of its validity; renew it, or other nodes will \
+                 disconnect this node when it expires"
+            );
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Loads a node's secrets, certificates and revocations at startup, and again when files change.
+
+use std::ffi::OsString;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::error::StartError;
+use crate::identity::cookie::default_config_dir;
+use crate::identity::{NodeId, Realm};
+use crate::incidents::IncidentKind;
+use crate::mesh::MeshInner;
+use crate::mesh::builder::{KeySource, MeshBuilder};
+use crate::text::Safe;
+use crate::trust::folder::CertFolder;
+use crate::trust::policy::TrustPolicy;
+use crate::trust::revocation::{Entry, RevocationSet};
+use crate::trust::sources::{TrustSources, absolute, check_renewal};
+use crate::trust::store::TrustStore;
+use crate::trust::{CertificateError, Role, TrustError, Utc, unix_seconds};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long changed files must stay unchanged before they are used, because a swap or a renewal
+/// replaces them one by one.
+const DEBOUNCE: Duration = Duration::from_millis(500);
+/// The interval at which invalid files are read and logged again although they have not changed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What a node has read at startup, before it has its key.
+pub(in crate::mesh) struct LoadedTrust {
+    files: WatchedFiles,
+    cookies: Vec<Realm>,
+    certs: Option<CertFolder>,
+    revocations: RevocationSet,
+}
+
+/// The sources of a running node, and the hash of their files before they were last read.
+pub(in crate::mesh) struct WatchedFiles {
+    sources: Arc<TrustSources>,
+    hash: blake3::Hash,
+}
+
+impl LoadedTrust {
+    /// Reads the files, and hides the node if it is a leaf.
+    pub(in crate::mesh) fn read(builder: &mut MeshBuilder) -> Result<Self, StartError> {
+        let sources = resolve_sources(builder)?;
+        let hash = sources.files_hash();
+        let mut cookies = sources.read_cookies()?;
+        cookies.dedup_by(|a, b| a.has_same_cookie(b));
+        warn_of_short_cookies(&cookies);
+        let certs = sources.read_certs(unix_seconds(SystemTime::now()))?;
+        let mut revocations = RevocationSet::default();
+        if let Some(CertFolder { certificate, verifier, .. }) = &certs {
+            for bytes in sources.read_revocations()? {
+                if revocations.wants(&bytes) {
+                    let entry = Entry::verify(&bytes, verifier);
+                    log_ignored(entry.and_then(|entry| revocations.insert(entry)).err());
+                }
+            }
+            let mut usable = revocations.check(certificate);
+            if certificate.is_leaf() {
+                builder.hidden = true;
+                builder.services.retain(|service| !service.handler.is_internal());
+                if !builder.services.is_empty() {
+                    let action = "serve; remove the services, or use the role `member`";
+                    usable = Err(CertificateError::Role { role: Role::Leaf, action });
+                }
+            } else if !builder.hidden {
+                let tags = builder.tags.iter().cloned().collect();
+                usable = usable.and_then(|()| certificate.check_member(&builder.name, &tags));
+            }
+            usable.map_err(|error| sources.unusable(error))?;
+        }
+        Ok(Self {
+            files: WatchedFiles { sources: Arc::new(sources), hash },
+            cookies,
+            certs,
+            revocations,
+        })
+    }
+
+    pub(in crate::mesh) fn into_store(
+        self,
+        node: NodeId,
+        builder: &MeshBuilder,
+    ) -> Result<(TrustStore, WatchedFiles), TrustError> {
+        let mut policy = TrustPolicy { cookies: self.cookies, ..TrustPolicy::new(&builder.realm) };
+        if let Some(certs) = self.certs {
+            policy.set_certs(certs, node).map_err(|error| self.files.sources.unusable(error))?;
+        }
+        let store = TrustStore::new(policy, builder.memory.is_some());
+        *store.revocations.lock() = self.revocations;
+        Ok((store, self.files))
+    }
+}
+
+fn resolve_sources(builder: &mut MeshBuilder) -> Result<TrustSources, StartError> {
+    let is_real = builder.memory.is_none();
+    let mut settings = std::mem::take(&mut builder.trust);
+    let is_given_certs = settings.certs.is_some();
+    // A test on an in-memory network must not find the certificates of the developer's shell.
+    settings.ignores_certs_in_env |= !is_real;
+    let default_dir = || default_config_dir().filter(|_| is_real || !is_given_certs);
+    let config_dir = builder.config_dir.clone().or_else(default_dir);
+    let node = (&*builder.realm, builder.hidden);
+    let env = |name: &str| std::env::var_os(name);
+    let mut sources = TrustSources::resolve(settings, node, config_dir.as_deref(), env)?;
+    let stem = match &builder.identity {
+        KeySource::File(key_file) => Some(key_file.clone()),
+        _ => config_dir.map(|dir| dir.join(&builder.realm)),
+    };
+    sources.revocations = stem.map(|stem| {
+        let mut path = OsString::from(absolute(stem));
+        path.push(".revoked");
+        path.into()
+    });
+    Ok(sources)
+}
+
+fn warn_of_short_cookies(cookies: &[Realm]) {
+    if let Some(short) = cookies.iter().find(|it| it.has_short_cookie()) {
+        tracing::warn!(
+            target: "macula::mesh::start",
+            realm = %Safe(short.name()),
+            "cluster secret is shorter than 16 bytes, so a peer that this node dials can \
+             guess it; use a random secret, or omit it to generate one"
+        );
+    }
+}
+
+/// A file keeps the revocations of CAs that are no longer trusted.
+fn log_ignored(error: Option<impl std::fmt::Display>) {
+    if let Some(error) = error {
+        tracing::info!(target: "macula::trust", %error, "revocation in a file ignored");
+    }
+}
+
+/// The content of the files after a change.
+struct Reloaded {
+    cookies: Result<Vec<Realm>, String>,
+    certs: Result<Option<CertFolder>, TrustError>,
+    revocations: Result<Vec<Bytes>, TrustError>,
+}
+
+impl MeshInner {
+    /// Spawns the tasks that follow the files, and that enforce their changes.
+    pub(in crate::mesh) fn start_trust_tasks(self: &Arc<Self>, files: WatchedFiles) {
+        if files.sources.files().is_empty() {
+            return;
+        }
+        if files.sources.certs.is_some() {
+            self.spawn(Arc::clone(self).store_revocations(Arc::clone(&files.sources)));
+            self.spawn(Arc::clone(self).compare_revocations());
+        }
+        self.spawn(Arc::clone(self).enforce_trust());
+        self.spawn(Arc::clone(self).watch_files(files));
+    }
+
+    async fn watch_files(self: Arc<Self>, mut files: WatchedFiles) {
+        let mut errors = Vec::new();
+        let mut read_at = Instant::now();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let sources = Arc::clone(&files.sources);
+            // This fails only while the runtime shuts down.
+            let Ok(hash) = spawn_blocking(move || sources.files_hash()).await else { return };
+            let retries = !errors.is_empty() && read_at.elapsed() >= RETRY_INTERVAL;
+            if (hash != files.hash || retries)
+                && let Some(reloaded) = self.read_settled(&files.sources, hash).await
+            {
+                files.hash = hash;
+                read_at = Instant::now();
+                errors = self.apply(&files.sources, reloaded).await;
+                for (_, error) in &errors {
+                    let error = Safe(error);
+                    tracing::warn!(target: "macula::trust", %error, "cannot reload; keeping the previous values");
+                }
+            }
+            for (subject, error) in &errors {
+                self.note_incident(IncidentKind::ReloadFailed, subject, error);
+            }
+        }
+    }
+
+    /// Reads the files, unless they are still changing.
+    async fn read_settled(
+        &self,
+        sources: &Arc<TrustSources>,
+        hash: blake3::Hash,
+    ) -> Option<Reloaded> {
+        sleep(DEBOUNCE).await;
+        let sources = Arc::clone(sources);
+        let policy = self.trust.policy.load_full();
+        let now = self.trust.now();
+        let read = move || {
+            let reloaded = Reloaded {
+                cookies: sources.reread_cookies(&policy.cookies),
+                certs: sources.read_certs(now),
+                revocations: policy
+                    .certs
+                    .as_ref()
+                    .map_or(Ok(Vec::new()), |_| sources.read_revocations()),
+            };
+            (sources.files_hash() == hash).then_some(reloaded)
+        };
+        spawn_blocking(read).await.ok()?
+    }
+
+    /// Applies the valid parts, and returns the subjects and errors of the others.
+    async fn apply(
+        &self,
+        sources: &TrustSources,
+        reloaded: Reloaded,
+    ) -> Vec<(&'static str, String)> {
+        let old = self.trust.policy.load_full();
+        let mut policy = TrustPolicy { version: old.version + 1, ..TrustPolicy::clone(&old) };
+        let mut errors = Vec::new();
+        match reloaded.cookies {
+            Ok(cookies) => policy.cookies = cookies,
+            Err(error) => errors.push(("cluster secret", error)),
+        }
+        let renewed = reloaded.certs.and_then(|certs| {
+            let renew = |certs| self.renew(&mut policy, certs).map_err(|it| sources.unusable(it));
+            certs.map_or(Ok(()), renew)
+        });
+        errors.extend(renewed.err().map(|error| ("certificates", error.to_string())));
+        self.replace_policy(&old, policy);
+        match reloaded.revocations {
+            Ok(entries) => {
+                for entry in entries {
+                    log_ignored(self.add_revocation(&entry).err());
+                    tokio::task::coop::consume_budget().await;
+                }
+            }
+            Err(error) => errors.push(("revocations", error.to_string())),
+        }
+        self.trust.changed.send_replace(());
+        errors
+    }
+
+    fn renew(&self, policy: &mut TrustPolicy, certs: CertFolder) -> Result<(), CertificateError> {
+        let own = Arc::clone(self.state().own.record());
+        let member = (!self.is_hidden).then(|| (&*own.name, &own.tags));
+        let old = policy.certs.as_ref().ok_or(CertificateError::Missing)?;
+        check_renewal(&old.certificate, &certs.certificate, member)?;
+        policy.set_certs(certs, own.node)
+    }
+
+    fn replace_policy(&self, old: &TrustPolicy, policy: TrustPolicy) {
+        let before = self.trust.status();
+        let is_renewed = policy.credential != old.credential;
+        self.trust.policy.store(Arc::new(policy));
+        let status = self.trust.status();
+        if (&status.cookie, &status.accepted_cookie) != (&before.cookie, &before.accepted_cookie) {
+            warn_of_short_cookies(&self.trust.policy.load().cookies);
+            let accepted = status.accepted_cookie;
+            tracing::info!(target: "macula::trust", secret = status.cookie, accepted, "cluster secrets reloaded");
+        }
+        if status.authorities != before.authorities {
+            self.trust.revocations.lock().set_authorities(&status.authorities);
+            self.state().replica.forget_rejections();
+            tracing::info!(target: "macula::trust", count = status.authorities.len(), "CAs reloaded");
+        }
+        if let Some(certificate) = status.certificate.filter(|_| is_renewed) {
+            self.update_record(|_| ());
+            tracing::info!(target: "macula::trust", expires = %Utc(certificate.expires), "certificate reloaded");
+        }
+    }
+}

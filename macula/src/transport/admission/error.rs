@@ -1,0 +1,162 @@
+//! Why admission failed, and how that is reported to the peer.
+
+use std::net::SocketAddr;
+
+use quinn::{Connection, ConnectionError, TransportErrorCode};
+
+use crate::identity::NodeId;
+use crate::text::Safe;
+use crate::transport::{CLOSE_DISTRUSTED, CLOSE_DONE, CLOSE_GAVE_UP, CLOSE_REFUSED};
+use crate::trust::CertificateError;
+use crate::trust::policy::Distrust;
+use crate::wire::{VERSIONS, WireError};
+
+/// Maximum length of a reason phrase, in bytes. It must fit into one packet.
+const MAX_REASON_BYTES: usize = 400;
+/// The QUIC error codes sent by a node that is shutting down, and by a node that accepts no
+/// connections.
+const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ERROR;
+const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_REFUSED;
+/// The TLS alert `no_application_protocol`. Only a hidden node can receive it, because all members
+/// support the member protocol.
+const NO_PROTOCOL: u8 = 120;
+/// The TLS alert `bad_certificate`, sent by a dialler that expected a different key.
+const BAD_CERTIFICATE: u8 = 42;
+/// quinn's reason phrase for an Initial packet that it cannot decrypt.
+const UNDECRYPTABLE_INITIAL: &str = "authentication failed";
+
+/// The reason why a peer was not admitted, or did not admit this node.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error("connection failed: {}", without_code(.0))]
+    Connection(ConnectionError),
+    #[error(
+        "peer closed the connection during admission; check that it has the same realm \
+         and cluster secret"
+    )]
+    ClosedByPeer,
+    #[error("peer is not accepting connections: it is shutting down or has too many")]
+    Leaving,
+    #[error("this node is shutting down")]
+    Ending,
+    #[error("peer timed out waiting for this node to authenticate: one of the two is overloaded")]
+    PeerTimedOut,
+    #[error("peer expected a node with another key, which may have had this address before")]
+    WantsOtherKey,
+    #[error("peer presented no identity key")]
+    NoIdentity,
+    #[error(
+        "node at {0} has the same identity key as this node; give each node its own \
+         identity file or key"
+    )]
+    OwnKey(SocketAddr),
+    #[error("peer does not accept hidden nodes: its release predates them, or it is not a node")]
+    NoHiddenNodes,
+    #[error("peer belongs to another realm")]
+    OtherRealm,
+    #[error("peer has a different cluster secret")]
+    WrongCookie,
+    #[error("cannot authenticate peer: {0}")]
+    Certificate(CertificateError),
+    #[error("peer rejected this node: {}", Safe(.0))]
+    Distrusted(String),
+    #[error("peer supports protocol versions {0} to {1}, but this node supports {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
+    Version(u16, u16),
+    #[error("peer claimed the node id {0}, which does not match its key")]
+    IdMismatch(NodeId),
+    #[error("peer sent an invalid handshake: {0}")]
+    Wire(#[from] WireError),
+    #[error("peer did not authenticate in time")]
+    AuthenticationTimeout,
+    #[error(
+        "peer did not complete the QUIC handshake in time: packets were lost, or one of the two \
+         nodes stalled"
+    )]
+    HandshakeTimeout,
+    #[error("packet is corrupt, or belongs to an abandoned connection attempt")]
+    StalePacket,
+}
+
+impl AdmissionError {
+    /// Closes the connection. Only a rejected certificate is explained, because only its holder can
+    /// replace it.
+    pub(crate) fn close(&self, connection: &Connection) {
+        match self {
+            Self::Certificate(error) => close_distrusted(connection, &error.to_string()),
+            _ => connection.close(CLOSE_REFUSED, b""),
+        }
+    }
+
+    /// Classifies an error in accepting the first packet of a connection.
+    ///
+    /// The keys of an Initial packet derive from the first connection id (RFC 9001, section 5.2),
+    /// so a late packet of a handshake that this node has forgotten cannot be decrypted. A process
+    /// that resumes after a stall finds such packets in its socket. They say nothing about the
+    /// sender's cluster secret.
+    pub(crate) fn from_first_packet(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::TransportError(error) if error.reason == UNDECRYPTABLE_INITIAL => {
+                Self::StalePacket
+            }
+            ConnectionError::TimedOut => Self::StalePacket,
+            error => error.into(),
+        }
+    }
+}
+
+/// Omits the description of a QUIC error code, which is less informative than the reason phrase.
+fn without_code(error: &ConnectionError) -> String {
+    match error {
+        ConnectionError::TransportError(error) if !error.reason.is_empty() => error.reason.clone(),
+        _ => error.to_string(),
+    }
+}
+
+pub(in crate::transport) fn close_distrusted(connection: &Connection, reason: &str) {
+    connection.close(CLOSE_DISTRUSTED, reason_phrase(reason.as_bytes()).as_bytes());
+}
+
+fn reason_phrase(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_REASON_BYTES)]).into_owned()
+}
+
+impl From<Distrust> for AdmissionError {
+    fn from(distrust: Distrust) -> Self {
+        match distrust {
+            Distrust::Cookie => Self::WrongCookie,
+            Distrust::Certificate(error) => Self::Certificate(error),
+        }
+    }
+}
+
+impl From<ConnectionError> for AdmissionError {
+    fn from(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::ApplicationClosed(close) => match close.error_code {
+                CLOSE_DONE => Self::Leaving,
+                CLOSE_GAVE_UP => Self::PeerTimedOut,
+                CLOSE_DISTRUSTED => Self::Distrusted(reason_phrase(&close.reason)),
+                _ => Self::ClosedByPeer,
+            },
+            // During the handshake, QUIC reports only this code. No peer is rejected before the end
+            // of the handshake.
+            ConnectionError::ConnectionClosed(close)
+                if [APPLICATION_ERROR, CONNECTION_REFUSED].contains(&close.error_code) =>
+            {
+                Self::Leaving
+            }
+            ConnectionError::ConnectionClosed(close)
+                if close.error_code == TransportErrorCode::crypto(NO_PROTOCOL) =>
+            {
+                Self::NoHiddenNodes
+            }
+            ConnectionError::ConnectionClosed(close)
+                if close.error_code == TransportErrorCode::crypto(BAD_CERTIFICATE) =>
+            {
+                Self::WantsOtherKey
+            }
+            ConnectionError::LocallyClosed => Self::Ending,
+            error => Self::Connection(error),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The set of revocations: a grow-only map from a certificate name to the latest revocation of it.
+//!
+//! Merging is commutative, so nodes that received the same entries in any order are equal. For that
+//! reason an entry stays valid if its signer is revoked later. An entry is dropped only when its
+//! signer's CA is no longer trusted. Below [`MAX_REVOCATIONS`] names, no valid entry is rejected.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::folder::CertFolder;
+use super::signed::{MAX_SIGNED_BYTES, Statement, Verifier};
+use super::time::system_time;
+use super::{Certificate, CertificateError, RevokeError, Role, unix_seconds};
+use crate::text::is_hidden;
+
+pub(crate) const MAX_REVOCATIONS: usize = 4096;
+const MAX_NAME_BYTES: usize = 255;
+/// Maximum size of an encoded entry, in bytes.
+pub(crate) const MAX_ENTRY_BYTES: usize = MAX_SIGNED_BYTES + MAX_NAME_BYTES + 16;
+
+/// A hash that identifies a statement, or the encoding of a rejected entry.
+type EntryId = [u8; 16];
+
+/// The statement that the certificates of one name are no longer accepted.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Revocation {
+    /// The [name](super::SpiffeId::name) in the revoked certificates.
+    pub name: String,
+    /// Certificates that were [issued](Certificate::issued) after this second are not revoked.
+    pub issued_until: SystemTime,
+    /// The name of the admin who signed the revocation.
+    pub signer: String,
+}
+
+/// An entry as it is sent and stored, in postcard.
+#[derive(Deserialize, Serialize)]
+pub(super) struct EncodedEntry<'a> {
+    pub(super) name: &'a str,
+    pub(super) issued_until: u64,
+    signed: &'a [u8],
+}
+
+impl<'a> EncodedEntry<'a> {
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        match postcard::take_from_bytes::<Self>(bytes) {
+            Ok((entry, [])) if bytes.len() <= MAX_ENTRY_BYTES && is_name(entry.name) => Some(entry),
+            _ => None,
+        }
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(is_hidden)
+}
+
+/// A verified revocation.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) revocation: Revocation,
+    authority: String,
+    bytes: Bytes,
+    /// Signatures and encodings are malleable, so only the statement identifies an entry.
+    statement_id: EntryId,
+    encoding_id: EntryId,
+}
+
+impl Entry {
+    /// Signs a revocation with this node's certificate.
+    pub(crate) fn sign(
+        own: &CertFolder,
+        name: &str,
+        issued_until: u64,
+    ) -> Result<Self, RevokeError> {
+        if !is_name(name) {
+            return Err(RevokeError::Name);
+        }
+        let statement = Statement::Revocation { name, issued_until };
+        let signed = &own.signer.sign(&own.certificate.id.realm, statement)?;
+        let bytes = postcard::to_stdvec(&EncodedEntry { name, issued_until, signed });
+        Self::verify(&bytes.map_err(|_| RevokeError::Name)?, &own.verifier)
+    }
+
+    /// Verifies an entry as of its own time, so that it outlasts its signer's certificate.
+    pub(crate) fn verify(bytes: &[u8], verifier: &Verifier) -> Result<Self, RevokeError> {
+        let EncodedEntry { name, issued_until, signed } =
+            EncodedEntry::decode(bytes).ok_or(RevokeError::Name)?;
+        let statement = Statement::Revocation { name, issued_until };
+        let signer = verifier.verify(signed, statement, issued_until)?;
+        let role = signer.id.role;
+        if role != Role::Admin && !cfg!(mutant = "any_role_revokes") {
+            let action = "revoke; use a certificate with the role `admin`";
+            return Err(CertificateError::Role { role, action }.into());
+        }
+        let revocation = Revocation {
+            name: name.to_owned(),
+            issued_until: system_time(issued_until),
+            signer: signer.id.name,
+        };
+        Ok(Self {
+            revocation,
+            authority: signer.authority,
+            bytes: Bytes::copy_from_slice(bytes),
+            statement_id: hash(&[b"s", &issued_until.to_le_bytes(), name.as_bytes()]),
+            encoding_id: encoding_id(bytes),
+        })
+    }
+
+    fn summary(&self) -> u64 {
+        self.statement_id.first_chunk().map_or(0, |first| u64::from_le_bytes(*first))
+    }
+}
+
+fn encoding_id(bytes: &[u8]) -> EntryId {
+    hash(&[b"e", bytes])
+}
+
+fn hash(parts: &[&[u8]]) -> EntryId {
+    let mut hasher = blake3::Hasher::new_derive_key("macula 2026-12 revocation id, version 1");
+    for part in parts {
+        hasher.update(part);
+    }
+    let mut id = EntryId::default();
+    hasher.finalize_xof().fill(&mut id);
+    id
+}
+
+/// The revocations that a node knows.
+#[derive(Debug, Default)]
+pub(crate) struct RevocationSet {
+    entries: BTreeMap<String, Entry>,
+    /// Entries that are not requested or verified again, until the CAs change.
+    rejected: BTreeSet<EntryId>,
+    summary: u64,
+}
+
+impl RevocationSet {
+    pub(crate) fn check(&self, certificate: &Certificate) -> Result<(), CertificateError> {
+        let revocation = self.entries.get(&certificate.id.name).map(|entry| &entry.revocation);
+        match revocation.filter(|it| certificate.issued <= it.issued_until) {
+            Some(Revocation { name, issued_until, .. })
+                if !cfg!(mutant = "revoked_certificate_accepted") =>
+            {
+                Err(CertificateError::Revoked { name: name.clone(), issued_until: *issued_until })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether an entry must be verified, because it may add to the set.
+    pub(crate) fn wants(&self, bytes: &[u8]) -> bool {
+        let is_covered = EncodedEntry::decode(bytes).is_some_and(|entry| self.covers(&entry));
+        !is_covered && !self.rejected.contains(&encoding_id(bytes))
+    }
+
+    pub(super) fn covers(&self, entry: &EncodedEntry<'_>) -> bool {
+        let known = self.entries.get(entry.name);
+        known.is_some_and(|it| unix_seconds(it.revocation.issued_until) >= entry.issued_until)
+    }
+
+    /// Adds an entry, and returns whether the set has changed.
+    pub(crate) fn insert(&mut self, entry: Entry) -> Result<bool, RevokeError> {
+        match self.entries.get(&entry.revocation.name) {
+            Some(known) if known.revocation.issued_until >= entry.revocation.issued_until => {
+                return Ok(false);
+            }
+            Some(known) => self.summary ^= known.summary(),
+            None if self.entries.len() >= MAX_REVOCATIONS => return Err(RevokeError::Full),
+            None => {}
+        }
+        self.summary ^= entry.summary();
+        self.entries.insert(entry.revocation.name.clone(), entry);
+        Ok(true)
+    }
+
+    pub(crate) fn reject(&mut self, bytes: &[u8]) {
+        if self.rejected.len() >= MAX_REVOCATIONS {
+            self.rejected.pop_first();
+        }
+        self.rejected.insert(encoding_id(bytes));
+    }
+
+    /// Drops the entries whose signer's CA is not among these. This undoes what a stolen admin key
+    /// has revoked.
+    pub(crate) fn set_authorities(&mut self, authorities: &[String]) {
+        self.entries.retain(|_, entry| authorities.contains(&entry.authority));
+        self.summary = self.entries.values().fold(0, |all, entry| all ^ entry.summary());
+        self.rejected.clear();
+    }
+
+    /// A hash of the statements, which is zero for the empty set.
+    pub(crate) fn summary(&self) -> u64 {
+        self.summary
+    }
+
+    /// The concatenated ids of the entries that this node does not need.
+    pub(crate) fn digest(&self) -> Vec<u8> {
+        let ids = self.entries.values().map(|entry| &entry.statement_id);
+        ids.chain(&self.rejected).flatten().copied().collect()
+    }
+
+    /// The entries that a peer with this [digest](Self::digest) needs.
+    pub(crate) fn missing_in(&self, digest: &[u8]) -> Vec<Bytes> {
+        let (ids, _) = digest.as_chunks::<16>();
+        let mut ids = Vec::from_iter(ids.iter().take(2 * MAX_REVOCATIONS));
+        ids.sort_unstable();
+        let has = |id: &EntryId| ids.binary_search(&id).is_ok();
+        let missing =
+            self.entries.values().filter(|it| !has(&it.statement_id) && !has(&it.encoding_id));
+        missing.map(|entry| entry.bytes.clone()).collect()
+    }
+
+    /// The encoded entries, sorted by name.
+    pub(crate) fn encoded(&self) -> Vec<Bytes> {
+        self.missing_in(&[])
+    }
+
+    /// The revocations, sorted by name.
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Revocation> {
+        self.entries.values().map(|entry| &entry.revocation)
+    }
+}

@@ -1,0 +1,99 @@
+//! Files of revocations: one PEM block (RFC 7468) per entry, each after a line for readers.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use super::folder::{invalid, read_text};
+use super::revocation::{EncodedEntry, MAX_ENTRY_BYTES, MAX_REVOCATIONS};
+use super::time::system_time;
+use super::{TrustError, Utc};
+use crate::identity::file::{PrivateFile, create_private_dir};
+
+const BEGIN: &str = "-----BEGIN MACULA REVOCATION-----";
+const END: &str = "-----END MACULA REVOCATION-----";
+/// A file also keeps the entries of CAs that the node does not trust now.
+const MAX_ENTRIES: usize = 2 * MAX_REVOCATIONS;
+const MAX_FILE_BYTES: usize = MAX_ENTRIES * 2 * MAX_ENTRY_BYTES;
+
+pub(crate) fn encode(entries: &[Bytes]) -> String {
+    let mut text = String::new();
+    for bytes in entries {
+        let Some(entry) = EncodedEntry::decode(bytes) else { continue };
+        let issued_until = Utc(system_time(entry.issued_until));
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "# {}, issued up to {issued_until}\n{BEGIN}", entry.name);
+        for line in bytes.chunks(48) {
+            let _ = writeln!(text, "{}", STANDARD.encode(line));
+        }
+        let _ = writeln!(text, "{END}");
+    }
+    text
+}
+
+/// Decodes the entries without verifying them.
+pub(crate) fn decode(text: &str) -> Result<Vec<Bytes>, &'static str> {
+    let mut entries = Vec::new();
+    let mut block: Option<String> = None;
+    for line in text.lines().map(str::trim) {
+        match (&mut block, line) {
+            (None, BEGIN) => block = Some(String::new()),
+            (None, _) if line.is_empty() || line.starts_with('#') => {}
+            (None, _) => return Err("expected only comments and `MACULA REVOCATION` blocks"),
+            (Some(_), END) if entries.len() == MAX_ENTRIES => return Err("too many revocations"),
+            (Some(digits), END) => {
+                let bytes = STANDARD.decode(digits).ok();
+                let bytes = bytes.filter(|bytes| EncodedEntry::decode(bytes).is_some());
+                entries.push(bytes.ok_or("a revocation is malformed")?.into());
+                block = None;
+            }
+            (Some(digits), _) => digits.push_str(line),
+        }
+    }
+    block.map_or(Ok(entries), |_| Err("the last revocation is truncated"))
+}
+
+/// Reads a file, which may be missing.
+pub(super) fn read(path: &Path) -> Result<Vec<Bytes>, TrustError> {
+    let text = read_text(path, MAX_FILE_BYTES)?.unwrap_or_default();
+    let remedy = "replace the file with the output of `nebula revoke --export`";
+    decode(&text).map_err(|reason| invalid(path, format!("{reason}; {remedy}")))
+}
+
+/// Whether `stored` revokes everything that `entries` revoke.
+pub(super) fn covers(stored: &[Bytes], entries: &[Bytes]) -> bool {
+    let stored = latest_times(stored);
+    latest_times(entries).iter().all(|(name, time)| stored.get(name).is_some_and(|it| it >= time))
+}
+
+fn latest_times(entries: &[Bytes]) -> BTreeMap<&str, u64> {
+    let mut times = BTreeMap::new();
+    for entry in entries.iter().filter_map(|bytes| EncodedEntry::decode(bytes)) {
+        let time = times.entry(entry.name).or_default();
+        *time = entry.issued_until.max(*time);
+    }
+    times
+}
+
+/// Atomically adds entries to a file. Other entries are kept unless these supersede them, because
+/// several nodes may share the file.
+pub(super) fn merge_into(path: &Path, entries: &[Bytes]) -> Result<(), TrustError> {
+    let stored = read(path)?;
+    let own = latest_times(entries);
+    let is_superseded = |bytes: &Bytes| {
+        EncodedEntry::decode(bytes)
+            .is_none_or(|it| own.get(it.name).is_some_and(|time| *time >= it.issued_until))
+    };
+    let others = stored.iter().filter(|bytes| !is_superseded(bytes));
+    let merged = Vec::from_iter(entries.iter().chain(others).take(MAX_ENTRIES).cloned());
+    if merged == stored {
+        return Ok(());
+    }
+    let file = PrivateFile::new(path);
+    create_private_dir(file.directory())?;
+    Ok(file.replace(encode(&merged).as_bytes())?)
+}

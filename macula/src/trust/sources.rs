@@ -1,0 +1,256 @@
+//! Finds a node's cluster secrets, certificates and revocations in its settings, its environment
+//! and its files, and reads those files again when they change.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use zeroize::Zeroizing;
+
+use super::folder::{
+    CA_FILE, CHAIN_FILE, CertFolder, KEY_FILE, MAX_FILE_BYTES, REVOCATIONS_FILE, invalid,
+};
+use super::{Certificate, CertificateError, TrustError, revocation_file};
+use crate::error::StartError;
+use crate::identity::realm::check_name;
+use crate::identity::{Cookie, CookieError, Realm};
+
+const COOKIE: &str = "MACULA_COOKIE";
+const ACCEPTED_COOKIE: &str = "MACULA_ACCEPTED_COOKIE";
+const CERTS: &str = "MACULA_CERTS";
+const ALLOW_COOKIE: &str = "MACULA_ALLOW_COOKIE";
+
+/// The settings of [`MeshBuilder`](crate::MeshBuilder) that concern trust.
+#[derive(Debug, Default)]
+pub(crate) struct TrustSettings {
+    pub(crate) cookie: Option<Cookie>,
+    pub(crate) accepted_cookie: Option<Cookie>,
+    pub(crate) certs: Option<PathBuf>,
+    pub(crate) allow_cookie: Option<bool>,
+    pub(crate) ignores_certs_in_env: bool,
+}
+
+/// Where the secrets and certificates of a node come from.
+#[derive(Debug, Default)]
+pub(crate) struct TrustSources {
+    realm: String,
+    cookie: CookieSource,
+    accepted_cookie: CookieSource,
+    pub(crate) certs: Option<PathBuf>,
+    /// The file in which the node stores the revocations that it learns.
+    pub(crate) revocations: Option<PathBuf>,
+}
+
+#[derive(Debug, Default)]
+enum CookieSource {
+    #[default]
+    None,
+    Fixed(Cookie),
+    File(PathBuf),
+}
+
+impl TrustSources {
+    /// Resolves the sources. Unless the node is hidden or has certificates, a missing cookie file
+    /// is created.
+    pub(crate) fn resolve(
+        settings: TrustSettings,
+        (realm, is_hidden): (&str, bool),
+        config_dir: Option<&Path>,
+        env: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, StartError> {
+        let non_empty = |name| env(name).filter(|value| !value.is_empty());
+        let certs_env = |name| non_empty(name).filter(|_| !settings.ignores_certs_in_env);
+        let certs = settings.certs.or_else(|| certs_env(CERTS).map(PathBuf::from));
+        let certs = certs.map(absolute);
+        let mut sources = Self { realm: realm.to_owned(), certs, ..Self::default() };
+        // A secret may contain arbitrary bytes.
+        let to_cookie = |value: OsString| Cookie::new(value.into_encoded_bytes());
+        let uses_env = settings.cookie.is_none()
+            && !(settings.ignores_certs_in_env && sources.certs.is_some());
+        let given = env(COOKIE).filter(|value| {
+            // A template that no longer has a secret may leave the variable empty.
+            uses_env && !(value.is_empty() && sources.certs.is_some())
+        });
+        let origin = if given.is_some() { COOKIE } else { "set by the program" };
+        let given = settings.cookie.or(given.map(to_cookie).transpose()?);
+        let file = || Cookie::path(realm, config_dir).map(absolute);
+        sources.cookie = match (given, &sources.certs) {
+            (Some(cookie), _) => CookieSource::Fixed(cookie),
+            (None, Some(_)) => {
+                let file = file().ok().filter(|file| file.exists());
+                file.map_or(CookieSource::None, CookieSource::File)
+            }
+            (None, None) => {
+                let file = file()?;
+                if !is_hidden && !file.exists() {
+                    Cookie::resolve(None, realm, None, config_dir)?;
+                }
+                CookieSource::File(file)
+            }
+        };
+        check_name(realm)?;
+        if sources.certs.is_some() {
+            let switch = certs_env(ALLOW_COOKIE).map(parse_switch).transpose()?;
+            match (settings.allow_cookie.or(switch), &sources.cookie) {
+                (Some(true), _) | (_, CookieSource::None) => {}
+                (Some(false), _) => sources.cookie = CookieSource::None,
+                (None, CookieSource::File(file)) => {
+                    return Err(TrustError::UnexpectedCookie(file.display().to_string()).into());
+                }
+                (None, _) => return Err(TrustError::UnexpectedCookie(origin.to_owned()).into()),
+            }
+        }
+        let accepted =
+            non_empty(ACCEPTED_COOKIE).filter(|_| uses_env).map(to_cookie).transpose()?;
+        sources.accepted_cookie = match (&sources.cookie, settings.accepted_cookie.or(accepted)) {
+            (CookieSource::None, _) | (CookieSource::Fixed(_), None) => CookieSource::None,
+            (_, Some(cookie)) => CookieSource::Fixed(cookie),
+            (CookieSource::File(file), None) => {
+                CookieSource::File(file.with_extension("accepted-cookie"))
+            }
+        };
+        Ok(sources)
+    }
+
+    /// Reads the cluster secret, followed by the accepted one if there is one.
+    pub(crate) fn read_cookies(&self) -> Result<Vec<Realm>, CookieError> {
+        let cookie = match &self.cookie {
+            CookieSource::None => return Ok(Vec::new()),
+            CookieSource::Fixed(cookie) => cookie.clone(),
+            CookieSource::File(path) => Cookie::read(path)?.ok_or_else(|| {
+                CookieError::Missing { realm: self.realm.clone(), path: path.clone() }
+            })?,
+        };
+        let accepted = match &self.accepted_cookie {
+            CookieSource::None => None,
+            CookieSource::Fixed(cookie) => Some(cookie.clone()),
+            CookieSource::File(path) => match Cookie::read(path) {
+                Err(CookieError::EmptyFile { .. }) => None,
+                accepted => accepted?,
+            },
+        };
+        let cookies = std::iter::once(cookie).chain(accepted);
+        cookies.map(|cookie| Ok(Realm::new(&self.realm, cookie)?)).collect()
+    }
+
+    /// Like [`read_cookies`](Self::read_cookies), for a node that runs with the `current` secrets.
+    /// Rejects a change that is not a step of a rotation, because it would isolate the node.
+    pub(crate) fn reread_cookies(&self, current: &[Realm]) -> Result<Vec<Realm>, String> {
+        let cookies = self.read_cookies().map_err(|error| error.to_string())?;
+        let CookieSource::File(path) = &self.cookie else { return Ok(cookies) };
+        let is_current = |new: &Realm| current.iter().any(|old| old.has_same_cookie(new));
+        let reason = match &cookies[..] {
+            [first, second] if first.has_same_cookie(second) => {
+                "the accepted secret is the same; finish the swap, or delete the accepted one"
+            }
+            cookies if !cookies.iter().any(is_current) => {
+                "it has a secret that this node has not accepted before; rotate the secret in \
+                 three phases, or restart the node"
+            }
+            _ => return Ok(cookies),
+        };
+        Err(invalid(path, reason).to_string())
+    }
+
+    /// Reads the certificates, if the node has any, and checks that they are for its realm.
+    pub(crate) fn read_certs(&self, now: u64) -> Result<Option<CertFolder>, TrustError> {
+        let Some(dir) = &self.certs else { return Ok(None) };
+        let certs = CertFolder::read(dir, now)?;
+        let realm = &certs.certificate.id.realm;
+        if *realm != self.realm {
+            let reason = format!("it is for realm `{realm}`, but the node has `{}`", self.realm);
+            return Err(invalid(&dir.join(CHAIN_FILE), reason));
+        }
+        Ok(Some(certs))
+    }
+
+    /// Wraps the reason why the node cannot use its own certificate.
+    pub(crate) fn unusable(&self, source: CertificateError) -> TrustError {
+        TrustError::Certificate { dir: self.certs.clone().unwrap_or_default(), source }
+    }
+
+    /// Reads the exported and the stored revocations, without verifying them.
+    pub(crate) fn read_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
+        let mut entries = self.read_exported_revocations()?;
+        // A directory that this user cannot read has no stored revocations.
+        if let Some(path) = self.revocations.as_ref().filter(|path| path.exists()) {
+            entries.extend(revocation_file::read(path)?);
+        }
+        Ok(entries)
+    }
+
+    fn read_exported_revocations(&self) -> Result<Vec<Bytes>, TrustError> {
+        let read = |dir: &PathBuf| revocation_file::read(&dir.join(REVOCATIONS_FILE));
+        self.certs.as_ref().map_or(Ok(Vec::new()), read)
+    }
+
+    /// Makes the revocations durable, and returns whether they are.
+    pub(crate) fn store_revocations(&self, entries: &[Bytes]) -> Result<bool, TrustError> {
+        let merge = |path: &PathBuf| revocation_file::merge_into(path, entries).map(|()| true);
+        let stored = self.revocations.as_ref().map_or(Ok(false), merge);
+        let is_exported = || {
+            self.read_exported_revocations().is_ok_and(|it| revocation_file::covers(&it, entries))
+        };
+        if matches!(stored, Ok(true)) || is_exported() { Ok(true) } else { stored }
+    }
+
+    /// The files that are watched for changes.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        let cookies = [&self.cookie, &self.accepted_cookie].into_iter().filter_map(|it| match it {
+            CookieSource::File(path) => Some(path.clone()),
+            _ => None,
+        });
+        let names = [CA_FILE, CHAIN_FILE, KEY_FILE, REVOCATIONS_FILE];
+        cookies.chain(self.certs.iter().flat_map(|dir| names.map(|name| dir.join(name)))).collect()
+    }
+
+    /// A hash that changes when one of the [files](Self::files) does. It includes their content,
+    /// because modification times are coarse on some file systems.
+    pub(crate) fn files_hash(&self) -> blake3::Hash {
+        let mut hash = blake3::Hasher::new();
+        for path in self.files() {
+            let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file);
+            let state =
+                metadata.as_ref().map(|it| (it.len(), it.modified().ok(), it.permissions()));
+            let length = metadata.map_or(0, |it| it.len().min(MAX_FILE_BYTES as u64));
+            let mut content = Zeroizing::new(vec![0; length as usize]);
+            let is_read = length > 0
+                && File::open(&path).and_then(|mut it| it.read_exact(&mut content)).is_ok();
+            hash.update(format!("{state:?} {is_read}").as_bytes()).update(&content);
+        }
+        hash.finalize()
+    }
+}
+
+/// The process may change its working directory before a file is accessed again.
+pub(crate) fn absolute(path: PathBuf) -> PathBuf {
+    std::path::absolute(&path).unwrap_or(path)
+}
+
+fn parse_switch(value: OsString) -> Result<bool, TrustError> {
+    match &*value.to_string_lossy().trim().to_ascii_lowercase() {
+        "1" | "true" | "yes" | "on" => Ok(true),
+        "0" | "false" | "no" | "off" => Ok(false),
+        other => Err(TrustError::AllowCookie(other.chars().take(32).collect())),
+    }
+}
+
+/// Checks that a running node can replace its certificate by a renewed one. `member` has the name
+/// and tags of a node that is not hidden.
+pub(crate) fn check_renewal(
+    old: &Certificate,
+    new: &Certificate,
+    member: Option<(&str, &BTreeSet<String>)>,
+) -> Result<(), CertificateError> {
+    if new.id.trust_domain != old.id.trust_domain {
+        return Err(CertificateError::OtherDomain(new.id.trust_domain.clone()));
+    }
+    if new.is_leaf() != old.is_leaf() {
+        let action = "replace the current role without a restart";
+        return Err(CertificateError::Role { role: new.id.role, action });
+    }
+    member.map_or(Ok(()), |(name, tags)| new.check_member(name, tags))
+}

@@ -1,0 +1,48 @@
+//! The summary of a node's trust settings for operators.
+
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use super::Certificate;
+use super::store::TrustStore;
+use crate::identity::Realm;
+
+/// What a node currently proves and accepts. It contains no secret. See
+/// [`Mesh::trust_status`](crate::Mesh::trust_status).
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TrustStatus {
+    /// The [fingerprint](crate::identity::Cookie::fingerprint) of the cluster secret. `None` if the node
+    /// accepts only certificates.
+    pub cookie: Option<String>,
+    /// The fingerprint of the [accepted secret](crate::MeshBuilder::accept_cookie).
+    pub accepted_cookie: Option<String>,
+    /// The node's own certificate.
+    pub certificate: Option<Certificate>,
+    /// The [fingerprints](Certificate::authority) of the trusted CAs.
+    pub authorities: Vec<String>,
+    /// The number of revoked names.
+    pub revocations: usize,
+    /// A hash of the revocations, which is equal on nodes that know the same ones.
+    pub revocations_hash: u64,
+    /// Whether the node would restore all of its revocations from a file after a restart.
+    pub has_stored_revocations: bool,
+}
+
+impl TrustStore {
+    pub(crate) fn status(&self) -> TrustStatus {
+        let policy = self.policy.load();
+        let revocations = self.revocations.lock();
+        let certs = policy.certs.as_deref();
+        TrustStatus {
+            cookie: policy.cookies.first().map(Realm::cookie_fingerprint),
+            accepted_cookie: policy.cookies.get(1).map(Realm::cookie_fingerprint),
+            certificate: certs.map(|certs| Certificate::clone(&certs.certificate)),
+            authorities: certs.map(|certs| certs.verifier.authorities.clone()).unwrap_or_default(),
+            revocations: revocations.iter().len(),
+            revocations_hash: revocations.summary(),
+            has_stored_revocations: self.stored.load(Ordering::Relaxed) == revocations.summary(),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Checks cluster secrets, certificates and revocations, and says which step of a rotation or
+//! migration is safe. Hidden nodes and leaves report nothing, so they are not covered.
+
+use std::collections::BTreeSet;
+
+use nebula::trust::TrustStatus;
+
+use super::finding::{Finding, notice, passed, problem};
+use crate::output::{count_of, join_limited};
+use crate::survey::Survey;
+
+/// The members by name. Older releases and unresponsive nodes have no status.
+struct Members<'s>(Vec<(&'s str, Option<&'s TrustStatus>)>);
+
+impl Members<'_> {
+    fn statuses(&self) -> impl Iterator<Item = &TrustStatus> {
+        self.0.iter().filter_map(|(_, status)| *status)
+    }
+
+    /// The names of the members whose status matches, if there are any.
+    fn names(&self, matches: impl Fn(&TrustStatus) -> bool) -> Option<String> {
+        self.names_or_unknown(|status| status.is_some_and(&matches))
+    }
+
+    fn names_or_unknown(&self, matches: impl Fn(Option<&TrustStatus>) -> bool) -> Option<String> {
+        let names = self.0.iter().filter(|(_, status)| matches(*status)).map(|(name, _)| name);
+        let names = Vec::from_iter(names);
+        (!names.is_empty()).then(|| join_limited(&names, 8))
+    }
+}
+
+pub(super) fn check_trust(survey: &Survey) -> Vec<Finding> {
+    let members = survey.responses.iter().map(|response| {
+        (&*response.name, response.report.as_ref().ok().and_then(|report| report.trust.as_ref()))
+    });
+    let members = Members(members.collect());
+    let mut findings = Vec::from_iter(check_rotation(&members));
+    if members.statuses().any(|status| status.certificate.is_some()) {
+        findings.push(check_migration(&members));
+        findings.extend(check_authorities(&members));
+        findings.extend(check_revocations(&members));
+    }
+    findings
+}
+
+fn check_rotation(members: &Members<'_>) -> Option<Finding> {
+    const CHECK: &str = "rotation";
+    let accepted = members.statuses().find_map(|status| status.accepted_cookie.as_ref())?;
+    let used = BTreeSet::from_iter(members.statuses().filter_map(|status| status.cookie.as_ref()));
+    let lacking = |secret: &String| {
+        let holds = |it: &TrustStatus| {
+            [&it.cookie, &it.accepted_cookie].iter().any(|it| it.as_ref() == Some(secret))
+        };
+        members.names(|status| status.cookie.is_some() && !holds(status))
+    };
+    if let Some((secret, names)) = used.iter().find_map(|it| Some((it, lacking(it)?))) {
+        let text = format!("the secret {secret} is in use, but not accepted by {names}");
+        let remedy =
+            "make these nodes accept it; until then, they reject connections from its users";
+        return Some(problem(CHECK, text, remedy));
+    }
+    if let Some(names) = members.names_or_unknown(|status| status.is_none()) {
+        let text = format!("a rotation is in progress, but the secrets of {names} are unknown");
+        let remedy =
+            "do not start the next phase until these nodes respond and run a release after 0.1.0";
+        return Some(notice(CHECK, text, remedy));
+    }
+    let first = *used.first()?;
+    if let Some(second) = used.iter().nth(1) {
+        let users = |secret: &String| members.names(|it| it.cookie.as_ref() == Some(secret));
+        let text =
+            format!("{first} is used by {}, and {second} by {}", users(first)?, users(second)?);
+        return Some(notice(CHECK, text, "finish the swap before you drop the old secret"));
+    }
+    Some(match lacking(accepted) {
+        Some(names) => notice(
+            CHECK,
+            format!("all nodes use the secret {first}; {accepted} is not accepted by {names}"),
+            format!(
+                "do not swap yet: add {accepted} there if it is new, or drop it on the others if it is old"
+            ),
+        ),
+        None => notice(
+            CHECK,
+            format!("all nodes use the secret {first} and accept {accepted}"),
+            format!(
+                "the next phase is safe: swap the two if {accepted} is new, or drop it if it is old"
+            ),
+        ),
+    })
+}
+
+fn check_migration(members: &Members<'_>) -> Finding {
+    const CHECK: &str = "certificates";
+    let Some(with_cookie) = members.names(|status| status.cookie.is_some()) else {
+        return passed(CHECK, "all names and tags are proved by certificates");
+    };
+    match members.names_or_unknown(|status| status.is_none_or(|it| it.certificate.is_none())) {
+        Some(names) => notice(
+            CHECK,
+            format!("no certificate is reported by {names}"),
+            "restart these nodes with MACULA_CERTS and MACULA_ALLOW_COOKIE=1 before you remove the cluster secret",
+        ),
+        None => notice(
+            CHECK,
+            format!(
+                "all nodes have certificates, but the cluster secret is still accepted by {with_cookie}"
+            ),
+            "it is safe to restart these nodes without the secret and MACULA_ALLOW_COOKIE; only then are names proved",
+        ),
+    }
+}
+
+fn check_authorities(members: &Members<'_>) -> Vec<Finding> {
+    const CHECK: &str = "CAs";
+    let all = BTreeSet::from_iter(members.statuses().flat_map(|status| &status.authorities));
+    let check = |authority: &&String| {
+        let short: String = authority.chars().take(8).collect();
+        let holders = members
+            .names(|it| it.certificate.as_ref().is_some_and(|it| it.authority == **authority));
+        let lacking = members.names_or_unknown(|status| {
+            status.is_none_or(|it| it.certificate.is_some() && !it.authorities.contains(authority))
+        });
+        match (holders, lacking) {
+            (Some(holders), Some(lacking)) => problem(
+                CHECK,
+                format!(
+                    "CA {short} has certified {holders}, but is not known to be trusted by {lacking}"
+                ),
+                "add the CA to `ca.crt` on these nodes",
+            ),
+            (None, Some(lacking)) => notice(
+                CHECK,
+                format!("CA {short} is not known to be trusted by {lacking}"),
+                "issue nothing from it yet: add it there if it is new, or remove it on the others if it is old",
+            ),
+            (None, None) => notice(
+                CHECK,
+                format!("all nodes trust CA {short}, which has certified none of them"),
+                "the next phase is safe: issue certificates from it if it is new, or remove it if it is old and no leaf or admin depends on it",
+            ),
+            (Some(holders), None) => {
+                passed(CHECK, format!("all nodes trust CA {short}, which has certified {holders}"))
+            }
+        }
+    };
+    if all.len() < 2 { Vec::new() } else { all.iter().map(check).collect() }
+}
+
+fn check_revocations(members: &Members<'_>) -> Option<Finding> {
+    const CHECK: &str = "revocations";
+    let most =
+        members.statuses().filter(|it| it.revocations > 0).max_by_key(|it| it.revocations)?;
+    let names = count_of(most.revocations, "revoked name");
+    let export = "give nodes a persistent `identity` file, or put the output of `nebula revoke --export` into `revoked.pem` next to their certificates";
+    let differs =
+        |it: &TrustStatus| it.certificate.is_some() && it.revocations_hash != most.revocations_hash;
+    let is_stored = |it: &TrustStatus| it.revocations > 0 && it.has_stored_revocations;
+    Some(if members.names(is_stored).is_none() {
+        problem(
+            CHECK,
+            format!("no node has stored the {names}, so a restart of all nodes readmits them"),
+            export,
+        )
+    } else if let Some(nodes) = members.names(differs) {
+        let text = format!("the set of {names} differs on {nodes}");
+        notice(
+            CHECK,
+            text,
+            "if this persists, check that these nodes trust the CA of the admin who revoked",
+        )
+    } else if let Some(nodes) = members.names(|it| !it.has_stored_revocations) {
+        notice(CHECK, format!("the {names} cannot be stored by {nodes}"), export)
+    } else {
+        passed(CHECK, format!("all nodes have stored {names}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::survey::samples::response;
+
+    /// Checks the findings for nodes `a`, `b`, … whose statuses have these fields.
+    #[track_caller]
+    fn assert_found(nodes: &[Value], expected: &[&str]) {
+        let responses = nodes.iter().zip(["a", "b"]).map(|(fields, name)| {
+            let mut trust = json!(TrustStatus::default());
+            match fields.as_object() {
+                Some(fields) => trust.as_object_mut().unwrap().extend(fields.clone()),
+                None => trust = Value::Null,
+            }
+            response(name, json!({ "trust": trust }))
+        });
+        let survey = Survey::new(
+            Vec::new(),
+            Vec::new(),
+            responses.collect(),
+            Default::default(),
+            Vec::new(),
+        );
+        let show = |it: Finding| {
+            Some(format!("{} {} → {}", if it.is_problem { '✗' } else { '!' }, it.text, it.remedy?))
+        };
+        let found = Vec::from_iter(check_trust(&survey).into_iter().filter_map(show));
+        assert_eq!(found.len(), expected.len(), "{found:#?}");
+        for (found, parts) in found.iter().zip(expected) {
+            assert!(parts.split('…').all(|part| found.contains(part)), "{found}\nlacks {parts}");
+        }
+    }
+
+    fn cookies(used: &str, accepted: Option<&str>) -> Value {
+        json!({ "cookie": used, "accepted_cookie": accepted })
+    }
+
+    fn certified(by: &str, trusts: &[&str]) -> Value {
+        let id =
+            json!({ "trust_domain": "d", "realm": "r", "role": "member", "name": "n", "tags": [] });
+        let now = std::time::SystemTime::now();
+        let certificate = json!({ "id": id, "issued": now, "expires": now, "authority": by });
+        json!({ "certificate": certificate, "authorities": trusts, "has_stored_revocations": true })
+    }
+
+    fn with(mut status: Value, fields: &Value) -> Value {
+        status.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        status
+    }
+
+    #[test]
+    fn next_phase_of_a_rotation_is_safe_only_when_all_nodes_agree() {
+        let [old, first, second] =
+            [cookies("old", None), cookies("old", Some("new")), cookies("new", Some("old"))];
+        assert_found(&[old.clone(), old.clone()], &[]);
+        assert_found(&[first.clone(), old.clone()], &["! …new is not accepted by b…do not swap"]);
+        assert_found(&[first.clone(), Value::Null], &["! …secrets of b are unknown"]);
+        assert_found(&[first.clone(), first.clone()], &["! …the next phase is safe"]);
+        assert_found(
+            &[second.clone(), first],
+            &["! new is used by a, and old by b…finish the swap"],
+        );
+        assert_found(&[second, old], &["✗ …new is in use, but not accepted by b"]);
+    }
+
+    #[test]
+    fn secret_can_be_removed_only_when_all_nodes_have_certificates() {
+        let (cookie, strict) = (cookies("old", None), certified("x", &["x"]));
+        let both = with(strict.clone(), &cookie);
+        assert_found(&[both.clone(), cookie], &["no certificate is reported by b"]);
+        assert_found(&[both.clone(), Value::Null], &["no certificate is reported by b"]);
+        assert_found(&[both, strict.clone()], &["still accepted by a…it is safe"]);
+        assert_found(&[strict.clone(), strict], &[]);
+    }
+
+    #[test]
+    fn new_ca_can_be_used_only_when_all_nodes_trust_it() {
+        let [old, both, moved] =
+            [certified("x", &["x"]), certified("x", &["x", "y"]), certified("y", &["x", "y"])];
+        assert_found(&[both.clone(), old.clone()], &["! CA y…by b…issue nothing"]);
+        assert_found(&[both.clone(), both.clone()], &["! all nodes trust CA y…is safe"]);
+        assert_found(&[moved.clone(), old], &["✗ CA y has certified a…by b"]);
+        assert_found(&[moved.clone(), both], &[]);
+        assert_found(&[moved.clone(), moved], &["! all nodes trust CA x…is safe"]);
+    }
+
+    #[test]
+    fn revocations_that_no_node_has_stored_are_a_problem() {
+        let stored =
+            with(certified("x", &["x"]), &json!({ "revocations": 1, "revocations_hash": 7 }));
+        let unstored = with(stored.clone(), &json!({ "has_stored_revocations": false }));
+        assert_found(&[stored.clone(), stored.clone()], &[]);
+        assert_found(&[stored.clone(), certified("x", &["x"])], &["! …differs on b"]);
+        assert_found(&[stored, unstored.clone()], &["! …cannot be stored by b"]);
+        assert_found(&[unstored.clone(), unstored], &["✗ no node has stored"]);
+    }
+}

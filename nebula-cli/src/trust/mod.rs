@@ -1,0 +1,25 @@
+//! The commands `cookie`, `ca`, `cert` and `revoke`.
+
+mod authority;
+pub(crate) mod issue;
+pub(crate) mod revoke;
+
+use macula::identity::Cookie;
+
+use crate::cli::CookieCommand;
+use crate::error::{CommandError, CommandResult};
+use crate::output;
+use crate::private_file::access_error;
+
+pub(crate) fn cookie(command: &CookieCommand) -> CommandResult {
+    match command {
+        CookieCommand::New => {
+            let random: [u8; 32] = rand::random();
+            output::line(&random.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        }
+        CookieCommand::Fingerprint { file } => {
+            let cookie = Cookie::new(std::fs::read(file).map_err(|it| access_error(file, &it))?);
+            output::line(&cookie.map_err(|it| CommandError::NotRun(it.to_string()))?.fingerprint())
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The settings by which nodes authenticate each other.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use macula::MeshBuilder;
+use macula::identity::{Cookie, CookieError};
+
+use super::NodeBuilder;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TrustSettings {
+    cookie: Option<Secret>,
+    accepted_cookie: Option<Secret>,
+    pub(super) certs: Option<PathBuf>,
+    pub(super) allow_cookie: Option<bool>,
+    ignores_certs_in_env: bool,
+}
+
+impl TrustSettings {
+    pub(super) fn apply(&self, mut mesh: MeshBuilder) -> Result<MeshBuilder, CookieError> {
+        if let Some(Secret(cookie)) = &self.cookie {
+            mesh = mesh.cookie(Cookie::new(cookie.as_bytes())?);
+        }
+        if let Some(Secret(cookie)) = &self.accepted_cookie {
+            mesh = mesh.accept_cookie(Cookie::new(cookie.as_bytes())?);
+        }
+        mesh = self.certs.iter().fold(mesh, MeshBuilder::certs);
+        mesh = self.allow_cookie.into_iter().fold(mesh, MeshBuilder::allow_cookie);
+        Ok(mesh.certs_from_env(!self.ignores_certs_in_env))
+    }
+}
+
+/// A string that `Debug` does not print.
+#[derive(Clone)]
+struct Secret(String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+impl NodeBuilder {
+    /// Sets the cluster secret, which all nodes of the realm share.
+    pub fn cookie(mut self, cookie: impl Into<String>) -> Self {
+        self.settings.trust.cookie = Some(Secret(cookie.into()));
+        self
+    }
+
+    /// Sets a second cluster secret that the node accepts, for a rotation without downtime. On all
+    /// nodes, first accept the new secret, then swap the two, and then drop the old one.
+    ///
+    /// Unless the program sets the [secret](Self::cookie), the default is
+    /// `MACULA_ACCEPTED_COOKIE`, or the file `<realm>.accepted-cookie` next to the secret's file.
+    ///
+    /// ```
+    /// # let (old, new) = ("an old secret", "a new secret");
+    /// let first_phase = nebula::Node::builder("db-1").cookie(old).accept_cookie(new);
+    /// ```
+    pub fn accept_cookie(mut self, cookie: impl Into<String>) -> Self {
+        self.settings.trust.accepted_cookie = Some(Secret(cookie.into()));
+        self
+    }
+
+    /// Authenticates nodes by X.509 certificates, which prove their names and tags, instead of a
+    /// cluster secret. Defaults to the directory in `MACULA_CERTS`, if that is set.
+    ///
+    /// The directory has `ca.crt`, `tls.crt` and `tls.key`, as `nebula cert new` and cert-manager
+    /// write them. They are reloaded every two seconds. [`start`](Self::start) fails unless the
+    /// certificate has the node's realm, name and tags. A certificate with the role `leaf` makes
+    /// the node [hidden](Self::hidden).
+    ///
+    /// ```
+    /// let node = nebula::Node::builder("db-1").realm("shop").tag("db").certs("/etc/shop/certs");
+    /// ```
+    pub fn certs(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.settings.trust.certs = Some(dir.into());
+        self
+    }
+
+    /// Sets whether a node with [certificates](Self::certs) also proves and accepts its cluster
+    /// secret, as it must during a migration. Names and tags are then not proved.
+    ///
+    /// Defaults to `MACULA_ALLOW_COOKIE`. If neither is set, a node that finds both certificates
+    /// and a secret fails to start.
+    pub fn allow_cookie(mut self, on: bool) -> Self {
+        self.settings.trust.allow_cookie = Some(on);
+        self
+    }
+
+    /// Sets whether `MACULA_CERTS` and `MACULA_ALLOW_COOKIE` apply. Defaults to `true`, except on
+    /// an in-memory network. Turn this off for a second node in the process that belongs to another
+    /// realm. If such a node has [certificates](Self::certs), it also ignores `MACULA_COOKIE`.
+    pub fn certs_from_env(mut self, on: bool) -> Self {
+        self.settings.trust.ignores_certs_in_env = !on;
+        self
+    }
+}
