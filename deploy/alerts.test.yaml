@@ -349,3 +349,15 @@ tests:
             value: 1
           - labels: '{alertname="NebulaRecurringJobFailing"}'
             value: 1
+
+  - name: a certificate that is not renewed raises its alert
+    interval: 1m
+    input_series:
+      - series: 'nebula_warnings{node="db-1", kind="certificate_expiring"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="NebulaCertificateExpiring", node="db-1"}'
+            value: 1

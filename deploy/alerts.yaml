@@ -68,11 +68,22 @@ groups:
             Its log has the file and the error. Make room, or mend the disk or the permissions. Do not stop all nodes
             meanwhile: shared state that is on no disk would be gone.
 
+      - alert: NebulaCertificateExpiring
+        expr: max by (namespace, job, node) (nebula_warnings{kind="certificate_expiring"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The certificate of {{ $labels.node }} is in the last quarter of its validity"
+          description: >-
+            Other nodes disconnect it when the certificate expires. `nebula doctor` prints the time. Check the issuer, or
+            run `nebula cert renew`.
+
       # The kinds that are left out have alerts of their own. `max_over_time` bridges the pauses between two attempts.
       - alert: NebulaLastingWarning
         expr: |
           max by (namespace, job, node, kind) (
-            max_over_time(nebula_warnings{kind!~"overloaded|storage|voter_stopped"}[5m])
+            max_over_time(nebula_warnings{kind!~"certificate_expiring|overloaded|storage|voter_stopped"}[5m])
           ) > 0
         for: 15m
         labels:

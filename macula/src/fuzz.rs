@@ -19,6 +19,7 @@ use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::framing::{complete_len, first_datagram, put_datagram};
 use crate::transport::tunnel::proxy::Proxy;
 use crate::transport::tunnel::{TunnelId, http};
+use crate::trust::fuzz as trust;
 use crate::wire::{FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame};
 
 /// A fuzz target: decodes arbitrary bytes, validates the result as far as possible, and panics if a
@@ -61,6 +62,24 @@ pub const TARGETS: &[Target] = &[
     Target { name: "address", run: address, samples: addresses, memory: PEER_MEMORY_LIMIT },
     Target { name: "relay", run: relay, samples: relay_frames, memory: PEER_MEMORY_LIMIT },
     Target { name: "tunnel", run: tunnel, samples: tunnel_starts, memory: (16, 64 << 10) },
+    Target {
+        name: "credential",
+        run: trust::credential,
+        samples: trust::credentials,
+        memory: PEER_MEMORY_LIMIT,
+    },
+    Target {
+        name: "spiffe_id",
+        run: trust::spiffe_id,
+        samples: trust::spiffe_ids,
+        memory: (256, 64 << 10),
+    },
+    Target {
+        name: "revocations",
+        run: trust::revocations,
+        samples: trust::revocation_samples,
+        memory: (16, 64 << 10),
+    },
 ];
 
 fn key() -> SecretKey {

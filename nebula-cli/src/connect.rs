@@ -55,9 +55,18 @@ pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, 
 
 fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
     // The seed is right if a node has answered.
-    if reason.contains("certificate") {
-        let hint = if target.certs.is_none() { "; give the CLI one with `--certs`" } else { "" };
-        return CommandError::NoNodeFound(format!("{reason}{hint}"));
+    if reason.contains(if target.certs.is_some() {
+        "certificate"
+    } else {
+        "certificate is required"
+    }) {
+        return CommandError::NoNodeFound(match target.certs {
+            Some(_) => reason.to_owned(),
+            None => format!(
+                "realm `{}` requires a certificate; give the CLI one with `--certs`",
+                target.realm
+            ),
+        });
     }
     let seeds = join_limited(&target.seeds, 3);
     CommandError::NoNodeFound(match (&target.context, target.is_named, target.has_seeds()) {

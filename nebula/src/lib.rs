@@ -284,6 +284,12 @@ mod pages {
     struct Limits;
     #[doc = include_str!("../../docs/guide/links.md")]
     struct Links;
+    #[doc = include_str!("../../docs/guide/secret-rotation.md")]
+    struct SecretRotation;
+    #[doc = include_str!("../../docs/guide/certificates.md")]
+    struct Certificates;
+    #[doc = include_str!("../../docs/guide/leaves.md")]
+    struct Leaves;
     #[doc = include_str!("../../docs/guide/observability.md")]
     struct Observability;
     #[doc = include_str!("../../docs/guide/overload.md")]

@@ -23,9 +23,13 @@
 mod certificate;
 mod error;
 pub(crate) mod folder;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzz;
 pub(crate) mod policy;
 pub(crate) mod revocation;
 pub(crate) mod revocation_file;
+#[cfg(any(test, feature = "fuzzing"))]
+mod samples;
 pub(crate) mod signed;
 pub(crate) mod sources;
 mod spiffe;

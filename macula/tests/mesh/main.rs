@@ -8,6 +8,7 @@ mod nat;
 mod secrets;
 mod services;
 mod shared_keys;
+mod trust;
 mod warnings;
 
 use std::pin::Pin;

@@ -9,6 +9,7 @@ mod dashboard;
 mod discovery;
 mod doctor_outages;
 mod jobs;
+mod leaves;
 #[cfg(unix)]
 mod lock;
 mod multicast;
@@ -16,6 +17,8 @@ mod operate;
 #[cfg(target_os = "linux")]
 mod relays;
 mod script_options;
+#[cfg(unix)]
+mod trust;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};

@@ -86,6 +86,18 @@ impl Site {
         Process::start(name, command).await
     }
 
+    /// Starts a server at this address, after `change` has changed its command.
+    pub async fn serve_with(
+        &self,
+        name: &str,
+        addr: SocketAddr,
+        change: impl FnOnce(&mut Command),
+    ) -> Process {
+        let mut command = self.command(name, addr);
+        change(&mut command);
+        Process::start(name, command).await
+    }
+
     fn command(&self, name: &str, addr: SocketAddr) -> Command {
         let errors = self.dir.join(format!("{name}.err"));
         let errors = fs::File::options()

@@ -27,3 +27,5 @@ mod rolling_upgrade;
 mod shared_state;
 #[cfg(target_os = "linux")]
 mod singletons;
+#[cfg(target_os = "linux")]
+mod trust;

@@ -1,0 +1,13 @@
+//! A CA, the credential of its admin `ops` for the node id `[1; 32]`, and a revocation by that admin.
+//! They are the samples of format 1, and must never change.
+
+use super::signed::Verifier;
+
+pub(crate) const CREDENTIAL: &[u8] = include_bytes!("samples/credential");
+pub(crate) const REVOCATIONS: &str = include_str!("samples/revoked.pem");
+
+pub(crate) fn verifier() -> Verifier {
+    let ca = include_bytes!("samples/ca.der")[..].into();
+    let anchors = webpki::anchor_from_trusted_cert(&ca).map(|anchor| anchor.to_owned());
+    Verifier::new(anchors.into_iter().collect(), "shop", "test.example")
+}

@@ -1,0 +1,182 @@
+//! Admission by certificate, renewal, and the migration from a cluster secret.
+
+use std::time::SystemTime;
+
+use macula::identity::{Cookie, SecretKey};
+
+use super::*;
+
+fn cookie() -> Cookie {
+    Cookie::new("the secret of the shop").unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_does_not_start_with_a_certificate_for_something_else() {
+    let hosts = Hosts::new();
+    for (id, expected) in [
+        ("shop/member/n2", "certificate has the name `n2`, but the node is named `n1`"),
+        ("shop/member/n1/db", "certificate has the tags [db], but the node has []"),
+        ("lab/member/n1", "it is for realm `lab`, but the node has `shop`"),
+        ("shop/leaf/n1", "role `leaf`, which cannot serve"),
+    ] {
+        hosts.ca.issue(&hosts.dir(1), id);
+        let error = hosts.server(1).start().await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_node_learns_the_cause() {
+    let hosts = Hosts::new();
+    let members = hosts.start(2).await;
+    let other_ca = TestCa::new();
+    hosts.write(3, "ca.crt", &format!("{}{}", hosts.ca.root, other_ca.root));
+    other_ca.issue(&hosts.dir(3), "shop/member/n3");
+    for (builder, expected) in [
+        (hosts.server(3), "not issued by a CA in the verifier's"),
+        (hosts.builder(4, "n4").cookie(cookie()), "a certificate is required"),
+    ] {
+        let node = builder.start().await.unwrap();
+        let reported = rejection(&node, &members).await;
+        assert!(reported.contains(expected), "{reported}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_does_not_join_a_seed_of_another_ca() {
+    let (hosts, other_ca) = (Hosts::new(), TestCa::new());
+    hosts.write(1, "ca.crt", &format!("{}{}", hosts.ca.root, other_ca.root));
+    other_ca.issue(&hosts.dir(1), "shop/member/n1");
+    let false_seed = hosts.server(1).start().await.unwrap();
+    let node = hosts.certify(2).start().await.unwrap();
+    assert!(rejection(&node, &[false_seed]).await.contains("cannot authenticate peer"));
+}
+
+/// A node that still accepts the cluster secret passes on records that it cannot verify.
+#[tokio::test(start_paused = true)]
+async fn false_record_that_a_third_node_passes_on_is_rejected() {
+    let hosts = Hosts::new();
+    let lenient = hosts.certify(1).cookie(cookie()).allow_cookie(true);
+    let nodes = start_all([lenient, hosts.certify(2)]).await;
+    let [lenient, strict] = &nodes[..] else { unreachable!() };
+    let forgeries = [
+        (3, "member/a", true, "boss", None),
+        (4, "member/b", true, "b", Some("admin")),
+        (5, "member/c", false, "c", None),
+    ];
+    for (host, id, has_same_key, name, tag) in forgeries {
+        let key = || SecretKey::from_bytes([host; 32]);
+        hosts.ca.issue(&hosts.dir(host), &format!("shop/{id}"));
+        let honest = hosts.builder(host, &id["member/".len()..]).certs(hosts.dir(host));
+        let honest = honest.identity_in_life(key(), 1).start().await.unwrap();
+        let credential = honest.record(&honest.id()).unwrap().services[0].clone();
+        honest.shutdown(Duration::ZERO).await;
+
+        let mut copy = Service::new(credential.name, [], Arc::new(Echo));
+        copy.metadata.extend(credential.metadata.iter().map(|(k, v)| (k.into(), v.into())));
+        let liar = hosts.builder(host + 10, name).cookie(cookie()).service(copy).service(echo());
+        let liar =
+            liar.identity_in_life(if has_same_key { key() } else { SecretKey::generate() }, 2);
+        let liar = tag.into_iter().fold(liar, MeshBuilder::tag).start().await.unwrap();
+        call_all_for(2 * RELOAD_TIME, &nodes).await;
+        assert!(lenient.view().providers(ECHO).iter().any(|it| it.node == liar.id()));
+        assert!(strict.view().providers(ECHO).iter().all(|it| it.node != liar.id()), "{name}");
+        assert!(lenient.certificate(&liar.id()).is_none());
+        liar.shutdown(Duration::ZERO).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_and_a_change_of_ca_keep_calls_in_flight() {
+    let (hosts, new_ca) = (Hosts::new(), TestCa::new());
+    let mut nodes = hosts.start(4).await;
+    let forgotten = nodes.pop().unwrap();
+    let kept = hold_call(&nodes[1], &nodes[2]).await;
+    let lost = hold_call(&forgotten, &nodes[0]).await;
+    let id = |host| format!("shop/member/n{host}");
+    let steps: [&dyn Fn(u8); 4] = [
+        &|host| hosts.ca.issue(&hosts.dir(host), &id(host)),
+        &|host| hosts.write(host, "ca.crt", &format!("{}{}", hosts.ca.root, new_ca.root)),
+        &|host| new_ca.issue(&hosts.dir(host), &id(host)),
+        &|host| hosts.write(host, "ca.crt", &new_ca.root),
+    ];
+    for step in steps {
+        for host in 1..=3 {
+            step(host);
+            call_all_for(RELOAD_TIME, &nodes).await;
+        }
+    }
+    assert!(lost.is_finished() && !kept.is_finished());
+    let authorities = nodes[0].trust_status().authorities;
+    assert_eq!(authorities, [&*nodes[0].certificate(&nodes[2].id()).unwrap().authority]);
+    rejection(&forgotten, &nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removing_a_ca_disconnects_its_holders() {
+    let (hosts, old_ca) = (Hosts::new(), TestCa::new());
+    for host in [1, 2] {
+        hosts.write(host, "ca.crt", &format!("{}{}", hosts.ca.root, old_ca.root));
+    }
+    old_ca.issue(&hosts.dir(2), "shop/member/n2");
+    let nodes = start_all([hosts.certify(1), hosts.server(2)]).await;
+    let held = hold_call(&nodes[1], &nodes[0]).await;
+    hosts.write(1, "ca.crt", &hosts.ca.root);
+    sleep(RELOAD_TIME).await;
+    assert!(held.is_finished() && nodes[0].record(&nodes[1].id()).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_is_warned_then_disconnected_at_expiry_and_returns_after_a_renewal() {
+    let (hosts, now) = (Hosts::new(), SystemTime::now());
+    hosts.ca.issue_between(&hosts.dir(2), "shop/member/n2", now - 600 * SECOND, now + 100 * SECOND);
+    let nodes = start_all([hosts.certify(1), hosts.server(2)]).await;
+    let held = hold_call(&nodes[1], &nodes[0]).await;
+    assert!(incident(&nodes[1], IncidentKind::CertificateExpiring).is_some());
+    assert!(incident(&nodes[0], IncidentKind::CertificateExpiring).is_none());
+    sleep(103 * SECOND).await;
+    assert!(held.is_finished() && nodes[0].view().nodes().len() == 1);
+    let reason = incident(&nodes[1], IncidentKind::Distrusted).unwrap();
+    assert!(reason.contains("certificate `n2` expired at"), "{reason}");
+
+    hosts.ca.issue(&hosts.dir(2), "shop/member/n2");
+    for node in &nodes {
+        until(node, 4 * PATIENCE, "the return", |it| it.view().nodes().len() == 2).await;
+    }
+    call_all_for(RELOAD_TIME, &nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_renewal_is_reported_and_changes_nothing() {
+    let hosts = Hosts::new();
+    let nodes = hosts.start(2).await;
+    let before = nodes[1].trust_status();
+    let changes: [(&dyn Fn(), _); 3] = [
+        (&|| hosts.write(2, "tls.crt", "-----BEGIN CERTIFICATE-----\nMIIB"), "truncated"),
+        (&|| hosts.ca.issue(&hosts.dir(2), "shop/member/n2/admin"), "has the tags [admin]"),
+        (&|| TestCa::new().issue(&hosts.dir(2), "shop/member/n2"), "not issued by a CA"),
+    ];
+    for (change, reason) in changes {
+        change();
+        call_all_for(RELOAD_TIME, &nodes).await;
+        let detail = incident(&nodes[1], IncidentKind::ReloadFailed).unwrap();
+        assert!(detail.contains(reason), "{detail}");
+        assert_eq!(nodes[1].trust_status(), before);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leaf_is_hidden_without_asking_and_changes_no_view() {
+    let hosts = Hosts::new();
+    let members = hosts.start(2).await;
+    let mut events = members[0].watch_members();
+    hosts.ca.issue(&hosts.dir(3), "shop/leaf/till/eu");
+    let leaf = hosts.builder(3, "boss").tag("admin").certs(hosts.dir(3)).start().await.unwrap();
+    until(&leaf, PATIENCE, "the members", |it| it.view().nodes().len() == 2).await;
+    call(&leaf, &members[1]).await.unwrap();
+    let certificate = members[1].certificate(&leaf.id()).unwrap();
+    assert_eq!(certificate.id.to_string(), "spiffe://test.example/nebula/shop/leaf/till/eu");
+    sleep(RELOAD_TIME).await;
+    assert!(leaf.is_hidden() && events.try_recv().is_err());
+    assert!(members.iter().all(|member| member.record(&leaf.id()).is_none()));
+}

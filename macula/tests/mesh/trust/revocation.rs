@@ -1,0 +1,185 @@
+//! A revoked node is disconnected within two seconds on every path, and stays out.
+
+use std::fs;
+use std::time::SystemTime;
+
+use futures_util::future::join_all;
+use macula::{NatMapping, PeerPath, Reach, Transport};
+
+use super::*;
+
+const ADMIN: u8 = 100;
+const LIMIT: Duration = Duration::from_secs(2);
+
+async fn revoke(hosts: &Hosts, name: &str) -> Mesh {
+    let admin = hosts.hidden(ADMIN, "admin", "ops").await;
+    admin.revoke(name, SystemTime::now()).unwrap();
+    admin
+}
+
+/// Revokes a node that has a call in flight on each member, and one from each unless it is hidden.
+async fn assert_cut_off(hosts: &Hosts, node: &Mesh, members: &[Mesh]) {
+    let mut held = Vec::new();
+    for member in members {
+        hold_call(node, member).await;
+        if !node.is_hidden() {
+            held.push(hold_call(member, node).await);
+        }
+    }
+    let _admin = revoke(hosts, node.name()).await;
+    sleep(LIMIT).await;
+    for member in members {
+        assert_eq!(member.serving(), 0, "{}", member.name());
+        assert!(member.record(&node.id()).is_none() && member.certificate(&node.id()).is_none());
+    }
+    assert!(held.iter().all(JoinHandle::is_finished));
+    let reason = incident(node, IncidentKind::Distrusted).unwrap();
+    assert!(reason.contains("is revoked"), "{reason}");
+    call_all_for(PATIENCE, members).await;
+    rejection(node, members).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_stays_out_with_a_new_node_key_until_it_has_a_new_certificate() {
+    let hosts = Hosts::new();
+    hosts.network.delay(Duration::from_millis(20));
+    let mut members = hosts.start(4).await;
+    let node = members.pop().unwrap();
+    assert_cut_off(&hosts, &node, &members).await;
+
+    // Its holder would delete the stored revocations, too.
+    let elsewhere = |host| hosts.builder(host, "n4").certs(hosts.dir(4)).service(echo());
+    let with_new_key = elsewhere(5).start().await.unwrap();
+    assert!(rejection(&with_new_key, &members).await.contains("`n4` is revoked"));
+    node.abort();
+    with_new_key.abort();
+
+    let later = SystemTime::now() + 2 * SECOND;
+    hosts.ca.issue_between(&hosts.dir(4), "shop/member/n4", later, later + 9000 * SECOND);
+    members.push(elsewhere(6).start().await.unwrap());
+    sleep(RELOAD_TIME).await;
+    call_all_for(SECOND, &members).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_node_and_leaf_are_cut_off() {
+    for role in ["member", "leaf"] {
+        let hosts = Hosts::new();
+        let members = hosts.start(3).await;
+        let node = hosts.hidden(4, role, "laptop").await;
+        until(&node, PATIENCE, "the members", |it| it.view().nodes().len() == 3).await;
+        assert_cut_off(&hosts, &node, &members).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_on_a_tcp_link_is_cut_off() {
+    let hosts = Hosts::new();
+    let nodes = hosts.start(2).await;
+    let (node, member) = (&nodes[1], &nodes[0]);
+    let admin = hosts.hidden(ADMIN, "admin", "ops").await;
+    let (mut revoked_at, began) = (None, Instant::now());
+    while join_all((0..4).map(|_| call(node, member))).await.iter().any(Result::is_ok) {
+        if revoked_at.is_none() && node.transport(&member.id()) == Some(Transport::Tcp) {
+            admin.revoke("n2", SystemTime::now()).unwrap();
+            revoked_at = Some(Instant::now());
+        }
+        assert!(revoked_at.is_none_or(|at| at.elapsed() < LIMIT) && began.elapsed() < PATIENCE);
+        sleep(SECOND / 200).await;
+    }
+    assert!(revoked_at.is_some() && member.transport(&node.id()).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_behind_a_relay_is_cut_off_over_udp_and_tcp() {
+    for has_udp in [true, false] {
+        let hosts = Hosts::new();
+        hosts.network.delay(Duration::from_millis(5));
+        for host in [2, 3] {
+            let outside = [203, 0, 113, host].into();
+            hosts.network.add_nat(outside, &[addr(host)], NatMapping::AddressAndPortDependent);
+        }
+        if !has_udp {
+            hosts.network.block_udp(addr(3));
+        }
+        let relay = hosts.certify(1).relay_tcp(([0; 4], 443).into());
+        let [a, b] = [2, 3].map(|host| hosts.certify(host).reach(Reach::Auto));
+        let mut members = start_all([relay, a, b]).await;
+        let node = members.pop().unwrap();
+        call(&node, &members[1]).await.unwrap();
+        assert!(node.has_relayed_path(&members[1].id()));
+        assert_eq!(matches!(node.path(&members[0].id()), Some(PeerPath::Tcp(_))), !has_udp);
+        assert_cut_off(&hosts, &node, &members).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocations_on_both_sides_of_a_partition_merge_when_it_heals() {
+    let hosts = Hosts::new();
+    let mut members = hosts.start(4).await;
+    let far_admin = hosts.hidden(ADMIN + 1, "admin", "far").await;
+    call(&far_admin, &members[2]).await.unwrap();
+    for (a, b) in [1, 2, ADMIN].into_iter().flat_map(|a| [3, 4, ADMIN + 1].map(|b| (a, b))) {
+        hosts.network.partition(addr(a), addr(b));
+    }
+    let admin = revoke(&hosts, "n4").await;
+    far_admin.revoke("n2", SystemTime::now()).unwrap();
+    sleep(PATIENCE).await;
+    // Each side still admits the node that the other side has revoked.
+    call(&members[1], &members[0]).await.unwrap();
+    call(&members[3], &members[2]).await.unwrap();
+    admin.abort();
+    far_admin.abort();
+
+    hosts.network.heal();
+    let revoked = [members.remove(3), members.remove(1)];
+    sleep(4 * PATIENCE).await;
+    for member in &members {
+        assert_eq!(
+            Vec::from_iter(member.revocations().into_iter().map(|it| it.name)),
+            ["n2", "n4"]
+        );
+    }
+    call_all_for(SECOND, &members).await;
+    for node in &revoked {
+        rejection(node, &members).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_survives_a_restart_of_all_nodes_in_either_file() {
+    let hosts = Hosts::new();
+    let members = hosts.start(1).await;
+    let thief = hosts.certify(2);
+    let admin = revoke(&hosts, "n2").await;
+    sleep(LIMIT).await;
+    assert!(members[0].trust_status().has_stored_revocations);
+    let exported = admin.export_revocations();
+    admin.abort();
+    members[0].shutdown(Duration::ZERO).await;
+
+    let thief = thief.start().await.unwrap();
+    for is_exported in [false, true] {
+        if is_exported {
+            fs::remove_file(hosts.dir(1).join("shop.revoked")).unwrap();
+            hosts.write(1, "revoked.pem", &exported.replace('\n', "\r\n"));
+        }
+        hosts.network.unplug(addr(1));
+        let members = start_all([hosts.server(1)]).await;
+        assert_eq!(members[0].revocations().len(), 1);
+        sleep(PATIENCE).await;
+        assert!(rejection(&thief, &members).await.contains("`n2` is revoked"));
+        members[0].shutdown(Duration::ZERO).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_by_the_admin_of_another_ca_is_ignored() {
+    let (hosts, other) = (Hosts::new(), Hosts::new());
+    let nodes = hosts.start(2).await;
+    let _member = other.start(1).await;
+    hosts.write(1, "revoked.pem", &revoke(&other, "n2").await.export_revocations());
+    assert!(nodes[0].revoke("n2", SystemTime::now()).is_err(), "a member is no admin");
+    call_all_for(RELOAD_TIME, &nodes).await;
+    assert!(nodes[0].revocations().is_empty());
+}

@@ -1,0 +1,135 @@
+//! The commands for certificates, with our own CA and with OpenSSL's.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use nebula::prelude::*;
+use tempfile::TempDir;
+
+use crate::common::{Store, UsersClient};
+use crate::{assert_output, output, text};
+
+const GUIDE: &str = include_str!("../../../docs/guide/certificates.md");
+
+/// An operator's working directory.
+struct Workstation(TempDir);
+
+impl Workstation {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    async fn shell(&self, script: &str) -> Output {
+        let (bin, dir) = (Path::new(env!("CARGO_BIN_EXE_nebula")).parent().unwrap(), self.0.path());
+        let mut shell = Command::new("bash");
+        shell.env_clear().current_dir(dir).env("HOME", dir);
+        shell.env("PATH", format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()));
+        shell.env("MACULA_RUNTIME_DIR", dir.join("run"));
+        output(shell, &["-ec", script]).await
+    }
+
+    async fn expect(&self, script: &str, status: i32, expected: &str) {
+        assert_output(&self.shell(script).await, status, expected);
+    }
+
+    /// Runs the first shell block of a section of the guide.
+    async fn run_guide(&self, heading: &str, change: impl FnOnce(&str) -> String) {
+        let section = GUIDE.split("\n## ").find(|it| it.starts_with(heading)).unwrap();
+        let block = section.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+        self.expect(&change(block), 0, "").await;
+    }
+
+    /// Starts a node with the certificate in the directory of its name.
+    async fn start(&self, name: &str, tag: &str) -> Node {
+        let dir = self.0.path();
+        let node = Node::builder(name).realm("shop").tag(tag).certs(dir.join(name));
+        let node = node.allow_cookie(false).identity(dir.join(format!("{name}.key")));
+        node.seeds_from_env(false).runtime_dir(dir.join("run")).serve(Store).start().await.unwrap()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_issues_certificates_and_revokes_a_node() {
+    let ops = Workstation::new();
+    ops.run_guide("Issue certificates", str::to_owned).await;
+    let (db, web) = (ops.start("db-1", "db").await, ops.start("web-1", "web").await);
+    ops.expect("nebula --certs ops doctor --table", 0, "all names and tags are proved").await;
+    ops.expect("nebula nodes --realm shop", 3, "give the CLI one with `--certs`").await;
+    ops.expect("nebula cert new till --role leaf", 0, "shop/leaf/till").await;
+    ops.expect("nebula --certs till call Users.find 1", 4, "open_to_leaves").await;
+
+    ops.expect("nebula --certs db-1 revoke web-1 --yes", 4, "has the role `member`").await;
+    ops.expect("nebula --certs ops revoke ops --yes", 4, "the CLI's own certificate").await;
+    ops.expect("nebula context add shop --certs ops; nebula context use shop", 0, "").await;
+    ops.expect("nebula revoke web-1", 2, "disconnects web-1").await;
+    assert!(db.mesh().revocations().is_empty());
+    ops.expect("nebula revoke web-1 --yes --table", 0, "is revoked on 1 node: db-1").await;
+    assert!(db.nodes().get(web.id()).is_none());
+    web.shutdown().await.unwrap();
+    ops.expect("nebula revoke --list", 0, r#""name":"web-1""#).await;
+    ops.expect("nebula --certs web-1 nodes", 3, "certificate `web-1` is revoked").await;
+    let exported = ops.shell("nebula revoke --export").await;
+    let stored = fs::read_to_string(ops.0.path().join("db-1.key.revoked")).unwrap();
+    assert_eq!(text(&exported.stdout), stored);
+
+    ops.expect("nebula cert renew web-1; nebula --certs web-1 nodes", 0, "db-1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_overwrite_no_key_and_reject_what_no_node_could_use() {
+    let ops = Workstation::new();
+    ops.expect("nebula cert new db-1", 2, "there is no CA").await;
+    ops.expect("nebula ca new --realm shop; nebula cert new db-1", 0, r#""expires":null"#).await;
+    let keys = async || ops.shell("cat .config/macula/shop.ca/ca.key db-1/tls.key").await.stdout;
+    let before = keys().await;
+    for (command, status, expected) in [
+        ("ca new --realm shop", 4, "has a CA already"),
+        ("cert new db-1", 4, "has a certificate already"),
+        ("cert new ../db-2", 2, "no space or slash"),
+        ("cert new db-2 --role root", 2, "`member`, `admin` or `leaf`"),
+        ("cert new db-2 --valid 0s", 2, "expected a duration"),
+        ("cert show nowhere", 4, "it does not exist"),
+        ("ca new --realm lab --trust-domain Example.org", 2, "lowercase"),
+    ] {
+        ops.expect(&format!("nebula {command}"), status, expected).await;
+    }
+    assert!(before.len() > 200 && keys().await == before);
+    ops.expect("nebula ca new --realm shop --ca next; nebula cert renew db-1 --ca next", 0, "")
+        .await;
+    ops.expect("grep -c 'BEGIN CERTIFICATE' db-1/ca.crt", 0, "2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs openssl"]
+async fn certificates_of_openssl_work_with_each_key_type_and_an_intermediate() {
+    test_support::require("openssl");
+    let ops = Workstation::new();
+    let ca = "openssl req -x509 -noenc -days 9 -newkey";
+    let script = format!(
+        "{ca} rsa:2048 -keyout root.key -out root.crt -subj /CN=root
+         {ca} ec -pkeyopt ec_paramgen_curve:P-384 -keyout issuer.key -out issuer.crt \
+           -subj /CN=issuer -CA root.crt -CAkey root.key -addext basicConstraints=critical,CA:TRUE"
+    );
+    ops.expect(&script, 0, "").await;
+    let p256 = "ec -pkeyopt ec_paramgen_curve:P-256";
+    let keys = [p256, "rsa:2048", "rsa:4096", "ed25519", &p256.replace("256", "384")];
+    let mut nodes = Vec::new();
+    for (number, key) in keys.into_iter().enumerate() {
+        let name = format!("db-{number}");
+        ops.run_guide("Use your own CA", |it| it.replace("db-1", &name).replace(p256, key)).await;
+        if number < 2 {
+            // cert-manager writes PKCS #1 and SEC 1 by default.
+            let script = format!("cd {name}; openssl pkey -traditional -in tls.key -out new.key");
+            ops.expect(&format!("{script}; mv new.key tls.key"), 0, "").await;
+        }
+        nodes.push(ops.start(&name, "db").await);
+    }
+    for (from, to) in nodes.iter().zip(nodes.iter().cycle().skip(1)) {
+        let users = UsersClient::new(from);
+        users.find(1).on(nebula::nodes::node(to.name())).wait_for_provider().await.unwrap();
+    }
+    let script = "nebula ca new --realm shop --ca own; nebula cert new a --ca own
+        openssl verify -x509_strict -purpose sslclient -CAfile a/ca.crt a/tls.crt";
+    ops.expect(script, 0, "a/tls.crt: OK").await;
+}

@@ -1,0 +1,24 @@
+//! Migrates five servers of an earlier release to certificates under load: `migrate_release NODE`.
+//!
+//! Pass that release's `node` binary. The servers restart as the `node` binary next to this one.
+
+use std::error::Error;
+use std::{env, fs};
+
+use e2e::{Rollout, Site};
+use test_support::TestCa;
+
+const COOKIE: &str = "the secret of the earlier release";
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let old = env::args().nth(1).ok_or("missing argument: the earlier release's `node` binary")?;
+    let dir = env::temp_dir().join(format!("migrate-{}", std::process::id()));
+    fs::create_dir_all(&dir)?;
+    let new = Site::new(&dir, env::current_exe()?.with_file_name("node"));
+    let mut cluster = Rollout::start(&Site::new(&dir, old), new, COOKIE).await;
+    cluster.migrate(COOKIE, &TestCa::new()).await;
+    println!("migrated to certificates: {} calls, none failed", cluster.finish().await);
+    // The logs are kept on failure.
+    Ok(fs::remove_dir_all(dir)?)
+}
