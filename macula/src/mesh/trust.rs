@@ -2,6 +2,8 @@
 
 mod reload;
 mod revocations;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

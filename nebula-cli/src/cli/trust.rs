@@ -26,7 +26,7 @@ pub(crate) enum CookieCommand {
 pub(crate) enum CaCommand {
     /// Create a CA for the realm in `--realm`
     ///
-    /// Whoever can read the CA's directory can issue any certificate, so keep it off the nodes.
+    /// The CA's directory can issue any certificate, so keep it off the nodes.
     New {
         #[command(flatten)]
         ca: CaOption,

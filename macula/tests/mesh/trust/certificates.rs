@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use macula::identity::{Cookie, SecretKey};
+use macula::rpc::LEAF_DENIAL;
 
 use super::*;
 
@@ -165,6 +166,14 @@ async fn invalid_renewal_is_reported_and_changes_nothing() {
     }
 }
 
+struct Closed;
+
+impl Handler for Closed {
+    fn handle(&self, call: Incoming) -> HandlerFuture {
+        Echo.handle(call)
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn leaf_is_hidden_without_asking_and_changes_no_view() {
     let hosts = Hosts::new();
@@ -174,6 +183,15 @@ async fn leaf_is_hidden_without_asking_and_changes_no_view() {
     let leaf = hosts.builder(3, "boss").tag("admin").certs(hosts.dir(3)).start().await.unwrap();
     until(&leaf, PATIENCE, "the members", |it| it.view().nodes().len() == 2).await;
     call(&leaf, &members[1]).await.unwrap();
+    members[1]
+        .serve(Service::new(
+            "Closed",
+            [Method::new("m", 9, KEY, Gate::new(1, 0))],
+            Arc::new(Closed),
+        ))
+        .unwrap();
+    let response = leaf.call_to(members[1].id(), request(9, "")).await;
+    assert_eq!(response.result, Err(RpcError::Denied(LEAF_DENIAL.into())));
     let certificate = members[1].certificate(&leaf.id()).unwrap();
     assert_eq!(certificate.id.to_string(), "spiffe://test.example/nebula/shop/leaf/till/eu");
     sleep(RELOAD_TIME).await;
