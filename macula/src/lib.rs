@@ -51,6 +51,8 @@ pub use join::{
 pub use limits::Limits;
 pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, RelayLimits};
 #[doc(hidden)]
+pub use nebula_util::cancel;
+#[doc(hidden)]
 pub use nebula_util::sync;
 #[doc(inline)]
 pub use nebula_util::text;

@@ -1,10 +1,16 @@
-//! Resource limits and timeouts of the mesh. All are nonzero and finite.
+//! Resource limits and timeouts of the mesh.
 
 use std::time::Duration;
 
+use nebula_util::wait::MAX_WAIT;
+use tokio::sync::Semaphore;
+
+use crate::error::StartError;
+
 /// A node's resource limits and timeouts.
 ///
-/// The defaults suit a service cluster on one site. All sizes are in bytes.
+/// The defaults suit a service cluster on one site. All sizes are in bytes. Timeouts are capped at
+/// one year. A node fails to start if `admission_timeout`, `dial_timeout` or `max_members` is zero.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
@@ -18,7 +24,7 @@ pub struct Limits {
     pub max_admissions: usize,
     /// Timeout for a dial, including the admission proof: 3 s.
     pub dial_timeout: Duration,
-    /// Time without any traffic after which a connection is closed: 30 s.
+    /// Time without any traffic after which a connection is closed: 30 s. Zero disables it.
     pub idle_timeout: Duration,
     /// The number of connections kept open even without calls: 128.
     ///
@@ -52,6 +58,32 @@ impl Default for Limits {
             max_calls_per_peer: 8192,
             max_members: 16_384,
         }
+    }
+}
+
+impl Limits {
+    /// Rejects limits with which a node cannot form a cluster, and caps the others so that no
+    /// arithmetic on them overflows.
+    pub(crate) fn checked(self) -> Result<Self, StartError> {
+        let zeros = [
+            ("admission_timeout", self.admission_timeout.is_zero()),
+            ("dial_timeout", self.dial_timeout.is_zero()),
+            ("max_members", self.max_members == 0),
+        ];
+        if let Some((name, _)) = zeros.into_iter().find(|(_, is_zero)| *is_zero) {
+            return Err(StartError::ZeroLimit { name });
+        }
+        // QUIC reads zero as no timeout, but keep-alive pings need an interval.
+        let idle_timeout = if self.idle_timeout.is_zero() { MAX_WAIT } else { self.idle_timeout };
+        Ok(Self {
+            max_body: self.max_body.min(isize::MAX.unsigned_abs()),
+            admission_timeout: self.admission_timeout.min(MAX_WAIT),
+            max_admissions: self.max_admissions.min(Semaphore::MAX_PERMITS),
+            dial_timeout: self.dial_timeout.min(MAX_WAIT),
+            idle_timeout: idle_timeout.min(MAX_WAIT),
+            unused_connection_time: self.unused_connection_time.min(MAX_WAIT),
+            ..self
+        })
     }
 }
 

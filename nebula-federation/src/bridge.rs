@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
+use macula::cancel::SpawnOnDrop;
 use nebula::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
 
@@ -92,6 +93,10 @@ impl BridgeBuilder {
     ///
     /// Fails if a name is invalid, if both nodes have the same realm or cluster secret, or if a
     /// node does not start. Nothing is left running on failure.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, both nodes shut down in the background.
     pub async fn start(self) -> Result<Bridge, BridgeError> {
         self.start_boxed().await
     }
@@ -106,37 +111,49 @@ impl BridgeBuilder {
             events.check(&cluster)?;
             let events = events.without_first_versions();
             let inner = start_node("inner", inner, &cluster, None).await?;
+            let stop_inner = shutdown_guard(&inner);
             // The seeds in the environment belong to the inner cluster.
             let outer = outer.seeds_from_env(false).partial_mesh(!full_mesh);
             let imports = (!full_mesh).then(|| announced_imports([&services, &events]));
             let outer = match start_node("outer", outer, &cluster, imports).await {
                 Ok(outer) => outer,
                 Err(error) => {
-                    let _ = inner.shutdown().await;
+                    stop_inner.await;
                     return Err(error);
                 }
             };
+            let stop_outer = shutdown_guard(&outer);
             if inner.mesh().shares_realm_or_cookie(outer.mesh()) {
-                let _ = tokio::join!(inner.shutdown(), outer.shutdown());
+                tokio::join!(stop_inner, stop_outer);
                 return Err(BridgeError::SameRealm);
             }
             let (usages, [closing, stopping]) = (Usages::new(quota), Default::default());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, closing, stopping });
+            let stop_tasks = state.stopping.clone().drop_guard();
             let exports = Exports::new(&state.cluster, [&services, &events]);
             let peering = exports.connect_to_importers(state.outer.mesh().clone());
             tokio::spawn(state.stopping.clone().run_until_cancelled_owned(peering).boxed());
             match DirectoryWatcher::start(Arc::clone(&state), services, events).await {
                 Ok(watcher) => {
                     let follower = tokio::spawn(watcher.run().boxed()).map(drop).boxed().shared();
+                    stop_tasks.disarm();
+                    stop_inner.disarm();
+                    stop_outer.disarm();
                     Ok(Bridge { state, follower, grace })
                 }
                 Err(error) => {
-                    let _ = tokio::join!(state.inner.shutdown(), state.outer.shutdown());
+                    tokio::join!(stop_inner, stop_outer);
                     Err(error)
                 }
             }
         })
     }
+}
+
+/// Shuts a node down when awaited or dropped, because the start has failed or was cancelled.
+fn shutdown_guard(node: &Node) -> SpawnOnDrop<()> {
+    let owned = node.clone();
+    SpawnOnDrop::new(node.runtime(), async move { drop(owned.shutdown().await) })
 }
 
 /// Starts a node that announces which cluster it bridges, and its imports if they are given.
@@ -215,6 +232,10 @@ impl Bridge {
     /// # Errors
     ///
     /// Fails if signals cannot be received, or if the shutdown fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before the signal has no effect. A shutdown that has begun continues.
     pub async fn run_until_signal(&self) -> Result<(), BridgeError> {
         tokio::select! {
             signal = self.inner().until_signal() => signal.map_err(BridgeError::node)?,
@@ -234,11 +255,16 @@ impl Bridge {
     ///
     /// Fails if calls were aborted, or if a node did not shut down gracefully. The bridge has
     /// stopped regardless.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the shutdown continues even if the future is dropped.
     pub async fn shutdown(&self) -> Result<(), BridgeError> {
-        self.shutdown_boxed().await
+        let shutdown = SpawnOnDrop::new(self.inner().runtime(), self.clone().shutdown_boxed());
+        shutdown.or_report(log_error).await
     }
 
-    fn shutdown_boxed(&self) -> BoxFuture<'_, Result<(), BridgeError>> {
+    fn shutdown_boxed(self) -> BoxFuture<'static, Result<(), BridgeError>> {
         Box::pin(async move {
             let (inner, outer) = (self.inner().mesh(), self.outer().mesh());
             // Events are handed over first, because a draining node rejects the calls for that.
@@ -260,5 +286,12 @@ impl Bridge {
             ended.map_err(|_| BridgeError::CallsCutOff(self.grace))?;
             inner.and(outer).map_err(BridgeError::node)
         })
+    }
+}
+
+/// Logs the error of a shutdown whose future was dropped.
+fn log_error(stopped: Result<(), BridgeError>) {
+    if let Err(error) = stopped {
+        tracing::warn!(target: "nebula_federation::bridge", %error, "shutdown was not graceful");
     }
 }

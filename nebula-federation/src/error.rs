@@ -52,6 +52,6 @@ impl BridgeError {
 
 impl From<BridgeError> for nebula::Error {
     fn from(error: BridgeError) -> Self {
-        Self::msg(error.to_string())
+        Self::new(error)
     }
 }

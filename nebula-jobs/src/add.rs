@@ -128,6 +128,10 @@ pub(crate) fn check_method(method: &str) -> Result<(), JobsError> {
 }
 
 /// Builder for a background job. Await it to enqueue the job: see [`Jobs::add`](crate::Jobs::add).
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the job is stored either completely or not at all.
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddJob<'a> {
     queue: &'a Queue,
@@ -243,6 +247,10 @@ impl<'a> IntoFuture for AddJob<'a> {
 
 /// Builder for a bulk insert. Await it to enqueue the jobs: see
 /// [`Jobs::add_all`](crate::Jobs::add_all).
+///
+/// # Cancel safety
+///
+/// If the future is dropped, either all jobs are stored or none.
 #[must_use = "jobs are not stored until they are awaited"]
 pub struct AddJobs<'a> {
     queue: &'a Queue,

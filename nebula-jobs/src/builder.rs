@@ -31,6 +31,10 @@ pub(crate) enum Source {
 }
 
 /// Builder for this node's queue options. Await it to connect: see [`Jobs::connect`].
+///
+/// # Cancel safety
+///
+/// Dropping the future closes the connections. A migration is applied completely or not at all.
 #[must_use = "the builder does not connect until it is awaited"]
 pub struct JobsBuilder {
     node: Node,

@@ -82,6 +82,6 @@ impl From<ServiceError> for JobsError {
 
 impl From<JobsError> for nebula::Error {
     fn from(error: JobsError) -> Self {
-        Self::msg(error.to_string())
+        Self::new(error)
     }
 }

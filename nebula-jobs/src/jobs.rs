@@ -188,6 +188,10 @@ impl Jobs {
     /// # Errors
     ///
     /// Fails if the name is invalid, or on a database error.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change is applied either completely or not at all.
     pub async fn remove_recurring(&self, name: &str) -> Result<bool, JobsError> {
         check_name("job name", name)?;
         self.0.store.remove_recurring(name).await
@@ -206,6 +210,11 @@ impl Jobs {
     /// # Errors
     ///
     /// Fails if the node has stopped or already has a runner for this queue.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the start continues even if the future is dropped, and
+    /// [`Node::local_services`](nebula::Node::local_services) lists the service.
     pub async fn run(&self) -> Result<ServiceHandle, JobsError> {
         Ok(self.0.node.serve(self.runner()).await?)
     }

@@ -14,17 +14,23 @@ use crate::writer::JobsCancelled;
 /// The operations behind `nebula jobs`. Each method fails on a database error.
 impl Jobs {
     /// Counts jobs by method and state, returning at most 1000 rows. This scans the whole table.
+    ///
+    /// This method is cancel safe.
     pub async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
         self.0.store.counts().await
     }
 
     /// Lists jobs, ordered by id.
+    ///
+    /// This method is cancel safe.
     pub async fn list(&self, filter: &JobFilter) -> Result<Vec<Job>, JobsError> {
         self.0.store.list(filter).await
     }
 
     /// Returns a job with its arguments and attempt log, or `None` if the job has completed, was
     /// deleted or is not committed yet.
+    ///
+    /// This method is cancel safe.
     pub async fn show(&self, id: JobId) -> Result<Option<JobDetails>, JobsError> {
         let Some((job, call, log)) = self.0.store.show(id).await? else { return Ok(None) };
         let call = codec::decode::<StoredCall>(&call, Format::Cbor);
@@ -45,6 +51,10 @@ impl Jobs {
 
     /// Applies `change` to at most 1000 jobs, and returns the sorted ids of the changed jobs. An id
     /// is omitted if its job does not exist or the [`Change`] does not apply to its state.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change is applied either completely or not at all.
     pub async fn change(&self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
         if ids.len() > MAX_ROWS as usize {
             return Err(JobsError::Invalid(format!(
@@ -63,16 +73,26 @@ impl Jobs {
     /// Stops all runners from claiming jobs of a method, such as `Mail.send`, until it is resumed.
     /// Attempts in flight continue, and jobs can still be enqueued. Returns whether the method was
     /// not paused before.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change is applied either completely or not at all.
     pub async fn pause(&self, method: &str) -> Result<bool, JobsError> {
         self.set_paused(method, true).await
     }
 
     /// Lets runners claim jobs of a method again. Returns whether the method was paused.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change is applied either completely or not at all.
     pub async fn resume(&self, method: &str) -> Result<bool, JobsError> {
         self.set_paused(method, false).await
     }
 
     /// Returns the paused methods, sorted, and at most 1000.
+    ///
+    /// This method is cancel safe.
     pub async fn paused(&self) -> Result<Vec<String>, JobsError> {
         self.0.store.paused().await
     }

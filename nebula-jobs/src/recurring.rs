@@ -15,6 +15,10 @@ const MIN_PERIOD: Duration = Duration::from_millis(100);
 
 /// Builder for a recurring job. Await it to store the job: see [`Jobs::every`](crate::Jobs::every)
 /// and [`Jobs::cron`](crate::Jobs::cron).
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the job is stored either completely or not at all.
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddRecurring<'a> {
     queue: &'a Queue,

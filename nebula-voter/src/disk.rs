@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::io::{Read as _, Write as _};
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The file operations that a journal needs. Until [`sync`](Self::sync) returns, a crash may lose
-/// appended data.
+/// what was written.
 pub(crate) trait JournalDisk: Send + 'static {
     /// Appends bytes.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Returns when all appended data is durable.
+    /// Overwrites the first bytes of the file.
+    fn write_header(&mut self, header: &[u8]) -> io::Result<()>;
+
+    /// Returns when all written data is durable.
     fn sync(&mut self) -> io::Result<()>;
 
     /// Atomically replaces the whole content: a crash leaves either the old or the new content. The
@@ -37,18 +40,27 @@ pub(crate) struct DiskFile {
 }
 
 impl DiskFile {
-    /// Opens or creates a file, and returns it with its content.
+    /// Opens a file, and returns it with its content. A missing file is created atomically with the
+    /// content `initial`, so that a crash never leaves an empty file.
     ///
     /// Windows needs `locks_beside` (a separate lock file), because not all of its file systems can
     /// replace an open file. Elsewhere the file itself is locked, as earlier releases expect.
-    pub(crate) fn open(path: &Path, locks_beside: bool) -> io::Result<(Self, Vec<u8>)> {
-        let (lock_beside, mut file) = match locks_beside {
-            true => {
-                let beside = lock(&path.with_extension("lock"))?;
-                (Some(beside), options().create(true).open(path)?)
+    pub(crate) fn open(
+        path: &Path,
+        initial: &[u8],
+        locks_beside: bool,
+    ) -> io::Result<(Self, Vec<u8>)> {
+        let mut lock_beside = None;
+        if locks_beside || !path.try_exists()? {
+            let beside = lock(&path.with_extension("lock"), options().create(true))?;
+            // Another process may have created the file before the lock was acquired.
+            if !path.try_exists()? {
+                let (new_path, _) = write_temporary(path, initial)?;
+                disk::rename(&new_path, path)?;
             }
-            false => (None, lock(path)?),
-        };
+            lock_beside = locks_beside.then_some(beside);
+        }
+        let mut file = if locks_beside { options().open(path)? } else { lock(path, &options())? };
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
         sync_directory(path)?;
@@ -58,7 +70,13 @@ impl DiskFile {
 
 impl JournalDisk for DiskFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.seek(SeekFrom::End(0))?;
         self.file.write_all(bytes)
+    }
+
+    fn write_header(&mut self, header: &[u8]) -> io::Result<()> {
+        self.file.rewind()?;
+        self.file.write_all(header)
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -66,12 +84,7 @@ impl JournalDisk for DiskFile {
     }
 
     fn replace(&mut self, content: &[u8]) -> io::Result<()> {
-        let new_path = self.path.with_extension("new");
-        // An earlier attempt may have left a temporary file.
-        let _ = fs::remove_file(&new_path);
-        let mut file = options().create_new(true).open(&new_path)?;
-        file.write_all(content)?;
-        file.sync_all()?;
+        let (new_path, file) = write_temporary(&self.path, content)?;
         if self.lock_beside.is_some() {
             // Closes the old file.
             self.file = file;
@@ -86,11 +99,22 @@ impl JournalDisk for DiskFile {
     }
 }
 
+/// Writes and syncs a temporary file that will replace `path`.
+fn write_temporary(path: &Path, content: &[u8]) -> io::Result<(PathBuf, File)> {
+    let new_path = path.with_extension("new");
+    // An earlier attempt may have left a temporary file.
+    let _ = fs::remove_file(&new_path);
+    let mut file = options().create_new(true).open(&new_path)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    Ok((new_path, file))
+}
+
 /// Opens and locks a file, retrying because the previous holder may be about to close it.
-fn lock(path: &Path) -> io::Result<File> {
+fn lock(path: &Path, options: &OpenOptions) -> io::Result<File> {
     let began = Instant::now();
     loop {
-        let file = options().create(true).open(path)?;
+        let file = options.open(path)?;
         // The path may have been replaced by another file before the lock was acquired.
         if file.try_lock().is_ok() && is_at(&file, path)? {
             return Ok(file);
@@ -119,8 +143,7 @@ fn is_at(_: &File, _: &Path) -> io::Result<bool> {
 
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
-    // Windows does not lock a file that is only open for appending.
-    options.read(true).append(true);
+    options.read(true).write(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     options
@@ -139,12 +162,13 @@ mod tests {
     fn replace_keeps_content_and_separate_lock_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
-        let (mut file, _) = DiskFile::open(&path, true).unwrap();
+        let (mut file, _) = DiskFile::open(&path, b"initial", true).unwrap();
         file.append(b"old").unwrap();
         file.replace(b"new").unwrap();
+        file.write_header(b"N").unwrap();
         file.append(b" and more").unwrap();
         assert!(File::open(path.with_extension("lock")).unwrap().try_lock().is_err());
         drop(file);
-        assert_eq!(DiskFile::open(&path, true).unwrap().1, b"new and more");
+        assert_eq!(DiskFile::open(&path, b"initial", true).unwrap().1, b"New and more");
     }
 }

@@ -56,6 +56,6 @@ impl From<ServiceError> for VoterError {
 
 impl From<VoterError> for Error {
     fn from(error: VoterError) -> Self {
-        Self::msg(error.to_string())
+        Self::new(error)
     }
 }

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula::cancel::SpawnOnDrop;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, Service, ServiceHandle, plugin};
 use openraft::{Config, LogId, Raft, SnapshotPolicy};
@@ -18,7 +19,7 @@ use crate::engine::VoterEngine;
 use crate::error::VoterError;
 use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
 use crate::first_start::watch_others;
-use crate::journal::Journal;
+use crate::journal::{Journal, OpenError};
 use crate::locks::LockService;
 use crate::monitor::monitor;
 use crate::readiness::announce;
@@ -103,7 +104,14 @@ impl Voter {
     ///
     /// # Errors
     ///
-    /// Returns a [`VoterError`] if the names are invalid or the directory is unusable.
+    /// Returns a [`VoterError`] if the names are invalid or the directory is unusable. If the
+    /// voter's file is corrupt or truncated, it is left unchanged, and the error says how to
+    /// replace the voter.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the start continues even if the future is dropped. An error
+    /// is then logged.
     pub async fn start_on(self, node: &Node) -> Result<RunningVoter, VoterError> {
         self.start_boxed(node).await
     }
@@ -113,7 +121,13 @@ impl Voter {
         self,
         node: &Node,
     ) -> Pin<Box<dyn Future<Output = Result<RunningVoter, VoterError>> + Send + '_>> {
-        Box::pin(self.start(node))
+        let owned = node.clone();
+        let start = SpawnOnDrop::new(node.runtime(), async move { self.start(&owned).await });
+        Box::pin(start.or_report(|started| {
+            if let Err(error) = started {
+                tracing::error!(target: "nebula_voter::voter", %error, "cannot start the voter");
+            }
+        }))
     }
 
     async fn start(self, node: &Node) -> Result<RunningVoter, VoterError> {
@@ -139,7 +153,7 @@ impl Voter {
             _ => None,
         };
         let (id, log, table) = match self.storage {
-            VoterStorage::Directory(dir) => open(dir, new_id).await?,
+            VoterStorage::Directory(dir) => open(dir, node.name().to_owned(), new_id).await?,
             VoterStorage::Memory => {
                 let (log, table) = store::in_memory(new_id);
                 (new_id, log, table)
@@ -178,10 +192,21 @@ impl Voter {
 }
 
 /// Opens a voter's file on a separate thread, because disks may be slow.
-async fn open(dir: PathBuf, new_id: u64) -> Result<(u64, VoterLogStore, TableStore), VoterError> {
+async fn open(
+    dir: PathBuf,
+    node: String,
+    new_id: u64,
+) -> Result<(u64, VoterLogStore, TableStore), VoterError> {
     let create = move |dir: &Path| {
         fs::create_dir_all(dir).map_err(|error| error.to_string())?;
-        let journal = Journal::open(&dir.join(FILE)).map_err(|error| error.to_string())?;
+        let journal = Journal::open(&dir.join(FILE)).map_err(|error| match error {
+            OpenError::Io(error) => error.to_string(),
+            OpenError::Corrupt(corruption) => format!(
+                "{corruption}, so acknowledged votes may be lost; delete the file `{FILE}` (do not \
+                 restore a backup), wait ten seconds and start the voter again; then, unless it \
+                 is the only voter, run `nebula voters replace {node} {node}`"
+            ),
+        })?;
         store::read(journal, new_id, JournalWriter::start).map_err(|error| error.to_string())
     };
     let opened = tokio::task::spawn_blocking(move || {

@@ -60,6 +60,8 @@ impl Voters {
     ///
     /// The result is sorted by name, and includes missing voters and non-voting ones. It is empty
     /// if no voter is running.
+    ///
+    /// This method is cancel safe.
     pub async fn status(&self) -> Vec<VoterStatus> {
         summarize(&self.query_all().await)
     }
@@ -73,6 +75,10 @@ impl Voters {
     ///
     /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
     /// outcome was not confirmed in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the leader finishes or rolls back a change that it has begun.
     pub async fn replace(&self, old: &str, new: &str) -> Result<(), VoterError> {
         let change = VoterChange::Replace { old: old.to_owned(), new: new.to_owned() };
         self.change(change).await.map(drop)
@@ -86,6 +92,10 @@ impl Voters {
     ///
     /// As for [`replace`](Self::replace). Also fails if the list is empty, or invalid as for
     /// [`Voter::among`](crate::Voter::among).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the leader finishes or rolls back a change that it has begun.
     pub async fn set(
         &self,
         nodes: impl IntoIterator<Item = impl Into<String>>,
@@ -109,6 +119,10 @@ impl Voters {
     ///
     /// Returns [`VoterError::NotChanged`] if there is a leader, or if no surviving voter runs a
     /// release newer than 0.1.0-beta. Returns [`VoterError::Unconfirmed`] if the response is lost.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the recovery, unless it has already taken effect.
     pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
         let listed = self.query_all().await;
         let mut status = summarize(&listed).into_iter();
@@ -226,6 +240,8 @@ impl RunningVoter {
 
     /// Waits until the voters can grant locks and this voter is one of them.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// Fails if `timeout` expires first. The error says what is missing.
@@ -273,6 +289,10 @@ impl RunningVoter {
     ///
     /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
     /// outcome was not confirmed in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the leader finishes or rolls back a change that it has begun.
     pub async fn replace(&self, old: &str, new: &str) -> Result<(), VoterError> {
         self.change(VoterChange::Replace { old: old.to_owned(), new: new.to_owned() }).await
     }
@@ -293,6 +313,10 @@ impl RunningVoter {
     /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
     /// outcome was not confirmed in time. Also fails if the list is empty, or invalid as for
     /// [`Voter::among`](crate::Voter::among).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the leader finishes or rolls back a change that it has begun.
     pub async fn set_voters(
         &self,
         nodes: impl IntoIterator<Item = impl Into<String>>,

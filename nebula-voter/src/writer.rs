@@ -234,12 +234,17 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::journal::empty_file;
 
     /// A disk whose latency is in real time.
     struct SlowDisk;
 
     impl JournalDisk for SlowDisk {
         fn append(&mut self, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn write_header(&mut self, _: &[u8]) -> io::Result<()> {
             Ok(())
         }
 
@@ -255,7 +260,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn virtual_time_is_frozen_while_a_slow_disk_writes() {
-        let writer = JournalWriter::start(Journal::read(SlowDisk, &[]).unwrap());
+        let journal = Journal::read(SlowDisk, &empty_file().unwrap()).unwrap();
+        let writer = JournalWriter::start(journal);
         for number in 0..3 {
             let written = writer.written(vec![Change::Entry(number, Vec::new())]);
             timeout(Duration::from_millis(1), written).await.unwrap().unwrap();

@@ -178,6 +178,8 @@ impl Context {
     /// The future of the handler is dropped then, at its next await, so this is useful in code that
     /// outlives it: a task that holds a clone of the context. A handler that returns normally does
     /// not count as cancelled. Requires the time driver of the runtime.
+    ///
+    /// This method is cancel safe.
     pub async fn cancelled(&self) {
         let control = self.control();
         tokio::select! {

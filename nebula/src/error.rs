@@ -20,6 +20,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// attempt log. To handle errors by kind, match on the original error:
 /// [`CallError`](crate::call::CallError) and the other call errors all convert into this type with
 /// `?`, and keep the message of an application error.
+///
+/// An error from starting a node, a service, a voter, a queue or a bridge has the typed error as
+/// its [`source`](std::error::Error::source), and [`find`](Self::find) searches that chain.
 pub struct Error(Box<ErrorInner>);
 
 struct ErrorInner {
@@ -39,6 +42,27 @@ impl Error {
     pub fn msg(sentence: impl Into<String>) -> Self {
         let sentence = sentence.into();
         Self(Box::new(ErrorInner { full: sentence.clone(), sentence, source: None, origin: None }))
+    }
+
+    /// Wraps a typed error, which provides the message and becomes the
+    /// [`source`](std::error::Error::source).
+    pub fn new(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::from_display(&error).caused_by(error)
+    }
+
+    /// Returns the first error of type `E` in the chain of sources.
+    ///
+    /// ```
+    /// use std::io;
+    ///
+    /// fn is_port_in_use(error: &nebula::Error) -> bool {
+    ///     error.find::<io::Error>().is_some_and(|cause| cause.kind() == io::ErrorKind::AddrInUse)
+    /// }
+    /// assert!(is_port_in_use(&io::Error::from(io::ErrorKind::AddrInUse).into()));
+    /// ```
+    pub fn find<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        let first = std::error::Error::source(self);
+        std::iter::successors(first, |&cause| cause.source()).find_map(|cause| cause.downcast_ref())
     }
 
     /// Creates an error with the short and the alternate (`{:#}`) message of `error`.
@@ -102,6 +126,7 @@ impl From<AddrParseError> for Error {
              addresses, `127.0.0.1:9443` for `localhost`, or `203.0.113.7:9443` to advertise; host \
              names are not resolved"
         ))
+        .caused_by(error)
     }
 }
 
@@ -110,14 +135,14 @@ impl From<ConfigError> for Error {
         let text = Self::from_display(&error);
         match error {
             ConfigError::Read { source, .. } => text.caused_by(source),
-            _ => text,
+            error => text.caused_by(error),
         }
     }
 }
 
 impl From<BadServiceName> for Error {
     fn from(error: BadServiceName) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 
@@ -129,7 +154,7 @@ impl From<ExtendError> for Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::from_display(&error).caused_by(error)
+        Self::new(error)
     }
 }
 

@@ -137,7 +137,7 @@ pub mod testing;
 pub use macula::identity::NodeId;
 pub use macula::rpc::admission::Priority;
 pub use macula::rpc::{HeaderError, Headers};
-pub use macula::{Io, Limits, Reach, RelayLimits};
+pub use macula::{Io, Limits, Reach, RelayLimits, StartError};
 
 pub use bootstrap::roles::Roles;
 pub use call::{

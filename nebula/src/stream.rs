@@ -38,6 +38,8 @@ pub use crate::payload::streams::incoming::{Incoming, InputItem, InputStream};
 
 /// File chunk size in bytes.
 const FILE_CHUNK_SIZE: usize = 64 << 10;
+/// Beyond the end of any file, but far enough from `i64::MAX` that a read there does not overflow.
+const MAX_FILE_OFFSET: u64 = 1 << 62;
 
 /// Opens a file as a stream of chunks of up to 64 KiB:
 ///
@@ -58,6 +60,10 @@ const FILE_CHUNK_SIZE: usize = 64 << 10;
 /// # Errors
 ///
 /// The file cannot be opened.
+///
+/// # Cancel safety
+///
+/// This method is cancel safe.
 pub async fn file(path: impl AsRef<Path>) -> io::Result<FileStream> {
     file_from(path, 0).await
 }
@@ -65,18 +71,28 @@ pub async fn file(path: impl AsRef<Path>) -> io::Result<FileStream> {
 /// Like [`file()`], but starts at this byte offset, to resume an earlier stream. The stream is
 /// empty if the offset is past the end of the file.
 ///
+/// This method is cancel safe.
+///
 /// # Errors
 ///
 /// The file cannot be opened.
 pub async fn file_from(path: impl AsRef<Path>, first_byte: u64) -> io::Result<FileStream> {
     let mut file = File::open(path).await?;
     if first_byte > 0 {
-        file.seek(SeekFrom::Start(first_byte)).await?;
+        match file.seek(SeekFrom::Start(first_byte.min(MAX_FILE_OFFSET))).await {
+            // The offset is beyond the largest file that the file system supports.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                file.seek(SeekFrom::End(0)).await?
+            }
+            position => position?,
+        };
     }
     Ok(FileStream(ReaderStream::with_capacity(file, FILE_CHUNK_SIZE)))
 }
 
 /// The content of a file: see [`file()`].
+///
+/// Reading the stream is cancel safe: a dropped `next()` loses no item.
 #[derive(Debug)]
 pub struct FileStream(ReaderStream<File>);
 

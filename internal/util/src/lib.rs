@@ -1,5 +1,6 @@
 //! Small helpers for macula, nebula and its other internal crates. Not a public API.
 
+pub mod cancel;
 pub mod fnv;
 pub mod panics;
 pub mod sync;

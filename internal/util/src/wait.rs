@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The longest supported wait, so that adding it to an [`Instant`] cannot overflow.
-const MAX_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const MAX_WAIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns the instant `time` from now, capped at one year.
 pub fn deadline_after(time: Duration) -> Instant {

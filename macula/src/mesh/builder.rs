@@ -364,6 +364,10 @@ impl MeshBuilder {
     /// # Errors
     ///
     /// See [`StartError`]. Unresponsive seeds are not an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future [aborts](Mesh::abort) the node.
     pub async fn start(self) -> Result<Mesh, StartError> {
         super::start::start(self).await.map(Mesh)
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Mesh, MeshInner, PeerPath};
@@ -44,8 +45,11 @@ impl MethodCalls {
 }
 
 impl Mesh {
-    /// Calls one node, and waits for its reply until the request's deadline. Dropping the future
-    /// cancels the call on that node.
+    /// Calls one node, and waits for its reply until the request's deadline.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub fn call_to(&self, node: NodeId, request: Request) -> ResponseFuture {
         ResponseFuture::new(self.0.clone(), node, request)
     }
@@ -53,6 +57,10 @@ impl Mesh {
     /// Like [`call_to`](Self::call_to), but sends the request before it returns if there is a
     /// connection. `now` is the current time, and `waker` is woken when the future should be
     /// polled.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub fn call_now(
         &self,
         node: NodeId,
@@ -66,6 +74,10 @@ impl Mesh {
     /// Calls a streaming method, which has an input stream or a stream of reply items, on one node.
     /// The future resolves with an empty result when the handler starts sending items, and then
     /// [provides them](ResponseFuture::take_items). `input` is called when the request is sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub fn open_to(
         &self,
         node: NodeId,
@@ -79,6 +91,8 @@ impl Mesh {
     /// to it so far, or is found unresponsive. Takes a round trip if any call to it is in flight.
     ///
     /// A large request has a stream of its own, and may otherwise overtake earlier requests.
+    ///
+    /// This method is cancel safe.
     pub async fn flush(&self, node: NodeId) {
         if let Some(channel) = self.0.channel(&node).filter(|it| it.calls().len() > 0) {
             super::refresh::answers_ping(&channel).await;
@@ -89,6 +103,8 @@ impl Mesh {
     /// returns the nodes that respond. Waits up to `within` for the first node in the list. Once
     /// another node has responded, the remaining wait is capped at that response's latency plus 50
     /// ms.
+    ///
+    /// This method is cancel safe.
     pub async fn answering(&self, nodes: &[NodeId], within: Duration) -> Vec<NodeId> {
         let answer = |node: &NodeId| {
             let (inner, node) = (self.0.clone(), *node);
@@ -100,7 +116,7 @@ impl Mesh {
         let asked = if connected.is_empty() { nodes.iter().take(1).collect() } else { connected };
         let mut answers: FuturesUnordered<_> = asked.iter().copied().map(answer).collect();
         let (began, mut alive) = (Instant::now(), Vec::new());
-        let mut until = began + within;
+        let mut until = deadline_after(within);
         while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
             let Some(node) = answer else { continue };
             if alive.is_empty() {
@@ -117,6 +133,8 @@ impl Mesh {
     /// Pings a node, so that half a second later its [state](Self::peer) shows whether it is
     /// unresponsive, even without calls to it. Without a connection, dials the node and resolves
     /// when the dial finishes.
+    ///
+    /// This method is cancel safe.
     pub async fn probe(&self, node: NodeId) {
         match self.0.channel(&node) {
             Some(channel) => channel.check_peer(),

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
+use nebula_util::wait::deadline_after;
 use rand::RngExt;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -51,6 +52,8 @@ impl Mesh {
     /// A refresh pings each member, and dials unconnected members, 64 at a time: see
     /// [`kept_connections`](crate::Limits::kept_connections) for the cost. Concurrent refreshes are
     /// coalesced. Must be called within a Tokio runtime.
+    ///
+    /// This method is cancel safe.
     pub async fn refresh(&self, within: Duration) -> Vec<NodeId> {
         self.refresh_boxed(within).await
     }
@@ -59,7 +62,7 @@ impl Mesh {
         Box::pin(async move {
             let (inner, rounds) = (&self.0, &self.0.refreshes);
             let begun = rounds.begun.load(Ordering::SeqCst);
-            let deadline = Instant::now() + within;
+            let deadline = deadline_after(within);
             let Ok(mut last) = timeout_at(deadline, rounds.last.lock()).await else {
                 return inner.state().alive.keys().copied().collect();
             };

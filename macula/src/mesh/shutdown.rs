@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use nebula_util::cancel::SpawnOnDrop;
+use tokio::runtime::Handle;
 
 use super::{Mesh, MeshInner};
 use crate::directory::NodeStatus;
@@ -36,11 +38,15 @@ impl Mesh {
     /// Shuts the node down gracefully: drains it, waits up to `grace` for running calls from other
     /// nodes, sends a goodbye message to the peers and closes all connections. A second call to
     /// `shutdown` waits for the first to finish.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the shutdown continues even if the future is dropped.
     pub async fn shutdown(&self, grace: Duration) {
-        self.shutdown_boxed(grace).await;
+        SpawnOnDrop::new(&Handle::current(), self.clone().shutdown_boxed(grace)).await;
     }
 
-    fn shutdown_boxed(&self, grace: Duration) -> BoxFuture<'_, ()> {
+    fn shutdown_boxed(self, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.drain();
             let idle = async {

@@ -50,12 +50,13 @@ const COOKIE_VARIABLE: &str = "MACULA_COOKIE";
 
 // Each crate that awaits an `async fn` compiles its body again. A boxed future is compiled once.
 pub(crate) fn start(
-    builder: MeshBuilder,
+    mut builder: MeshBuilder,
 ) -> BoxFuture<'static, Result<Arc<MeshInner>, StartError>> {
     Box::pin(async move {
         if let Some(addr) = builder.advertise.filter(|addr| !can_be_reached(*addr)) {
             return Err(StartError::Advertise { addr });
         }
+        builder.limits = builder.limits.checked()?;
         // Environment variables apply only to real networks.
         let env = (builder.memory.is_none() && builder.seeds_from_env)
             .then(|| std::env::var_os(SEEDS_VARIABLE))

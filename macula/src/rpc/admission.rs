@@ -334,6 +334,8 @@ impl Gate {
     }
 
     /// Waits until no call is running or queued, including calls that enter in the meantime.
+    ///
+    /// This method is cancel safe.
     pub async fn idle(&self) {
         self.slots.idle().await;
     }

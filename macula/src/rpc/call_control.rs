@@ -315,6 +315,8 @@ impl CallControl {
     }
 
     /// Resolves when the deadline, including any extensions, has passed.
+    ///
+    /// This method is cancel safe.
     pub async fn expired(&self) {
         loop {
             sleep_until(self.deadline()).await;

@@ -18,6 +18,10 @@ use crate::wire::{ItemStreamId, Message};
 // connection's shared stream), the future only waits for the reply.
 /// The response to a request to one node. The request is sent on the first poll, and cancelled if
 /// the future is dropped before the reply arrives.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct ResponseFuture(ResponseStage);
 

@@ -14,6 +14,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use nebula_util::wait::deadline_after;
 use tokio::time::Instant;
 
 use super::channel::Channel;
@@ -180,7 +181,7 @@ impl CallInput {
         if !self.awaits_reply() {
             return;
         }
-        let deadline = Instant::now() + timeout;
+        let deadline = deadline_after(timeout);
         if let Some(call) = self.channel.calls().find(self.call) {
             call.term.limit(deadline);
         }

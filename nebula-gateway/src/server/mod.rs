@@ -94,6 +94,10 @@ pub fn serve<'a, T>(
 }
 
 /// A server that starts when awaited. Created by [`serve`].
+///
+/// # Cancel safety
+///
+/// Dropping the future closes the listener and aborts all requests, without a graceful shutdown.
 #[must_use = "the server does not start until it is awaited"]
 pub struct Serve<'a, T> {
     listener: TcpListener,

@@ -153,6 +153,8 @@ impl MemoryStore {
     /// Waits until no job is running, retrying, or due and not paused. Scheduled jobs, including
     /// snoozed ones, are not waited for.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Panics
     ///
     /// Panics if jobs are due for five minutes while none is running or retrying, as without a

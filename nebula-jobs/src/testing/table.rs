@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use tokio::time::Instant;
 
 use crate::JobId;
+use crate::add::storable;
 use crate::admin::LogEntry;
 use crate::error::JobsError;
 use crate::schedule::{Rescheduled, Schedule};
@@ -119,7 +120,8 @@ pub(crate) struct Table {
 
 impl Table {
     pub(super) fn new(time: SystemTime) -> Self {
-        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(epoch_millis(time) as u64);
+        let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let time = SystemTime::UNIX_EPOCH + storable(since_epoch);
         Self {
             started: (time, Instant::now()),
             last_ids: (0, 0),

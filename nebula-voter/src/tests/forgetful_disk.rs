@@ -5,17 +5,35 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use crate::disk::JournalDisk;
+use crate::journal::empty_file;
 
-/// The durable content, and the bytes appended since the last sync.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SimulatedDisk(Arc<Mutex<(Vec<u8>, Vec<u8>)>>, Arc<AtomicBool>);
+/// By default, the disk of a new voter.
+#[derive(Clone, Debug)]
+pub(crate) struct SimulatedDisk(Arc<Mutex<SimulatedFile>>, Arc<AtomicBool>);
+
+#[derive(Debug, Default)]
+struct SimulatedFile {
+    synced: Vec<u8>,
+    /// The bytes appended since the last sync.
+    appended: Vec<u8>,
+    /// The header written since the last sync.
+    header: Vec<u8>,
+    fails_syncs: bool,
+}
+
+impl Default for SimulatedDisk {
+    fn default() -> Self {
+        Self::with(&empty_file().unwrap())
+    }
+}
 
 impl SimulatedDisk {
-    /// The content after a crash in which only `unsynced` bytes of the unsynced data reached the
-    /// disk.
+    /// The content after a crash in which only `unsynced` of the appended bytes reached the disk.
+    /// Unless that is zero, the header has reached it too.
     pub(crate) fn after_crash(&self, unsynced: usize) -> Vec<u8> {
-        let (synced, pending) = &*self.0.lock().unwrap();
-        [synced, &pending[..unsynced.min(pending.len())]].concat()
+        let SimulatedFile { synced, appended, header, .. } = &*self.0.lock().unwrap();
+        let header = if unsynced > 0 { &header[..] } else { &[] };
+        [header, &synced[header.len()..], &appended[..unsynced.min(appended.len())]].concat()
     }
 
     /// The disk as the next process finds it after a crash. The current process keeps its own copy.
@@ -25,29 +43,45 @@ impl SimulatedDisk {
 
     /// A disk with this content.
     pub(crate) fn with(content: &[u8]) -> Self {
-        Self(Arc::new(Mutex::new((content.to_vec(), Vec::new()))), Arc::default())
+        let file = SimulatedFile { synced: content.to_vec(), ..SimulatedFile::default() };
+        Self(Arc::new(Mutex::new(file)), Arc::default())
     }
 
     /// Whether the disk currently hangs. Writers must check this flag themselves.
     pub(crate) fn hangs(&self) -> &AtomicBool {
         &self.1
     }
+
+    pub(crate) fn fail_syncs(&self) {
+        self.0.lock().unwrap().fails_syncs = true;
+    }
 }
 
 impl JournalDisk for SimulatedDisk {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.lock().unwrap().1.extend_from_slice(bytes);
+        self.0.lock().unwrap().appended.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn write_header(&mut self, header: &[u8]) -> io::Result<()> {
+        self.0.lock().unwrap().header = header.to_vec();
         Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let (synced, pending) = &mut *self.0.lock().unwrap();
-        synced.append(pending);
+        let SimulatedFile { synced, appended, header, fails_syncs } = &mut *self.0.lock().unwrap();
+        if *fails_syncs {
+            return Err(io::Error::other("simulated disk failure"));
+        }
+        synced[..header.len()].copy_from_slice(header);
+        header.clear();
+        synced.append(appended);
         Ok(())
     }
 
     fn replace(&mut self, content: &[u8]) -> io::Result<()> {
-        *self.0.lock().unwrap() = (content.to_vec(), Vec::new());
+        *self.0.lock().unwrap() =
+            SimulatedFile { synced: content.to_vec(), ..SimulatedFile::default() };
         Ok(())
     }
 }

@@ -4,6 +4,7 @@ use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Voter;
+use crate::journal::earlier_copy;
 use crate::role::NEW_COMMANDS_AFTER;
 use crate::table::Command;
 use crate::tests::forgetful_disk::SimulatedDisk;
@@ -163,7 +164,7 @@ fn voter_that_was_removed_knows_the_others() {
 
 #[test]
 #[ignore = "slow"]
-fn fencing_tokens_increase_when_all_voter_files_are_truncated() {
+fn fencing_tokens_increase_when_all_voters_have_older_files() {
     for (seed, part) in [(320, 0.5), (321, 0.7), (322, 0.95)] {
         run(seed, async |mut cluster| {
             let mut voters = start_voters(&mut cluster, false).await;
@@ -180,7 +181,8 @@ fn fencing_tokens_increase_when_all_voter_files_are_truncated() {
                 let mut restarted = Vec::new();
                 for SimulatedVoter { node, disk, .. } in voters {
                     let file = disk.after_crash(0);
-                    let disk = SimulatedDisk::with(&file[..(file.len() as f64 * part) as usize]);
+                    let copy = earlier_copy(&file, (file.len() as f64 * part) as usize);
+                    let disk = SimulatedDisk::with(&copy);
                     let node = cluster.restart(&node).await;
                     restarted.push(SimulatedVoter::start(node, disk).await);
                 }

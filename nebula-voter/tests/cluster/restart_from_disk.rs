@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nebula::testing::TestRealm;
-use nebula_voter::Voter;
+use nebula_voter::{Voter, VoterError};
 
 const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
 
@@ -31,7 +31,7 @@ async fn voter_says_after_a_restart_which_others_are_missing() {
     assert!(error.contains("db-1 cannot reach db-2, db-3"), "{error}");
 }
 
-/// The only voter restarts with a truncated file, or with an earlier copy of it.
+/// The only voter restarts with an earlier copy of its file, and without the file.
 #[tokio::test]
 async fn tokens_rise_when_the_only_voter_has_an_older_file() {
     let dir = tempfile::tempdir().unwrap();
@@ -55,12 +55,49 @@ async fn tokens_rise_when_the_only_voter_has_an_older_file() {
     };
     take_locks().await;
     let copy = std::fs::read(&file).unwrap();
-    for part in [0.9, 0.5, 0.3, 0.7] {
-        take_locks().await;
-        let bytes = std::fs::read(&file).unwrap();
-        std::fs::write(&file, &bytes[..(bytes.len() as f64 * part) as usize]).unwrap();
-        take_locks().await;
-    }
+    take_locks().await;
     std::fs::write(&file, copy).unwrap();
     take_locks().await;
+    std::fs::remove_file(&file).unwrap();
+    take_locks().await;
+}
+
+#[test]
+fn voter_with_a_damaged_file_is_repaired_as_its_error_says() {
+    let damages: [fn(&mut Vec<u8>); 3] =
+        [|file| *file.last_mut().unwrap() ^= 1, |file| file.truncate(file.len() - 1), Vec::clear];
+    let (dir, timeout) = (tempfile::tempdir().unwrap(), Duration::from_secs(60));
+    let voter = |name: &str| Voter::new(dir.path().join(name)).among(NAMES);
+    nebula::testing::run(1, async |mut cluster| {
+        let mut nodes = Vec::new();
+        for name in NAMES {
+            let node = cluster.node(name).start().await;
+            voter(name).start_on(&node).await.unwrap();
+            nodes.push(node);
+        }
+        let lock = nodes[0].lock("invoices").timeout(timeout).await.unwrap();
+        let file = dir.path().join("db-2/votes");
+        cluster.shutdown(&nodes[1]).await.unwrap();
+        let node = cluster.restart(&nodes[1]).await;
+        while std::fs::File::open(&file).unwrap().try_lock().is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let intact = std::fs::read(&file).unwrap();
+        for damage in damages {
+            let mut bytes = intact.clone();
+            damage(&mut bytes);
+            std::fs::write(&file, bytes).unwrap();
+            let error = voter("db-2").start_on(&node).await.unwrap_err();
+            assert!(matches!(error, VoterError::Storage { .. }), "{error}");
+            for remedy in ["delete the file `votes`", "`nebula voters replace db-2 db-2`"] {
+                assert!(error.to_string().contains(remedy), "{error}");
+            }
+        }
+        std::fs::remove_file(&file).unwrap();
+        let repaired = voter("db-2").start_on(&node).await.unwrap();
+        cluster.settle().await;
+        repaired.replace("db-2", "db-2").await.unwrap();
+        repaired.ready(timeout).await.unwrap();
+        assert!(lock.is_held());
+    });
 }

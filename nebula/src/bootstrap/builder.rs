@@ -359,7 +359,7 @@ impl NodeBuilder {
     }
 
     /// Sets the grace period: how long a shutdown waits for in-flight calls. Defaults to 10
-    /// seconds.
+    /// seconds, and is capped at one year.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.settings.grace = grace;
         self

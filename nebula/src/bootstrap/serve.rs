@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use nebula_util::cancel::SpawnOnDrop;
+
 use crate::bootstrap::builder::NodeBuilder;
 use crate::lock::singleton::{self, Election};
 use crate::node::Node;
@@ -52,25 +54,32 @@ impl Node {
     /// configured).
     ///
     /// The service then accepts calls, unless a plugin is not [ready](crate::plugin::Plugin::ready)
-    /// yet, which is not an error. Startup continues if this future is dropped, and
-    /// [`Node::service`] returns the service.
+    /// yet, which is not an error.
     ///
     /// # Errors
     ///
     /// Returns an error if the node already serves a service with this name or has stopped, if the
     /// settings are invalid, or if the start failed. The service is removed then. To retry a failed
     /// start, use [`Service::launch_on`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the start continues even if the future is dropped, and
+    /// [`Node::service`] returns the service.
     pub async fn serve<S>(&self, service: impl Servable<S>) -> Result<ServiceHandle, ServiceError> {
         self.start_service(service.into_service()).await
     }
 
-    async fn start_service(&self, service: Service) -> Result<ServiceHandle, ServiceError> {
-        let (election, service) = service.prepare_election()?;
-        let handle = service.start(self.server()).await?;
-        if let Some(election) = election {
-            election.begin(self, &handle);
-        }
-        Ok(handle)
+    fn start_service(&self, service: Service) -> SpawnOnDrop<Result<ServiceHandle, ServiceError>> {
+        let node = self.clone();
+        SpawnOnDrop::new(self.runtime(), async move {
+            let (election, service) = service.prepare_election()?;
+            let handle = service.start(node.server()).await?;
+            if let Some(election) = election {
+                election.begin(&node, &handle);
+            }
+            Ok(handle)
+        })
     }
 
     /// The service with this name on this node.

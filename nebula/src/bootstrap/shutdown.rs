@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
+use nebula_util::cancel::SpawnOnDrop;
+use nebula_util::wait::deadline_after;
 use tokio::select;
 use tokio::time::Instant;
 
@@ -46,8 +48,12 @@ impl Node {
     ///
     /// Returns an error if calls are still running, or actors remain, at the end of the grace
     /// period. The node has stopped anyway.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the shutdown continues even if the future is dropped.
     pub async fn shutdown(&self) -> Result<()> {
-        self.shutdown_boxed().await
+        SpawnOnDrop::new(self.runtime(), self.clone().shutdown_boxed()).or_report(log_error).await
     }
 
     /// The time that work in flight has to finish if it is told to stop now: the [grace
@@ -58,15 +64,15 @@ impl Node {
     }
 
     // Boxed so that it is compiled once, in this crate, and not in each program that awaits it.
-    fn shutdown_boxed(&self) -> BoxFuture<'_, Result<()>> {
+    pub(super) fn shutdown_boxed(self) -> BoxFuture<'static, Result<()>> {
         Box::pin(in_runtime(Some(Arc::clone(self.calls())), async move {
             let SharedNodeState { calls, server, .. } = &*self.shared;
             let ServingNode { services: managed, grace, .. } = &**server;
             let CallingNode { mesh, slots, follower, background, .. } = &**calls;
             let (began, actors) = (Instant::now(), self.drain_keyed_services(*grace).await);
             let grace_left = grace.saturating_sub(began.elapsed()).max(MIN_GRACE_LEFT.min(*grace));
-            crate::shared::hand_over(self).await;
-            let over = Instant::now() + grace_left;
+            crate::shared::hand_over(&self).await;
+            let over = deadline_after(grace_left);
             server.grace_end.get_or_init(|| over);
             mesh.drain();
             // The draining status covers all services, so their withdrawal is not announced one by
@@ -153,6 +159,13 @@ impl Node {
     }
 }
 
+/// Logs the error of a shutdown whose future was dropped.
+fn log_error(stopped: Result<()>) {
+    if let Err(error) = stopped {
+        tracing::warn!(target: "nebula::node::shutdown", %error, "shutdown was not graceful");
+    }
+}
+
 impl Node {
     /// Runs until ctrl-c or SIGTERM, then [shuts down](Self::shutdown) gracefully, so that no call
     /// fails.
@@ -186,6 +199,10 @@ impl Node {
     ///
     /// Returns an error if signals cannot be received, and the errors of
     /// [`shutdown`](Self::shutdown).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before the signal has no effect. A shutdown that has begun continues.
     pub async fn run_until_signal(&self) -> Result<()> {
         self.until_signal().await?;
         if self.has_stopped() { Ok(()) } else { self.shutdown().await }
@@ -196,6 +213,8 @@ impl Node {
     /// Use it to stop something else first, such as an HTTP server whose requests still need the
     /// node. Afterwards, a second signal exits the process immediately. Several tasks may wait, and
     /// once the signal has arrived, this method returns immediately.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///

@@ -132,7 +132,7 @@ macro_rules! impl_into_status_and_error {
 
         impl From<$error> for crate::error::Error {
             fn from(error: $error) -> Self {
-                Self::msg(error.to_string())
+                Self::new(error)
             }
         }
     };

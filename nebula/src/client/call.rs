@@ -40,6 +40,10 @@ use crate::payload::streams::SentToMany;
 ///
 /// `Targets` is a typestate that lets the targets be set only once: configured ([`Configured`]),
 /// picked by a closure ([`PickedTarget`]), or not yet set ([`AnyTarget`]).
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "a call does nothing until it is awaited; add `.await`, optionally after \
  `.all()`, `.first()` or `.quorum(..)`"]
 pub struct Call<'a, M: Method, Targets = AnyTarget> {
@@ -396,6 +400,10 @@ impl<M: Method, Targets> fmt::Debug for Call<'_, M, Targets> {
 
 /// An unsent hedged call, which tries a second node if the first is slow: see
 /// [`Call::hedge`](crate::Call::hedge).
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
@@ -432,6 +440,10 @@ impl<M: Method> fmt::Debug for Hedged<'_, M> {
 
 /// An unsent unicast call that returns its reply together with the node and the headers: see
 /// [`Call::reply`](crate::Call::reply).
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 

@@ -32,6 +32,10 @@ use crate::payload::method::Method;
 use crate::payload::values::{CallPayload, CallValues};
 
 /// A fire-and-forget call of the method `M`: see [`Call::cast`](crate::Call::cast).
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the cast is either not sent or runs as usual.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Cast<'a, M: Method> {
     call: UnsentCall<'a, M>,

@@ -29,8 +29,12 @@ use crate::payload::values::{CallPayload, CallValues};
 use crate::service::served::ServedService;
 use crate::service::slot::ServedServiceRef;
 
-/// The future of a [`Call`](crate::Call). It does nothing until polled, and dropping it cancels the
-/// call. Panics if polled after completion.
+/// The future of a [`Call`](crate::Call). It does nothing until polled, and panics if polled after
+/// completion.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Unicast<'a, M: Method> {
     state: UnicastState<'a>,

@@ -90,7 +90,7 @@ pub enum GaugeError {
 
 impl From<GaugeError> for Error {
     fn from(error: GaugeError) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 

@@ -253,7 +253,7 @@ impl std::error::Error for MissingServices {}
 
 impl From<MissingServices> for Error {
     fn from(error: MissingServices) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 

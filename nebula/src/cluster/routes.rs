@@ -344,6 +344,8 @@ fn as_strings<S: Serializer>(ids: &BTreeSet<NodeId>, to: S) -> Result<S::Ok, S::
 ///
 /// It also implements `Stream`. Intermediate maps may be skipped: a slow reader gets the current
 /// one.
+///
+/// Reading the stream is cancel safe: a dropped `next()` loses no item.
 #[must_use = "nothing is watched until it is polled"]
 pub struct RoutesWatch(BoxStream<'static, Routes>);
 

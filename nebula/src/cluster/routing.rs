@@ -137,7 +137,7 @@ pub struct ShareError(f64);
 
 impl From<ShareError> for Error {
     fn from(error: ShareError) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 

@@ -81,8 +81,7 @@ impl TopologyCell {
     ) -> Result<()> {
         let _replacing = self.replacing.lock();
         let _entered = self.runtime.enter();
-        mesh.set_topology(Some(declared.hash.to_bytes()))
-            .map_err(|error| Error::msg(error.to_string()))?;
+        mesh.set_topology(Some(declared.hash.to_bytes())).map_err(Error::new)?;
         let declared = Arc::new(declared);
         let old = self.current.swap(Some(Arc::clone(&declared)));
         let mut clients = self.clients.lock();

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use macula::IncidentKind;
 use nebula_supervisor::lifecycle::DesiredState;
+use nebula_util::cancel::SpawnOnDrop;
 use tokio::time::{sleep, timeout};
 
 use crate::contract::bridges::BRIDGE_METHOD;
@@ -26,6 +27,11 @@ const RESUMED: &str = "an operator has resumed the node";
 /// Withdraws the services and waits for their calls. Returns the services that are still busy after
 /// `within`.
 pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
+    let owned = node.clone();
+    SpawnOnDrop::new(node.runtime(), async move { drain_services(&owned, within).await }).await
+}
+
+async fn drain_services(node: &Node, within: Duration) -> Vec<String> {
     let history = node.history();
     if !history.is_drained.swap(true, Ordering::Relaxed) {
         tracing::info!(target: "nebula::diagnostics::service", "{DRAINED}");
@@ -70,6 +76,11 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
 
 /// Restores the services that [`drain`] withdrew. Returns the errors.
 pub(super) async fn resume(node: &Node) -> Vec<String> {
+    let owned = node.clone();
+    SpawnOnDrop::new(node.runtime(), async move { resume_services(&owned).await }).await
+}
+
+async fn resume_services(node: &Node) -> Vec<String> {
     let history = node.history();
     if history.is_drained.swap(false, Ordering::Relaxed) {
         tracing::info!(target: "nebula::diagnostics::service", "{RESUMED}");

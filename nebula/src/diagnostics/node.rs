@@ -22,6 +22,8 @@ impl ClusterHandle<'_> {
     /// If this node cannot connect to the target, the report is requested through another node. See
     /// [`diagnostics`](crate::diagnostics).
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// Returns the usual call errors. Nodes running 0.1.0-alpha do not support this call.
@@ -32,6 +34,8 @@ impl ClusterHandle<'_> {
     /// Asks the node `from` how it would route a call of a method now, with the selector `on` or
     /// else the method's own. The policy is that of the method's attributes or of the node; the
     /// options of individual clients are unknown.
+    ///
+    /// This method is cancel safe.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node, web: nebula::NodeId) -> nebula::Result<()> {
@@ -59,6 +63,8 @@ impl ClusterHandle<'_> {
     /// to three others. Nodes that do not reply within 5 s, or run 0.1.0-beta or older, contribute
     /// nothing.
     ///
+    /// This method is cancel safe.
+    ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
     /// for gone in node.cluster().history().await.departures {
@@ -81,12 +87,19 @@ impl ClusterHandle<'_> {
     /// assert!(node.cluster().forget("db-3").await);
     /// # }
     /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some nodes may not have been notified. It is safe to call this
+    /// again.
     pub async fn forget(self, name: &str) -> bool {
         ask::forget(self.0, name).await
     }
 
     /// Fetches a node's metrics for the last `span`, up to four hours: one value per
     /// [step](PastFigures::STEP), oldest first. The last step is incomplete.
+    ///
+    /// This method is cancel safe.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -113,6 +126,8 @@ impl ClusterHandle<'_> {
     ///
     /// With a key, lists only that actor, if it is active there. Returns `None` if the node has no
     /// keyed service of this name.
+    ///
+    /// This method is cancel safe.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -160,6 +175,10 @@ impl ClusterHandle<'_> {
     /// # Errors
     ///
     /// Returns the usual call errors. Nodes running 0.1.0-beta or older cannot be drained.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change applies either to all services of the node or to none.
     pub async fn drain(self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
         self.0.on_own_runtime(ask::drain(self.0, node, within).boxed()).await
     }
@@ -170,6 +189,10 @@ impl ClusterHandle<'_> {
     /// # Errors
     ///
     /// As for `drain`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the change applies either to all services of the node or to none.
     pub async fn resume(self, node: NodeId) -> Result<Vec<String>, CallError> {
         self.0.on_own_runtime(ask::resume(self.0, node).boxed()).await
     }
@@ -180,6 +203,8 @@ impl ClusterHandle<'_> {
     /// Returns `None` until a running node has published or subscribed to such an event. Nodes
     /// running 0.1.0-beta do not support this call. Requires the `json` feature, on the remote
     /// nodes too.
+    ///
+    /// This method is cancel safe.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {

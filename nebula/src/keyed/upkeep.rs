@@ -104,7 +104,7 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         self.objects.cancels_with_caller.store(site.settings.cancels_with_caller, Relaxed);
         if site.is_global {
             let hidden = exchange::service(&self.objects, &site.hidden_name);
-            site.mesh.serve(hidden).map_err(|error| Error::msg(error.to_string()))?;
+            site.mesh.serve(hidden).map_err(Error::new)?;
         }
         *self.objects.site.lock() = Some(Arc::clone(&site));
         if let Some(extensions) = host.extensions() {

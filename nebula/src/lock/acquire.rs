@@ -29,8 +29,11 @@ const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A lock request that has not been sent yet: see [`Node::lock`].
 ///
-/// Awaiting it waits until this node holds the lock. Requests are granted in FIFO order. Dropping
-/// the future cancels the request.
+/// Awaiting it waits until this node holds the lock. Requests are granted in FIFO order.
+///
+/// # Cancel safety
+///
+/// Dropping the future leaves the queue, and releases the lock if it was just granted.
 #[derive(Debug)]
 #[must_use = "the lock is not requested until this is awaited"]
 pub struct Acquire<'n> {
@@ -72,6 +75,10 @@ impl<'n> Acquire<'n> {
     /// # Errors
     ///
     /// As for awaiting the request.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the queue, and releases the lock if it was just granted.
     pub async fn try_now(self) -> Result<Option<Lock>, LockError> {
         match self.run(false).await {
             Ok(lock) => Ok(Some(lock)),

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// Measures the time since its creation, including suspend. Only Linux reports suspended time.
-/// Elsewhere, every forward jump of the wall clock counts as suspend, so that a lease expires too
-/// early rather than too late.
+/// Elsewhere, and whenever the report cannot be read, every forward jump of the wall clock counts
+/// as suspend, so that a lease expires too early rather than too late.
 #[derive(Debug)]
 pub(super) struct LeaseClock {
     /// Tokio's clock, which tests can advance.
@@ -63,13 +63,26 @@ struct SuspendedTime {
     first_uptime: Option<Duration>,
     /// When both clocks were last seen to agree.
     last: (std::time::Instant, SystemTime),
-    total: Duration,
+    /// The suspended time according to the uptime.
+    measured: Duration,
+    /// The forward jumps of the wall clock while the uptime was unknown. They are added to
+    /// `measured`, because a jump that was not a suspend must not hide a later suspend.
+    assumed: Duration,
+    /// Whether the last attempt to read the uptime failed, so that `measured` may be too low.
+    is_stale: bool,
 }
 
 impl SuspendedTime {
     fn new(clocks: &SystemClocks, uptime: Option<Duration>) -> Self {
         let last = (clocks.instant, clocks.time_of_day);
-        Self { first: clocks.instant, first_uptime: uptime, last, total: Duration::ZERO }
+        Self {
+            first: clocks.instant,
+            first_uptime: uptime,
+            last,
+            measured: Duration::ZERO,
+            assumed: Duration::ZERO,
+            is_stale: false,
+        }
     }
 
     /// Reading the uptime file takes microseconds, so it is read only if the wall clock has
@@ -83,16 +96,21 @@ impl SuspendedTime {
         let expected = self.last.1 + moved;
         let ahead = clocks.time_of_day.duration_since(expected).unwrap_or_default();
         let behind = expected.duration_since(clocks.time_of_day).unwrap_or_default();
-        if ahead.max(behind) > SUSPEND_THRESHOLD {
+        let has_diverged = ahead.max(behind) > SUSPEND_THRESHOLD;
+        if has_diverged {
             self.last = (clocks.instant, clocks.time_of_day);
-            if let (Some(first), Some(now)) = (self.first_uptime, uptime()) {
+        }
+        if has_diverged || self.is_stale {
+            let elapsed = self.first_uptime.and_then(|first| Some(uptime()?.saturating_sub(first)));
+            self.is_stale = self.first_uptime.is_some() && elapsed.is_none();
+            if let Some(elapsed) = elapsed {
                 let awake = clocks.instant - self.first;
-                self.total = self.total.max(now.saturating_sub(first).saturating_sub(awake));
-            } else if self.first_uptime.is_none() {
-                self.total += ahead;
+                self.measured = self.measured.max(elapsed.saturating_sub(awake));
+            } else if has_diverged {
+                self.assumed += ahead;
             }
         }
-        self.total
+        self.measured + self.assumed
     }
 }
 
@@ -139,6 +157,24 @@ mod tests {
         // The wall clock is set back, and then the machine sleeps again.
         assert_eq!(after(4, 0), 3 * HOUR);
         assert_eq!(after(5, 2), 4 * HOUR);
+    }
+
+    #[test]
+    fn clock_misses_no_suspend_when_the_uptime_is_temporarily_unreadable() {
+        let start = SystemClocks::read();
+        let mut suspended = SuspendedTime::new(&start, Some(HOUR));
+        let mut after = |time_of_day: u32, uptime: Option<u32>| {
+            let time_of_day = start.time_of_day + time_of_day * HOUR;
+            let clocks = SystemClocks { instant: start.instant, time_of_day };
+            suspended.update(&clocks, || uptime.map(|hours| hours * HOUR))
+        };
+        // The clock cannot tell whether this jump is a suspend.
+        assert_eq!(after(10, None), 10 * HOUR);
+        // It was not, and it does not hide the shorter suspend that follows.
+        assert_eq!(after(12, Some(3)), 12 * HOUR);
+        // The machine sleeps for an hour, and wakes with its wall clock set back.
+        assert_eq!(after(5, None), 12 * HOUR);
+        assert_eq!(after(5, Some(4)), 13 * HOUR);
     }
 
     #[test]

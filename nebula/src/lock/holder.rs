@@ -88,6 +88,8 @@ impl Lock {
     }
 
     /// Waits until the lock is lost.
+    ///
+    /// This method is cancel safe.
     pub async fn lost(&self) {
         if let Some(session) = &self.claim.session {
             session.ended.cancelled().await;
@@ -109,6 +111,10 @@ impl Lock {
     /// # Errors
     ///
     /// The lock was lost before the future completed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops `work`, and keeps the lock.
     pub async fn hold<F: Future>(&self, work: F) -> Result<F::Output, LockLost> {
         let (mut work, mut lost) = (pin!(work), pin!(self.lost()));
         poll_fn(|task| {
@@ -123,6 +129,10 @@ impl Lock {
 
     /// Releases the lock, and returns when the voters confirm. If they are unreachable for 4.5 s,
     /// it returns anyway, and the lock becomes free a second later.
+    ///
+    /// # Cancel safety
+    ///
+    /// The lock is released even if the future is dropped.
     pub async fn release(self) {
         self.claim.release().await;
     }

@@ -64,6 +64,8 @@ impl Node {
 impl ClusterHandle<'_> {
     /// Returns the node that holds the lock, or runs the singleton, of this name.
     ///
+    /// This method is cancel safe.
+    ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
     /// match node.cluster().leader("invoices").await? {
@@ -82,6 +84,8 @@ impl ClusterHandle<'_> {
     }
 
     /// Returns all held locks and running singletons, by name. Empty if there are no Raft voters.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///

@@ -147,6 +147,10 @@ impl StoredCall {
     ///
     /// Returns the usual call errors. An application error is returned in [`CallError::App`], as a
     /// string of at most 1 KiB.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
         self.make_through(node.calls(), timeout, &[]).await.0
     }
@@ -154,6 +158,10 @@ impl StoredCall {
     /// Like [`make`](Self::make), but adds `headers` to the call, and also returns the [reply
     /// headers](crate::Context::reply_header), even with an application error. A header that is
     /// invalid or does not fit is omitted.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn make_with_headers(
         &self,
         node: &Node,

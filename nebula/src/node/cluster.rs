@@ -121,6 +121,8 @@ impl ClusterHandle<'_> {
     /// This costs a ping to each node, and a connection to each unconnected node, so do not call it
     /// per request. Concurrent calls are coalesced.
     ///
+    /// This method is cancel safe.
+    ///
     /// ```no_run
     /// # use std::time::Duration;
     /// # async fn example(node: &nebula::Node) {
@@ -141,6 +143,8 @@ impl ClusterHandle<'_> {
     /// Describes the service of this wire name by reflection: its methods with their arguments,
     /// types, documentation and timeouts. If this node does not serve it, a provider is queried. No
     /// handler runs.
+    ///
+    /// This method is cancel safe.
     ///
     /// ```
     /// # use nebula::prelude::*;

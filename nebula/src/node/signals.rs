@@ -33,8 +33,9 @@ impl ReceivedSignals {
         if let Some(received) = watched.as_ref().filter(|known| known.has_changed().is_ok()) {
             return Ok(received.clone());
         }
-        let mut signals = TerminationSignals::new()
-            .map_err(|error| Error::msg(format!("cannot install signal handlers: {error}")))?;
+        let mut signals = TerminationSignals::new().map_err(|error| {
+            Error::msg(format!("cannot install signal handlers: {error}")).caused_by(error)
+        })?;
         let (sender, received) = watch::channel(Vec::new());
         let receive = async move {
             for _ in 0..2 {

@@ -18,6 +18,8 @@ impl Node {
     /// Waits until each of these services has a callable instance. The timeout is capped at 24
     /// hours. With a timeout of zero, it checks once.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// Returns the services that were missing at the end of the timeout.
@@ -52,6 +54,8 @@ impl Node {
     ///
     /// The timeout is capped at 24 hours. Use this before a call to all nodes, which goes to the
     /// nodes known at that time.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///

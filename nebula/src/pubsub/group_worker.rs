@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula_codec::Format;
+use nebula_util::cancel::SpawnOnDrop;
 use tokio::time::sleep;
 
 use super::announce::announce_worker;
@@ -118,6 +119,11 @@ impl<E: fmt::Display> WorkerResult for Result<(), E> {
 
 /// A worker that has not started. Awaiting it starts the worker and returns the [`ServiceHandle`]
 /// that pauses and stops it. Pausing or stopping lets in-flight events finish.
+///
+/// # Cancel safety
+///
+/// Once the future has been polled, the start continues even if the future is dropped, and
+/// [`Node::local_services`](nebula::Node::local_services) lists the service.
 #[must_use = "a worker does nothing until it is started: `.await`"]
 pub struct StartWorker<'n> {
     node: &'n Node,
@@ -147,11 +153,12 @@ impl<'n> IntoFuture for StartWorker<'n> {
             });
             let service = Service::new(self.worker).name(self.name);
             let service = service.metadata(CONCURRENCY_METADATA, concurrency).plugin(stop);
-            let start = async {
-                let worker = self.node.serve(service).await?;
-                announce_worker(self.node, &worker).await;
+            let node = self.node.clone();
+            let start = SpawnOnDrop::new(self.node.runtime(), async move {
+                let worker = node.serve(service).await?;
+                announce_worker(&node, &worker).await;
                 Ok(worker)
-            };
+            });
             in_runtime(self.node, start).await.map_err(|error| match error {
                 ServiceError::NameTaken(_) => SubscribeError::InGroup(self.group),
                 ServiceError::Name(_) => SubscribeError::GroupName(self.group),

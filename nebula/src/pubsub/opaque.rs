@@ -180,6 +180,10 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::subscribe`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future removes the subscription.
     pub async fn subscribe(
         &self,
         buffer: usize,
@@ -194,6 +198,10 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::publish`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the event is either queued for all its receivers or not published.
     pub async fn publish(&self, event: OpaqueEvent) -> Result<(), PublishError> {
         let topic = Arc::clone(&self.topic);
         let published = publish_encoded(&self.node, topic, Arc::new(event), |event, _, _, _| {
@@ -211,6 +219,10 @@ impl OpaqueEvents {
     /// # Errors
     ///
     /// As for [`Node::subscribe`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future removes the subscription.
     pub async fn observe(
         &self,
         observer: impl Fn(&OpaqueBatch) + Send + Sync + 'static,
@@ -223,6 +235,8 @@ impl OpaqueEvents {
 
     /// Discovers the subscribing nodes, as the first published event does. Before that,
     /// [`report_missed`](Self::report_missed) reaches no node.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///
@@ -271,6 +285,8 @@ impl OpaqueEvents {
 
     /// Resolves when all subscribing nodes have acknowledged what was published or reported before
     /// this call, or have left. Never resolves once this node has stopped.
+    ///
+    /// This method is cancel safe.
     pub fn delivered(&self) -> impl Future<Output = ()> + Send + use<> {
         let (topic, end) = (Arc::clone(&self.topic), self.topic.outbox.lock().next());
         async move {

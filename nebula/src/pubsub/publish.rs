@@ -37,6 +37,10 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Builder for publishing an event: see [`Node::publish`](nebula::Node::publish). Awaiting it
 /// publishes the event.
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the event is either queued for all its receivers or not published.
 #[must_use = "an event is not published until it is awaited: `.await`"]
 pub struct Publish<'n, E> {
     node: &'n Node,
@@ -116,6 +120,10 @@ impl<'n, E: Event> IntoFuture for Publish<'n, E> {
 }
 
 /// The future of a [`Publish`].
+///
+/// # Cancel safety
+///
+/// If the future is dropped, the event is either queued for all its receivers or not published.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Publishing<'n, E>(PublishState<'n, E>);
 

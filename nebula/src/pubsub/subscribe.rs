@@ -50,6 +50,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Without a key or a pattern, the subscription receives all events of the type. The typestate
 /// `Keys` records whether such a filter is set.
+///
+/// # Cancel safety
+///
+/// Dropping the future removes the subscription.
 #[must_use = "a subscription does not start until it is awaited: `.await`"]
 pub struct Subscribe<'n, E, Keys = AllKeys> {
     node: &'n Node,

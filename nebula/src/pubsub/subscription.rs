@@ -21,6 +21,8 @@ use crate::context::trace::TraceContext;
 /// An ordered stream of events. Dropping it unsubscribes.
 ///
 /// Implements [`Stream`].
+///
+/// Reading the stream is cancel safe: a dropped `next()` loses no item.
 #[must_use = "events stay buffered until `next` is awaited"]
 pub struct Subscription<E> {
     registration: SubscriptionGuard,

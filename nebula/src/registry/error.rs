@@ -17,7 +17,7 @@ pub struct NameTaken {
 
 impl From<NameTaken> for Error {
     fn from(error: NameTaken) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 

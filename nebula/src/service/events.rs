@@ -97,6 +97,8 @@ impl Events {
     }
 
     /// Converts the events into a stream.
+    ///
+    /// Reading the stream is cancel safe: a dropped `next()` loses no item.
     pub fn into_stream(self) -> impl Stream<Item = NodeEvent> + Send {
         stream::unfold(self, async |mut events| Some((events.next().await?, events)))
     }

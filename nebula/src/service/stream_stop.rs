@@ -90,7 +90,7 @@ impl StopRule {
         if self.last.is_none() {
             ready!(self.closed.poll_unpin(task));
         }
-        let last = self.last.get_or_insert_with(|| Box::pin(sleep(self.grace * 9 / 10)));
+        let last = self.last.get_or_insert_with(|| Box::pin(sleep(self.grace / 10 * 9)));
         match (last.as_mut().poll(task), sent) {
             (Poll::Pending, Some(sent)) => self.quiet.poll(sent, task),
             (last, _) => last,

@@ -242,6 +242,8 @@ pub(super) use impl_shared_object;
 ///
 /// Unread changes to one key are coalesced into the latest, so a slow reader always catches up with
 /// the current state. Implements [`Stream`].
+///
+/// Reading the stream is cancel safe: a dropped `next()` loses no item.
 #[must_use = "changes stay pending until `next` is awaited"]
 pub struct Watch<T> {
     object: Arc<dyn WatchedObject>,

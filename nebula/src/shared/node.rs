@@ -45,6 +45,10 @@ impl Node {
     ///
     /// [`SharedError::Storage`](crate::shared::SharedError::Storage): the directory cannot be used, or another
     /// node uses it.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, persistence starts even if the future is dropped.
     #[cfg(feature = "persist")]
     pub async fn persist_shared(
         &self,

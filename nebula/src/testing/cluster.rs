@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use macula::{Faults, MemoryNetwork};
+use nebula_util::cancel::SpawnOnDrop;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -199,15 +200,24 @@ impl Cluster {
     ///
     /// # Errors
     /// Calls were still running after the grace period of the node. It has stopped nevertheless.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, the shutdown continues even if the future is dropped.
     pub async fn shutdown(&self, node: &TestNode) -> Result<()> {
-        let stopped = match self.machine(node, |machine| machine.node.take()) {
-            Some(running) => running.shutdown().await,
-            None => Ok(()),
+        let running = self.machine(node, |machine| machine.node.take());
+        let (shared, addr) = (Arc::clone(&self.shared), self.addr(node));
+        let shutdown = async move {
+            let stopped = match running {
+                Some(running) => running.shutdown().await,
+                None => Ok(()),
+            };
+            // The address can be used again, even if packets are still in transit.
+            shared.network.unplug(addr);
+            shared.notify();
+            stopped
         };
-        // The address can be used again, even if packets are still in transit.
-        self.network().unplug(self.addr(node));
-        self.shared.notify();
-        stopped
+        SpawnOnDrop::new(node.runtime(), shutdown).await
     }
 
     /// Restarts the node with the same key, address, services and seeds. If it is running, it is
@@ -220,6 +230,10 @@ impl Cluster {
     ///
     /// # Panics
     /// If the node fails to start.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the new node shuts down in the background.
     pub async fn restart(&self, node: &TestNode) -> TestNode {
         self.kill(node);
         let started = self.shared.launch(node.place).await;
@@ -231,6 +245,10 @@ impl Cluster {
     ///
     /// # Panics
     /// If the node fails to start.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the new node shuts down in the background.
     pub async fn restart_as_new(&self, node: &TestNode) -> TestNode {
         self.machine(node, SimulatedMachine::change_key);
         self.restart(node).await
@@ -259,6 +277,10 @@ impl Cluster {
     ///
     /// The next call reactivates it, so a test can check that it saved its state. The actor must
     /// not be called in the meantime.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, a deactivation that has begun continues.
     pub async fn end_object(&self, service: &str, key: &str) {
         let nodes = self.nodes_with_object(service, key);
         for objects in nodes.iter().filter_map(|node| actors_of(node, service)) {
@@ -276,6 +298,8 @@ impl Cluster {
     /// (longer in clusters of ten and more nodes), since a node that was unreachable for a moment
     /// may be suspected and declared dead seconds later. With a high packet loss the cluster may
     /// never settle for long.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Panics
     /// After two virtual minutes, with a table of the differences.

@@ -130,6 +130,10 @@ impl TestNodeBuilder {
     ///
     /// Panics with the reason if the node fails to start because its settings are invalid
     /// ([`NodeBuilder::start`]). [`try_start`](Self::try_start) returns the error instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the new node shuts down in the background.
     pub async fn start(self) -> TestNode {
         let (shared, place) = (self.shared.clone(), self.place);
         let started = self.try_start().await;
@@ -142,6 +146,10 @@ impl TestNodeBuilder {
     /// Same as [`NodeBuilder::start`]. A [`Service`](crate::Service) cannot be passed to the
     /// builder, since the node may be started more than once: use `.serve_fresh(|| service)`, or
     /// start the service with `node.serve(service)`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the new node shuts down in the background.
     pub async fn try_start(self) -> Result<TestNode> {
         if self.builder.has_managed_services() {
             return Err(Error::msg(

@@ -125,6 +125,10 @@ pub(super) async fn time_polls(
 ///
 /// On a multi-threaded runtime, other tasks keep running meanwhile. At most 256 such operations run
 /// concurrently per process, and the rest wait. Must be called from a runtime task.
+///
+/// # Cancel safety
+///
+/// Dropping the future drops `work`.
 pub async fn run_blocking<T>(work: impl Future<Output = T>) -> T {
     let (mut work, mut permits) = (pin!(work), permits());
     poll_fn(|cx| match is_multi_threaded() {

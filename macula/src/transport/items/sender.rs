@@ -153,6 +153,11 @@ impl ItemWriter {
 
     /// Closes the stream after the [end marker](ItemBuffer::push_end) was written. Resolves when
     /// the peer has received everything.
+    ///
+    /// # Cancel safety
+    ///
+    /// Not cancel safe: the stream is closed even if the future is dropped, but a second call
+    /// fails.
     pub async fn finish(&mut self) -> Result<(), ItemsError> {
         match std::mem::replace(&mut self.state, ItemWriterState::Finished) {
             // The opening message contains the end marker. The lane (the connection's shared

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use nebula_util::wait::deadline_after;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -129,7 +130,7 @@ impl MemoryNetwork {
                 if !sending.is_zero() {
                     sleep(sending).await;
                 }
-                let due = Instant::now() + self.delay_of(direction);
+                let due = deadline_after(self.delay_of(direction));
                 if sender.send((due, room[..len].to_vec())).await.is_err() {
                     return;
                 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::{Cookie, SecretKey};
 use macula::text::Safe;
-use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
+use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits, StartError};
 
 use super::NodeBuilder;
 use crate::bootstrap::roles::{NodeStartDecision, Roles, boot};
@@ -103,9 +103,8 @@ impl NodeSettings {
             mesh = mesh.realm(realm);
         }
         if let Some(Secret(cookie)) = &self.cookie {
-            let cookie =
-                Cookie::new(cookie.as_bytes()).map_err(|error| Error::msg(error.to_string()));
-            mesh = mesh.cookie(cookie?);
+            let cookie = Cookie::new(cookie.as_bytes()).map_err(StartError::from);
+            mesh = mesh.cookie(cookie.map_err(Error::new)?);
         }
         if let Some(path) = &self.identity {
             mesh = mesh.identity_file(path);

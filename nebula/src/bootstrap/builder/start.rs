@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::cancel::SpawnOnDrop;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -53,6 +54,7 @@ impl NodeBuilder {
     /// - an invalid name or tag (see [`Node::builder`] and [`tag`](Self::tag)), more than 64 tags,
     ///   or tags that differ from those in the topology
     /// - a default timeout of zero or of more than 24 hours
+    /// - one of the [`limits`](Self::limits) that must not be zero
     /// - an empty cluster secret
     /// - a seed that [`seed`](Self::seed) rejects, or an unreadable seed file
     /// - an attribute's selector that refers to a name or tag missing from the topology
@@ -60,8 +62,17 @@ impl NodeBuilder {
     /// - a key or cookie file that other users can read
     /// - a build that omits one of the node's [`roles`](Self::roles)
     ///
+    /// The error's [source](Error::find) is a [`StartError`](macula::StartError) if the address,
+    /// the key, the cluster secret, the seeds or the limits are at fault, and a [`ServiceError`] if
+    /// a service failed to start.
+    ///
     /// Unreachable seeds are not an error: the node keeps retrying, and call errors list what it
     /// has tried.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the node shuts down in the background: it stops its services,
+    /// leaves the cluster, and then releases its port and its key.
     pub async fn start(self) -> Result<Node> {
         self.start_boxed().await
     }
@@ -79,7 +90,7 @@ impl NodeBuilder {
                 false => settings,
                 true => {
                     let configured = tokio::task::spawn_blocking(|| settings.configured()).await;
-                    configured.map_err(|error| Error::msg(error.to_string()))??
+                    configured.map_err(Error::new)??
                 }
             };
             check(&settings)?;
@@ -130,7 +141,7 @@ impl NodeBuilder {
                 };
                 mesh = mesh.service(export(&slot, &served, &callers, options));
             }
-            let mesh = mesh.start().await.map_err(|error| Error::msg(error.to_string()))?;
+            let mesh = mesh.start().await.map_err(Error::new)?;
             if let Some(warning) = warning {
                 warning.log(&settings.name);
             }
@@ -219,12 +230,15 @@ impl NodeBuilder {
                 signals,
             });
             let _ = diagnostics.set(node.weak());
+            // Without a handle, the caller could not stop a node whose start it has cancelled.
+            let shutdown = SpawnOnDrop::new(node.runtime(), node.clone().shutdown_boxed());
             if let Err(error) =
                 start_services(services.into_values().collect(), managed, &node).await
             {
-                let _ = node.shutdown().await;
+                let _ = shutdown.await;
                 return Err(error.into());
             }
+            shutdown.disarm();
             Ok(node)
         })
     }

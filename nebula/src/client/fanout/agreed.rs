@@ -65,6 +65,10 @@ where
 
 /// An unsent multicast call that needs a quorum of equal values: see
 /// [`Call::agreed`](crate::Call::agreed).
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Agreed<'a, T, E> {
     call: Multicast<'a, T, E>,

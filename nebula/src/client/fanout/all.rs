@@ -22,6 +22,10 @@ use crate::payload::method::{Error, Method, Value};
 ///
 /// Awaiting it returns one entry per node, in a stable order; nodes that had not replied by their
 /// deadline have a `Deadline` error. [`stream`](Self::stream) returns the entries as they arrive.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct All<'a, M: Method>(pub(crate) UnsentCall<'a, M>);
 
@@ -29,6 +33,10 @@ impl<'a, M: Method> All<'a, M> {
     /// Returns the entries in arrival order. Entries for unresponsive nodes are yielded at their
     /// deadline. Nothing is sent before the first poll; without any target the stream ends
     /// immediately.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped `next()` loses no reply. Dropping the stream cancels the calls in flight.
     pub fn stream(
         self,
     ) -> impl Stream<Item = Entry<Value<M>, Error<M>>> + Send + Unpin + use<'a, M> {

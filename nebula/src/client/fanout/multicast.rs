@@ -65,6 +65,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// # Errors
     ///
     /// Fails if there is no target.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn all(self) -> BoxFuture<'a, Result<Replies<T, E>, NoTarget>> {
         self.run("all", outcome_of_all, |call, judge| async move {
             let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone())?;
@@ -74,6 +78,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
 
     /// Like [`all`](Self::all), but returns the entries as they arrive. Without any target, the
     /// stream ends immediately.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped `next()` loses no reply. Dropping the stream cancels the calls in flight.
     pub fn stream(self) -> impl Stream<Item = Entry<T, E>> + Send + Unpin + use<'a, T, E> {
         stream_all(self)
     }
@@ -83,6 +91,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// # Errors
     ///
     /// Fails if there is no target, or if no node succeeds.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn first(self) -> BoxFuture<'a, Result<Reply<T>, FirstError<T, E>>> {
         self.run("first", success, |call, judge| async move {
             let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
@@ -96,6 +108,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Multicast<'a, T, E> {
     /// # Errors
     ///
     /// Fails as soon as the quorum cannot be reached.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the calls in flight. The method may have run on some nodes.
     pub fn quorum(
         self,
         successes: impl Threshold<Configured>,

@@ -13,6 +13,10 @@ use crate::client::strategy::threshold::sealed::Required;
 use crate::payload::method::{Error, Method, Value};
 
 /// An unsent multicast call that needs a quorum of successes.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Quorum<'a, M: Method> {
     call: UnsentCall<'a, M>,
@@ -101,6 +105,10 @@ impl<M: Method> fmt::Debug for Quorum<'_, M> {
 }
 
 /// An unsent multicast call that returns the first success.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the calls in flight. The method may have run on some nodes.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct First<'a, M: Method> {
     call: UnsentCall<'a, M>,

@@ -22,6 +22,10 @@ use crate::client::reply::{Entry, QuorumTally, Replies, ReplyHeadersByNode};
 use crate::error::Error;
 
 /// An unsent rolling call: see [`All::rolling`](crate::call::All::rolling).
+///
+/// # Cancel safety
+///
+/// Dropping the future or the stream cancels the calls in flight, and calls no further node.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Rolling<'a, T, E> {
     call: Multicast<'a, T, E>,
@@ -53,6 +57,10 @@ impl<'a, T: Send + 'a, E: Send + 'a> Rolling<'a, T, E> {
     /// # Errors
     ///
     /// Fails if the batch size is 0 or there is no target.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future or the stream cancels the calls in flight, and calls no further node.
     pub async fn stream(self) -> Result<BoxStream<'a, Entry<T, E>>, RollingError<T, E>> {
         let next = |mut call: RollingCall<'a, T, E>| async move {
             let (_, entry, _) = call.next().await?;

@@ -49,6 +49,10 @@ use crate::status::Status;
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
+///
+/// # Cancel safety
+///
+/// Dropping the future cancels the call. The method may have run, completely or in part.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct RawCall<'a, V: Wire = Value> {
     own_node: &'a Arc<CallingNode>,
@@ -171,6 +175,10 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// # Errors
     ///
     /// Returns the errors of the call. They have no headers.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn reply(self) -> Result<FullReply<V>, CallError<V>> {
         let began = Instant::now();
         self.check(RawRequest::Call)?;
@@ -194,6 +202,10 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// # Errors
     ///
     /// Returns the errors of the call. If the method returns a single value, it is the only item.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The method may have run, completely or in part.
     pub async fn stream(self) -> Result<Streaming<V, V>, CallError<V>> {
         self.check(RawRequest::Stream)?;
         let (mut payload, _) = self.make(RawRequest::Stream).await.map_err(CallError::widen)?;

@@ -44,6 +44,8 @@ use crate::status::Status;
 /// For a method whose items are `Result<T, E>`, the items here are `Result<T, CallError<E>>`.
 /// Application errors arrive as [`CallError::App`], after which more items may follow.
 ///
+/// Reading the stream is cancel safe: a dropped `next()` loses no item.
+///
 /// ```
 /// use nebula::prelude::*;
 /// use nebula::stream;
@@ -78,6 +80,8 @@ pub struct Streaming<T, E = Infallible> {
 
 impl<T, E> Streaming<T, E> {
     /// Returns the next item, or `None` after the last item or after a non-application error.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Result<T, CallError<E>>> {
         StreamExt::next(self).await
     }

@@ -161,19 +161,19 @@ impl Topology {
 
 impl From<TopologyError> for Error {
     fn from(error: TopologyError) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 
 impl From<SelectorParseError> for Error {
     fn from(error: SelectorParseError) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 
 impl From<UnknownInSelector> for Error {
     fn from(error: UnknownInSelector) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 

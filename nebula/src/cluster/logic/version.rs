@@ -83,7 +83,7 @@ pub struct BadVersion {
 
 impl From<BadVersion> for Error {
     fn from(error: BadVersion) -> Self {
-        Self::from_display(&error)
+        Self::new(error)
     }
 }
 

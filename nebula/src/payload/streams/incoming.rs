@@ -36,6 +36,8 @@ const READS_PER_BUDGET: u8 = 16;
 
 /// A stream that a method takes as an argument: the items that its caller sends.
 ///
+/// Reading the stream is cancel safe: a dropped `next()` loses no item.
+///
 /// Items arrive in order and without gaps. End of stream means that the input is complete: if the
 /// caller fails or disconnects, no more items arrive and the handler is dropped at its next await,
 /// as for any cancelled call. A slow reader applies backpressure to the caller. Dropping the
@@ -181,6 +183,8 @@ impl<T: Send + 'static> Incoming<T> {
     /// If the stream is aborted, the handler is dropped. A separate task or thread panics instead,
     /// which its `JoinHandle` reports. Use [`try_next`](Self::try_next) to get an error rather than
     /// a panic.
+    ///
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<T> {
         StreamExt::next(self).await
     }
@@ -216,6 +220,10 @@ impl<T: Send + 'static> Incoming<T> {
     ///
     /// [`UnexpectedEof`](io::ErrorKind::UnexpectedEof): the stream was aborted. The caller is gone,
     /// the stream has failed, or the method has already replied. The message gives the reason.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
     pub async fn try_next(&mut self) -> io::Result<Option<T>> {
         let item = poll_fn(|task| self.poll_read(task)).await;
         item.transpose().map_err(|reason| io::Error::new(io::ErrorKind::UnexpectedEof, reason))

@@ -1,4 +1,4 @@
-//! A handle to a running service, and the errors from starting or changing a service.
+//! A handle to a running service.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use nebula_config::{ConfigError, Patch, SectionId, Watched};
+use nebula_config::{Patch, SectionId, Watched};
 use nebula_supervisor::lifecycle::{
     DesiredState, LifecycleError, NotReady, ServiceState, ServiceStatus,
 };
@@ -14,12 +14,10 @@ use nebula_util::panics::panic_message;
 use tokio::sync::watch;
 use toml::Table;
 
-use super::Instance;
+use super::{Instance, ServiceError};
 use crate::cluster::instances::ServiceInstance;
-use crate::contract::BadServiceName;
-use crate::error::Error;
+use crate::service::plugin::Plugin;
 use crate::service::plugin::host::Extensions;
-use crate::service::plugin::{OrderError, Plugin};
 
 /// A handle to a service on a node of this process, to inspect and change it at run time. Clones
 /// refer to the same service. Dropping all handles does not stop the service.
@@ -87,6 +85,8 @@ impl ServiceHandle {
 
     /// Returns the components that are not ready to accept calls, each with a reason. An empty list
     /// means that the service is ready.
+    ///
+    /// This method is cancel safe.
     pub async fn readiness(&self) -> Vec<NotReady> {
         self.instance.lifecycle().readiness().await
     }
@@ -99,6 +99,10 @@ impl ServiceHandle {
     ///
     /// The service failed, another request superseded this one, or the service has been stopped
     /// permanently.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn set_admin(
         &self,
         admin: DesiredState,
@@ -113,6 +117,10 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// As [`set_admin`](Self::set_admin).
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn activate(&self, reason: impl Into<Arc<str>>) -> Result<(), ServiceError> {
         self.set_admin(DesiredState::Active, reason).await
     }
@@ -124,6 +132,10 @@ impl ServiceHandle {
     ///
     /// As [`set_admin`](Self::set_admin). A failed service does not become paused, but it is not
     /// restarted until it is activated.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn pause(&self, reason: impl Into<Arc<str>>) -> Result<(), ServiceError> {
         self.set_admin(DesiredState::Paused, reason).await
     }
@@ -133,6 +145,10 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// As [`set_admin`](Self::set_admin).
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn deactivate(&self, reason: impl Into<Arc<str>>) -> Result<(), ServiceError> {
         self.set_admin(DesiredState::Inactive, reason).await
     }
@@ -144,6 +160,10 @@ impl ServiceHandle {
     ///
     /// Lists the components that are still busy after `within`. The service keeps draining, so this
     /// can be called again.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn drain(&self, within: Duration) -> Result<(), ServiceError> {
         Ok(self.instance.lifecycle().drain(within).await?)
     }
@@ -164,6 +184,10 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// The service has been stopped before, or this is called in one of its own hooks.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn stop(&self) -> Result<(), ServiceError> {
         self.stop_boxed().await
     }
@@ -206,6 +230,10 @@ impl ServiceHandle {
     ///
     /// The values are invalid or for an unknown plugin, or a plugin rejects them. Nothing has
     /// changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn reconfigure(&self, patch: impl Into<Patch>) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).reconfigure(Some(patch.into()))).await
     }
@@ -215,6 +243,10 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// As [`reconfigure`](Self::reconfigure).
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn reset_config(&self) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).reconfigure(None)).await
     }
@@ -231,6 +263,10 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// The plugin is rejected or fails to start. Nothing has changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn add_plugin(&self, plugin: impl Plugin) -> Result<bool, ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), None)).await
     }
@@ -242,6 +278,10 @@ impl ServiceHandle {
     ///
     /// As [`add_plugin`](Self::add_plugin). A plugin without a configuration section is also
     /// rejected.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn add_plugin_with(
         &self,
         plugin: impl Plugin,
@@ -259,6 +299,10 @@ impl ServiceHandle {
     /// # Errors
     ///
     /// There is no plugin of this name, or another plugin needs it. Nothing has changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn remove_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).remove(name.into())).await
     }
@@ -270,6 +314,10 @@ impl ServiceHandle {
     ///
     /// There is no plugin of this name, another plugin needs the old one and the new one has a
     /// different type, or the new plugin is rejected. Nothing has changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn replace_plugin(&self, plugin: impl Plugin) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).replace(Arc::new(plugin))).await
     }
@@ -284,6 +332,10 @@ impl ServiceHandle {
     ///
     /// There is no plugin of this name, or the plugin fails to start, in which case the service has
     /// failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// A change that has begun completes even if the future is dropped.
     pub async fn restart_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
         self.spawn_change(Arc::clone(&self.instance).restart_plugin(name.into())).await
     }
@@ -317,108 +369,5 @@ impl ServiceHandle {
 impl fmt::Debug for ServiceHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("ServiceHandle").field(&self.instance).finish()
-    }
-}
-
-/// An error starting or changing a service. Nothing has changed, unless the variant documents
-/// otherwise.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ServiceError {
-    /// The configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The plugins cannot be ordered.
-    #[error(transparent)]
-    Order(#[from] OrderError),
-    /// The service did not reach the requested state.
-    #[error(transparent)]
-    Lifecycle(#[from] LifecycleError),
-    /// The node already serves another service under this name.
-    #[error(
-        "this node already serves a service named `{0}`; stop it first, or serve the new \
-         service on another node or under another name"
-    )]
-    NameTaken(Arc<str>),
-    /// The name is not valid for a service.
-    #[error(transparent)]
-    Name(#[from] BadServiceName),
-    /// The named actor setting was applied to a service that is not keyed.
-    #[error("`.{0}(..)` requires a service created with `Service::keyed`; remove the setting")]
-    NotKeyed(&'static str),
-    /// The node has stopped or is stopping.
-    #[error("the node has stopped")]
-    NodeStopped,
-    /// There is no Tokio runtime in this context.
-    #[error(
-        "cannot start a service outside a Tokio runtime; call this inside \
-         `Runtime::block_on` or while holding a `Runtime::enter` guard"
-    )]
-    NoRuntime,
-    /// The service's directory record is invalid.
-    #[error("cannot announce the service: {0}")]
-    Record(String),
-    /// The service has no plugin of this name.
-    #[error("unknown plugin `{name}`; the service has {}", list(.known))]
-    UnknownPlugin {
-        /// The name.
-        name: String,
-        /// The plugins of the service, outermost first.
-        known: Vec<String>,
-    },
-    /// Another plugin needs this one and must be removed first.
-    #[error("plugin `{name}` is required by `{by}`; remove `{by}` first")]
-    Needed {
-        /// The plugin.
-        name: String,
-        /// The plugin that needs it.
-        by: String,
-    },
-    /// A plugin or the service panicked during construction or in a metadata method. Nothing has
-    /// changed.
-    #[error("a plugin or the service panicked (nothing was changed): {0}")]
-    Panicked(String),
-    /// A plugin failed to start, or rejected its new configuration. Nothing has changed.
-    #[error("plugin `{name}` failed (nothing was changed): {message}")]
-    Plugin {
-        /// The plugin.
-        name: String,
-        /// The error message of the plugin.
-        message: String,
-    },
-    /// A plugin failed to start after it was stopped for a restart. The service has failed and is
-    /// restarted automatically. Its plugins and its configuration are unchanged.
-    #[error("cannot restart plugin `{name}`, so the service has failed: {message}")]
-    NotRestarted {
-        /// The plugin.
-        name: String,
-        /// The error message of the plugin.
-        message: String,
-    },
-}
-
-impl From<ServiceError> for Error {
-    fn from(error: ServiceError) -> Self {
-        Self::from_display(&error)
-    }
-}
-
-impl ServiceError {
-    /// Removes the time of the next retry, because the service was removed from its node.
-    pub(super) fn without_retry(self) -> Self {
-        match self {
-            Self::Lifecycle(LifecycleError::Failed(mut failure)) => {
-                failure.retry_at = None;
-                LifecycleError::Failed(failure).into()
-            }
-            error => error,
-        }
-    }
-}
-
-fn list(names: &[String]) -> String {
-    match names {
-        [] => "none".to_owned(),
-        names => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
     }
 }

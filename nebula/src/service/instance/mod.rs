@@ -10,6 +10,7 @@
 
 pub(crate) mod builder;
 mod change_plugins;
+mod error;
 pub(crate) mod handle;
 mod installed_plugin;
 mod launch;
@@ -41,7 +42,8 @@ use super::slot::ServiceSlot;
 use crate::cluster::instances::ServiceInstance;
 use crate::contract::ServiceInfo;
 pub use builder::Service;
-pub use handle::{ServiceError, ServiceHandle};
+pub use error::ServiceError;
+pub use handle::ServiceHandle;
 use installed_plugin::InstalledPlugin;
 
 /// One service on one node, from its start to its stop.

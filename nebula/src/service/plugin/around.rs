@@ -34,11 +34,14 @@ impl Around<'_> {
     /// call has already been [answered](Inbound::answer), nothing runs. The method runs at most
     /// once: a second call of `next` is rejected.
     ///
-    /// Dropping the future cancels the remaining plugins and the method at their next await.
     ///
     /// # Errors
     ///
     /// A remaining plugin rejected the call.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the remaining plugins and the method at their next await.
     pub async fn next(&mut self) -> Result<(), Refusal> {
         if self.call.is_answered() {
             return if self.call.progress.ran { Err(already_continued()) } else { Ok(()) };

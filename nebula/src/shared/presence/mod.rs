@@ -182,6 +182,8 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     /// Waits up to 10 seconds until this node has the entries of all nodes. A newly started node
     /// lacks them for a few milliseconds.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// [`SharedError::NotSynced`] lists the nodes whose entries are missing. The entries arrive
@@ -245,6 +247,10 @@ impl<V: Wire> Tracked<V> {
     ///
     /// [`SharedError::NotConfirmed`] if too few nodes acknowledged it in time. The entry remains,
     /// and is still sent to all live nodes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only stops the wait. The change is still replicated.
     pub async fn on(&self, nodes: usize) -> Result<(), SharedError> {
         Arc::clone(&self.object.hub).confirmed(&self.node, nodes).await
     }

@@ -110,6 +110,8 @@ impl<K: Wire, V: Wire> Map<K, V> {
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
     /// node started. Later calls return immediately.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had
@@ -218,6 +220,8 @@ impl<T: Wire> Set<T> {
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
     /// node started. Later calls return immediately.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had
@@ -293,6 +297,8 @@ impl<T: Wire> Register<T> {
 
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
     /// node started. Later calls return immediately.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///

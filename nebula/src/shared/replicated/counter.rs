@@ -71,6 +71,8 @@ impl Counter {
     /// Waits up to 10 seconds for the initial sync: the state that the other nodes had when this
     /// node started. Later calls return immediately.
     ///
+    /// This method is cancel safe.
+    ///
     /// # Errors
     ///
     /// [`SharedError::NotSynced`] on timeout, and [`SharedError::SourceLeft`] if the node that had

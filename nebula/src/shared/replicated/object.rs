@@ -177,6 +177,10 @@ impl ReplicatedWrite<'_> {
     ///
     /// [`SharedError::NotConfirmed`] if too few nodes acknowledged it in time. The change is still
     /// applied locally, and sent to all live nodes.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future only stops the wait. The change is still replicated.
     pub async fn on(self, nodes: usize) -> Result<(), SharedError> {
         Arc::clone(&self.0.hub.hub).confirmed(&self.0.node, nodes).await
     }
